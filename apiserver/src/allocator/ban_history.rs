@@ -130,15 +130,18 @@ impl BanHistory {
         self.exits.insert(key, refusals);
     }
 
-    /// A request succeeded. It says nothing about a ban if it was sent before the rest ended.
-    pub(super) fn add_success(&mut self, key: &HistoryKey, now: Duration) {
+    /// A request succeeded. Returns whether that undoes a refusal, which it cannot before the rest has ended.
+    pub(super) fn add_success(&mut self, key: &HistoryKey, now: Duration) -> bool {
+        let mut is_undone = false;
         if let Some(refusals) = self.exits.get_mut(key)
             && refusals.rest_end() <= now
         {
             for streak in [&mut refusals.rate_limits, &mut refusals.bans] {
+                is_undone |= streak.level > 0;
                 streak.level = streak.level.saturating_sub(1);
             }
         }
+        is_undone
     }
 
     pub(super) fn forget(&mut self, key: &HistoryKey) {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use crawl_api::endpoint::Scheme;
 use crawl_api::pool::LeasePolicy;
@@ -13,7 +12,6 @@ use super::constraints::Candidates;
 use super::cooldowns::ALL_TARGETS;
 use super::counts::Counts;
 use super::fair_share::SlotUsage;
-use super::pacing;
 use super::proxy_info::{ProxyId, ProxyInfo};
 use super::ranking::{Rank, RankedProxies};
 use super::release_rate::ReleaseRates;
@@ -220,12 +218,6 @@ impl CandidateGroup {
         let last_release = proxy.last_release(target);
         let rank = Rank::new(self.policy, proxy.used_slots(), info, last_release, id);
         Some((info.scheme(), rank))
-    }
-
-    /// Time between two leases for a target; `None` if it is not paced.
-    pub(super) fn pace(&self, target: &str) -> Option<Duration> {
-        let resting = self.resting.get(Some(ALL_TARGETS)) + self.resting.get(Some(target));
-        pacing::pace(self.members.len(), resting)
     }
 
     pub(super) fn has_rotating(&self) -> bool {

@@ -166,9 +166,9 @@ impl Cooldowns {
     }
 
     /// The first cooldown that has ended.
-    pub(super) fn first_ended(&self, now: Duration) -> Option<CooldownKey> {
+    pub(super) fn first_ended(&self, now: Duration) -> Option<&Cooldown> {
         let (end, key) = self.by_end.first()?;
-        (*end <= now).then(|| key.clone())
+        (*end <= now).then(|| self.get(key))?
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
 
         let now = Duration::from_secs(10);
         let mut ended = Vec::new();
-        while let Some(key) = cooldowns.first_ended(now) {
+        while let Some(Cooldown { key, .. }) = cooldowns.first_ended(now).cloned() {
             ended.extend(cooldowns.remove(&key));
         }
         assert_eq!(ended.len(), 2);

@@ -152,7 +152,7 @@ pub fn describe_reason(reason: &str) -> &'static str {
         denial::SCHEME_MISMATCH => "none of the requested schemes",
         denial::TARGET_NOT_ALLOWED => "not allowed for this target",
         denial::IN_COOLDOWN => "the exit IP rests for this target, because of a ban or by request",
-        denial::PACED => "most exits rest for this target, so the others are leased slowly",
+        denial::PACED => "this target has refused most exits, so exits are leased slowly for it",
         denial::ABOVE_FAIR_SHARE => {
             "your namespace has its share of the pool, or of its exits for the target, and the last free ones are kept for \
              others"

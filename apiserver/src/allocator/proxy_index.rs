@@ -38,7 +38,7 @@ pub(super) struct ProxyIndex {
     /// Results of [`Self::free_exits`] since the last change of a proxy, by group and target.
     free_exits: HashMap<(GroupId, Arc<str>), usize>,
     cooldowns: Cooldowns,
-    pacing: Pacing,
+    pub(super) pacing: Pacing,
     /// Number of sessions that remember each exit, by target.
     session_targets: NestedCounts,
     pub(super) groups: HashMap<GroupId, CandidateGroup>,
@@ -320,29 +320,6 @@ impl ProxyIndex {
                 }
             }
         }
-    }
-
-    /// When the next lease with these constraints may be granted, if most exits rest for its target.
-    pub(super) fn next_paced_grant(&self, constraints: &LeaseConstraints) -> Option<Duration> {
-        let next = self.pacing.next_grant(constraints);
-        next.filter(|_| self.pace(constraints).is_some())
-    }
-
-    /// A lease gets a slot.
-    pub(super) fn count_paced_grant(&mut self, constraints: &LeaseConstraints, now: Duration) {
-        if let Some(pace) = self.pace(constraints) {
-            self.pacing.count_grant(constraints, pace, now);
-        }
-    }
-
-    /// A lease did not use the slot that it got.
-    pub(super) fn cancel_paced_grant(&mut self, constraints: &LeaseConstraints) {
-        self.pacing.cancel_grant(constraints);
-    }
-
-    fn pace(&self, constraints: &LeaseConstraints) -> Option<Duration> {
-        let group = self.group(&constraints.candidates)?;
-        group.pace(constraints.target.as_deref()?)
     }
 
     /// Pools of other namespaces that have proxies with this exit, with their number of proxies. A proxy without a pool

@@ -125,7 +125,10 @@ impl State {
         now: Duration,
     ) {
         for history in histories(exit, target, lease_namespace) {
-            self.ban_history.add_success(&history, now);
+            if self.ban_history.add_success(&history, now) {
+                self.proxies.end_half_open(exit, target);
+                self.serve_waiting();
+            }
         }
     }
 }
@@ -183,11 +186,12 @@ impl State {
     /// Removes cooldowns that have ended, at most [`MAX_ENDED`]. Their objects must be deleted.
     pub(super) fn end_cooldowns(&mut self, now: Duration) {
         for _ in 0..MAX_ENDED {
-            let Some(key) = self.proxies.cooldowns().first_ended(now) else {
+            let Some(ended) = self.proxies.cooldowns().first_ended(now).cloned() else {
                 return;
             };
-            self.proxies.remove_cooldown(&key);
-            self.work.cooldowns.insert(key);
+            self.proxies.start_half_open(&ended);
+            self.proxies.remove_cooldown(&ended.key);
+            self.work.cooldowns.insert(ended.key);
         }
     }
 

@@ -279,3 +279,51 @@ fn leases_for_a_target_are_paced_while_most_exits_rest_for_it() {
     simulation.allocator.take_outdated_cooldowns();
     assert_eq!(simulation.allocator.take_bindings(), [lease.key]);
 }
+
+/// Three of four exits have just returned together, and one lease for the shop was granted since.
+fn start_half_open_pool() -> Simulation {
+    let mut simulation = Simulation::new();
+    for name in ["a", "b", "c", "never-banned"] {
+        simulation.allocator.observe_proxy(proxy(name, 9));
+    }
+    for name in ["a", "b", "c"] {
+        let banned = RefusalReport {
+            retry_after: Duration::from_hours(1),
+            ..ban(&format!("proxy/uid-{name}"), SHOP, "fleet", &simulation)
+        };
+        assert!(report(&simulation, &banned).is_some());
+    }
+    simulation.clock.advance(Duration::from_hours(1));
+    let shop = for_target(Some(SHOP));
+    assert!(try_grant(&mut simulation, &shop).is_ok());
+    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    assert_eq!(denial.main_reason(), denial::PACED);
+    assert_eq!(denial.retry_seconds(simulation.now()), 15);
+    simulation
+}
+
+#[test]
+fn a_half_open_pool_is_paced_until_an_exit_that_had_rested_succeeds() {
+    let mut simulation = start_half_open_pool();
+    let lease = NewLease {
+        wait: Duration::from_hours(1),
+        ..simulation.new_lease()
+    };
+    let allocator = &simulation.allocator;
+    allocator.0.enqueue(&lease, for_target(Some(SHOP)));
+    let succeed =
+        |exit: &str| allocator.report_target_success(&exit.into(), &SHOP.into(), &"fleet".into());
+    succeed("proxy/uid-never-banned");
+    assert!(allocator.take_bindings().is_empty());
+    succeed("proxy/uid-a");
+    assert_eq!(allocator.take_bindings(), [lease.key]);
+}
+
+#[test]
+fn without_reports_a_pool_is_half_open_for_a_minute() {
+    let mut simulation = start_half_open_pool();
+    simulation.clock.advance(Duration::from_mins(1));
+    for _ in 0..3 {
+        assert!(try_grant(&mut simulation, &for_target(Some(SHOP))).is_ok());
+    }
+}

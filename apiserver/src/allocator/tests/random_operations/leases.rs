@@ -228,12 +228,13 @@ impl Driver {
     pub(super) fn advance(&mut self) {
         let time = Duration::from_secs(self.rng.random_range(1..40));
         self.simulation.clock.advance(time);
+        // The wall clock jumps, which must have no effect.
+        let jump = jiff::SignedDuration::from_mins(self.rng.random_range(-90..90));
+        self.simulation.clock.step_wall(jump);
         self.model.now += time;
         let now = self.model.now;
         self.simulation.delete_ended_cooldowns();
-        self.model
-            .cooldowns
-            .retain(|_, cooldown| cooldown.ends_at > now);
+        self.model.end_cooldowns();
         self.bind_waiting(None);
         let due = |lease: &Lease| lease.ends_at <= now;
         let ended = self.model.leases.values().filter(|lease| due(lease));

@@ -13,6 +13,7 @@ use crate::allocator::lease::LeaseKey;
 use crate::allocator::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::sessions::Sessions;
+use crate::allocator::tests::simulation::for_target;
 
 #[derive(Debug)]
 pub(super) struct Lease {
@@ -47,6 +48,7 @@ pub(super) struct Model {
     sessions: BTreeMap<Arc<SessionKey>, Session>,
     /// When the next lease may be granted, by target.
     next_paced: BTreeMap<(Candidates, Arc<str>), Duration>,
+    half_open_until: BTreeMap<(Candidates, Arc<str>), Duration>,
 }
 
 pub(super) fn exit(proxy: &ProxyInfo) -> Arc<str> {
@@ -119,9 +121,16 @@ impl Model {
     }
 
     /// Time between two leases for the target: one a minute for each exit that does not rest. `None` unless more than half
-    /// of the candidates rest for everybody.
+    /// of the candidates rest for everybody, or the pool is half-open.
     fn pace(&self, lease: &LeaseConstraints) -> Option<Duration> {
-        let target = Some(lease.target.as_ref()?);
+        let half_open_until = self.half_open_until.get(&pace_key(lease)?);
+        let (resting, others) = self.resting_and_others(lease);
+        let is_paced = resting > others || half_open_until.is_some_and(|until| *until > self.now);
+        is_paced.then(|| Duration::from_mins(1) / u32::try_from(others).unwrap().max(1))
+    }
+
+    fn resting_and_others(&self, lease: &LeaseConstraints) -> (usize, usize) {
+        let target = lease.target.as_ref();
         let (resting, others): (Vec<_>, Vec<_>) =
             self.candidates(lease).into_iter().partition(|proxy| {
                 let exit = exit(proxy);
@@ -129,8 +138,31 @@ impl Model {
                     cooldown.shared && cooldown.exit == exit && is_for(cooldown, target)
                 })
             });
-        let exits = u32::try_from(others.len()).unwrap();
-        (resting.len() > others.len()).then(|| Duration::from_mins(1) / exits.max(1))
+        (resting.len(), others.len())
+    }
+
+    /// If an exit returns while most of its pool rests for the target, the pool is half-open for a minute.
+    pub(super) fn end_cooldowns(&mut self) {
+        let mut ended: Vec<_> = self.cooldowns.values().cloned().collect();
+        ended.retain(|cooldown| cooldown.ends_at <= self.now);
+        ended.sort_by_key(|cooldown| cooldown.ends_at);
+        for cooldown in ended {
+            for pool in self.pools.keys() {
+                let lease = LeaseConstraints {
+                    candidates: Candidates::Pool(pool.clone()),
+                    ..for_target(Some(&cooldown.target))
+                };
+                let members = self.candidates(&lease);
+                let has_exit = members.iter().any(|proxy| exit(proxy) == cooldown.exit);
+                let (resting, others) = self.resting_and_others(&lease);
+                if cooldown.shared && has_exit && resting > others {
+                    let until = cooldown.ends_at + Duration::from_mins(1);
+                    self.half_open_until
+                        .insert(pace_key(&lease).unwrap(), until);
+                }
+            }
+            self.cooldowns.remove(&cooldown.key);
+        }
     }
 
     /// A session may have several leases for a target on its exit.
@@ -376,6 +408,7 @@ impl Model {
     /// After a restart, the server does not know when it granted the last leases.
     pub(super) fn forget_pace(&mut self) {
         self.next_paced.clear();
+        self.half_open_until.clear();
     }
 
     /// Pods that have leases.
