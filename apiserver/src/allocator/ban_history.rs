@@ -89,9 +89,7 @@ impl BanHistory {
         refusal: Refusal,
         used_until: Duration,
     ) -> bool {
-        let Some(refusals) = self.exits.get(key) else {
-            return false;
-        };
+        let refusals = self.get(key);
         // A ban counts although a rate limit was reported just before it.
         let rest_end = match refusal {
             Refusal::RateLimited => refusals.rest_end(),
@@ -110,11 +108,26 @@ impl BanHistory {
         random: f64,
     ) -> (u32, Duration) {
         self.forget_old(now);
-        let known = self.exits.get(&key).copied();
-        let level = known.unwrap_or_default().streak(refusal).level + 1;
+        let level = self.get(&key).streak(refusal).level + 1;
         let rest_end = now + refusal.rest(level, random).max(retry_after);
         self.set(key, refusal, level, rest_end);
         (level, rest_end)
+    }
+
+    /// Extends a rest without counting another refusal. Returns its level.
+    pub(super) fn extend(&mut self, key: HistoryKey, refusal: Refusal, rest_end: Duration) -> u32 {
+        let level = self.get(&key).streak(refusal).level.max(1);
+        self.set(key, refusal, level, rest_end);
+        level
+    }
+
+    /// When the last rest ends; zero if there was none.
+    pub(super) fn rest_end(&self, key: &HistoryKey) -> Duration {
+        self.get(key).rest_end()
+    }
+
+    fn get(&self, key: &HistoryKey) -> Refusals {
+        self.exits.get(key).copied().unwrap_or_default()
     }
 
     pub(super) fn set(

@@ -17,6 +17,10 @@ const MAX_REPORTED_TARGETS: usize = 100;
 /// How many cooldowns one change removes when they end together.
 const MAX_ENDED: usize = 256;
 
+/// A repeated report extends a rest only by more than this. Requests that were in flight together get the same `Retry-After`,
+/// but their reports arrive one after the other.
+const MIN_EXTENSION: Duration = Duration::from_secs(10);
+
 /// A holder reports that a site refused the exit of its lease.
 #[derive(Clone, Debug)]
 pub struct RefusalReport {
@@ -48,7 +52,7 @@ impl CooldownKey {
 }
 
 impl State {
-    /// Lets an exit rest because of a report; `None` if the refusal was reported before. `random` is between 0 and 1.
+    /// Lets an exit rest because of a report; `None` if the report changes nothing. `random` is between 0 and 1.
     pub(super) fn count_refusal(
         &mut self,
         report: &RefusalReport,
@@ -64,14 +68,18 @@ impl State {
         } = report;
         self.end_cooldowns(now);
         let histories = histories(exit, target, lease_namespace);
-        let is_repeated = |key| {
-            let used_until = report.used_until;
-            self.ban_history.is_repeated(key, *refusal, used_until)
-        };
+        let is_repeated = histories.iter().any(|key| {
+            self.ban_history
+                .is_repeated(key, *refusal, report.used_until)
+        });
+        let wanted_end = report.used_until + report.retry_after;
+        let extends_rest = histories
+            .iter()
+            .all(|key| wanted_end > self.ban_history.rest_end(key).max(now) + MIN_EXTENSION);
         let cooldowns = self.proxies.cooldowns();
         let has_too_many =
             cooldowns.reported_targets(exit, lease_namespace) >= MAX_REPORTED_TARGETS;
-        if has_too_many || histories.iter().any(is_repeated) {
+        if has_too_many || (is_repeated && !extends_rest) {
             return None;
         }
         let shared = self.may_share(report, now);
@@ -81,9 +89,15 @@ impl State {
         } else {
             (for_namespace, lease_namespace)
         };
-        let (level, rest_end) =
+        let (level, rest_end) = if is_repeated {
+            (
+                self.ban_history.extend(history, *refusal, wanted_end),
+                wanted_end,
+            )
+        } else {
             self.ban_history
-                .add(history, *refusal, report.retry_after, now, random);
+                .add(history, *refusal, report.retry_after, now, random)
+        };
         if shared {
             self.report_limit.extend(lease_namespace, exit, rest_end);
         }

@@ -229,3 +229,38 @@ async fn a_report_is_about_the_binding_that_it_names() {
         assert_eq!(refused["details"]["causes"][0]["field"], field);
     }
 }
+
+#[tokio::test]
+async fn a_repeated_report_with_a_longer_retry_after_extends_the_rest_once() {
+    let (server, _) = leased().await;
+    let longer = json!({"result": "RateLimited", "retryAfterSeconds": 3600});
+    let first = json!({"result": "RateLimited"});
+    for (report, counted) in [(&first, true), (&longer, true), (&longer, false)] {
+        server.clock.advance(Duration::from_secs(1));
+        let (_, answer) = server.report(&CRAWLER, "x", report).await;
+        assert_eq!(answer["status"]["counted"], counted, "{answer}");
+    }
+    assert_eq!(server.cooldowns().await[0]["status"]["level"], 1);
+    assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
+    assert_eq!(denied(&server, "example.com").await.unwrap().1, 3599);
+}
+
+#[tokio::test]
+async fn a_success_after_the_rest_keeps_the_next_rest_short() {
+    for (between, level) in [("OK", 1), ("Error", 2)] {
+        let (server, _) = leased().await;
+        let report = async |result| {
+            let (code, answer) = server
+                .report(&CRAWLER, "x", &json!({"result": result}))
+                .await;
+            assert_eq!(code, 201, "{answer}");
+        };
+        report("RateLimited").await;
+        server.clock.advance(Duration::from_mins(3));
+        let deleted = async || server.cooldowns().await.is_empty().then_some(());
+        server.until("the end of the rest", deleted).await;
+        report(between).await;
+        report("RateLimited").await;
+        assert_eq!(server.cooldowns().await[0]["status"]["level"], level);
+    }
+}
