@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::endpoint::Scheme;
-use crate::lease_report::Traffic;
+use crate::lease_report::{LeaseBinding, Traffic};
 
 /// API group that lease-apiserver serves.
 pub const LEASE_GROUP: &str = "leases.crawl.example.com";
@@ -401,6 +401,20 @@ pub struct LeaseRenewalStatus {
     /// When the lease ends at the latest, if its proxy is being drained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<Time>,
+    /// The proxy that the lease has now. If this has changed, the holder must read the lease and its credentials again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binding: Option<LeaseBinding>,
+}
+
+impl ProxyLease {
+    /// The last proxy that the lease got; `None` if it has not had one.
+    pub fn binding(&self) -> Option<LeaseBinding> {
+        let status = self.status.as_ref()?;
+        Some(LeaseBinding {
+            proxy_uid: status.proxy.as_ref()?.uid.clone(),
+            token: status.last_token?,
+        })
+    }
 }
 
 #[cfg(test)]

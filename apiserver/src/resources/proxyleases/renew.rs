@@ -59,6 +59,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
                 expires_at,
                 remaining_seconds: i32::try_from(remaining.as_secs()).unwrap_or(i32::MAX),
                 drain_deadline: until_drained.map(|drain| api_time(status::add(now, drain))),
+                binding: lease.binding(),
             }),
             spec: body.spec,
             ..LeaseRenewal::default()

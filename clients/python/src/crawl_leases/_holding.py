@@ -307,19 +307,25 @@ class Holding:
             if not is_pending and not _has_ended(error) and asyncio.get_running_loop().time() < self._expires:
                 self._counts += counts
                 raise
-            async with self._changing:
-                if self._exit == used:
-                    log.info("lease %s has lost its proxy: %s", self._name, error)
-                    with self._without_exit():
-                        # Somebody else may have asked for another exit.
-                        if not is_pending or not await self._use_next_exit(await self._api.get(self._name)):
-                            await self._create_lease()
+            log.info("lease %s has lost its proxy: %s", self._name, error)
+            await self._leave_exit(used, keep_lease=is_pending)
+            return
+        if renewal.get("binding", used.binding) != used.binding:
+            await self._leave_exit(used, keep_lease=True)
             return
         self._expires = asyncio.get_running_loop().time() + renewal["remainingSeconds"]
         self._schedule(renewal["remainingSeconds"] * RENEW_AFTER)
         if renewal.get("drainDeadline"):
             log.info("the proxy of lease %s is being drained", self._name)
             await self.replace(used, {"result": "OK"})
+
+    async def _leave_exit(self, used: Exit, *, keep_lease: bool) -> None:
+        """The lease has ended, or somebody else has given it another exit."""
+        async with self._changing:
+            if self._exit == used:
+                with self._without_exit():
+                    if not keep_lease or not await self._use_next_exit(await self._api.get(self._name)):
+                        await self._create_lease()
 
     @contextmanager
     def _without_exit(self) -> Iterator[None]:

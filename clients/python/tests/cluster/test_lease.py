@@ -2,6 +2,7 @@
 
 import asyncio
 import multiprocessing
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -10,7 +11,7 @@ import pytest
 import requests
 from conftest import Leases, wait_for, wait_for_async
 
-from crawl_leases import ApiError, LeaseError, NoProxyAvailable, Proxy, alease, lease
+from crawl_leases import ApiError, LeaseError, NoProxyAvailable, Proxy, _background, alease, lease
 
 SHOP = "shop.example.com"
 
@@ -91,6 +92,15 @@ def test_a_lease_is_renewed(leases: Leases) -> None:
             return "renewedAt" in status
 
         wait_for("a renewal", renewed)
+
+
+def test_a_holder_follows_when_somebody_else_rotates_its_lease(leases: Leases, site: str) -> None:
+    with lease("eu", target=SHOP) as proxy:
+        first = proxy.exit_ip
+        (name,) = leases.all()
+        subprocess.run(["kubectl", "px", "lease", "rotate", name], check=True)
+        _background.submit(proxy._held()._renew(proxy.exit)).result()
+        assert visitor(proxy, site) == leases.all()[name]["exitIP"] != first
 
 
 def test_a_lease_that_ends_early_is_replaced(leases: Leases, site: str) -> None:

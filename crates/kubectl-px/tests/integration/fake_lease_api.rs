@@ -58,7 +58,7 @@ fn status(code: u16, reason: &str, message: &str) -> Response {
 }
 
 pub(crate) fn bound_status() -> Value {
-    json!({"phase": "Bound", "proxyURL": URL_WITHOUT_PASSWORD,
+    json!({"phase": "Bound", "proxyURL": URL_WITHOUT_PASSWORD, "lastToken": 1,
         "proxy": {"namespace": "crawlers", "name": "eu-1", "uid": "u"}})
 }
 
@@ -173,17 +173,19 @@ async fn renew(
     Json(mut renewal): Json<Value>,
 ) -> Response {
     assert_eq!(renewal["kind"], "LeaseRenewal");
-    let known = find(&api, &name).is_some();
+    let lease = find(&api, &name);
     let mut api = api.lock();
     api.renewals += 1;
     if let Some(code) = api.renewal_fails_with {
         return status(code, "Test", "set by the test");
     }
-    if !known {
+    let Some(lease) = lease else {
         return status(404, "NotFound", "no such lease");
-    }
-    renewal["status"] =
-        json!({"expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": api.ttl_seconds.max(1)});
+    };
+    renewal["status"] = json!({
+        "expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": api.ttl_seconds.max(1),
+        "binding": {"proxyUID": "u", "token": lease["status"]["lastToken"]},
+    });
     (StatusCode::CREATED, Json(renewal)).into_response()
 }
 

@@ -100,6 +100,25 @@ async fn the_lease_is_renewed_for_as_long_as_the_command_runs() {
 }
 
 #[tokio::test]
+async fn another_exit_gives_one_warning() {
+    let fake = FakeLeaseApi::start(Behaviour {
+        ttl_seconds: 2,
+        ..Behaviour::default()
+    })
+    .await;
+    let child = fake.hold(&["--pool", "eu", "--", "sleep", "600"]);
+    fake.wait_until("it is leased", |api| !api.leases.is_empty())
+        .await;
+    fake.api.lock().leases[0]["status"]["lastToken"] = 2.into();
+    let before = fake.api.lock().renewals;
+    fake.wait_until("it is renewed", |api| api.renewals >= before + 3)
+        .await;
+    send(&child, Signal::SIGTERM);
+    let stderr = finish(child).await.stderr;
+    assert_eq!(stderr.matches("has another exit").count(), 1, "{stderr}");
+}
+
+#[tokio::test]
 async fn a_lost_lease_ends_the_command_with_on_loss_terminate() {
     let fake = FakeLeaseApi::start(Behaviour {
         ttl_seconds: 2,

@@ -46,6 +46,7 @@ pub(super) async fn renew_until_lost(
     let name = lease.name();
     let mut remaining = initial_remaining(lease, clock);
     let mut drain_announced = false;
+    let mut binding = lease.typed.binding();
     loop {
         let expires = clock.elapsed().saturating_add(remaining);
         clock.sleep(renewal_delay(remaining)).await;
@@ -59,6 +60,13 @@ pub(super) async fn renew_until_lost(
         };
         let took = clock.elapsed().saturating_sub(sent);
         remaining = remaining_after(&status).saturating_sub(took);
+        if status.binding.is_some() && status.binding != binding {
+            binding = status.binding;
+            // Only a warning: the command may have rotated the lease itself, and then knows the new URL.
+            print_warning(&format!(
+                "lease {name} has another exit now, but HTTP_PROXY and HTTPS_PROXY of the command have the old one"
+            ));
+        }
         if let Some(deadline) = &status.drain_deadline
             && !drain_announced
         {
