@@ -24,7 +24,9 @@ use crate::error::{Error, is_connection_refused};
 use crate::session::Session;
 use crate::terminal::print_warning;
 
-const ATTEMPTS: u32 = 4;
+/// How long failed requests are repeated. A restart of lease-apiserver usually takes less.
+const RETRY_FOR: Duration = Duration::from_secs(30);
+const ATTEMPTS_BEFORE_WARNING: u32 = 3;
 const RETRY: BackoffPolicy = BackoffPolicy {
     base: Duration::from_millis(500),
     max: Duration::from_secs(5),
@@ -317,10 +319,14 @@ impl LeaseClient {
     }
 
     async fn retry<T>(&self, call: impl AsyncFn() -> Result<T, kube::Error>) -> Result<T, Error> {
+        let deadline = self.clock.elapsed() + RETRY_FOR + self.request_timeout.unwrap_or_default();
         let mut attempt = 1;
         loop {
             match Box::pin(self.with_timeout(call())).await {
-                Err(error) if attempt < ATTEMPTS && is_retryable(&error) => {
+                Err(error) if self.clock.elapsed() < deadline && is_retryable(&error) => {
+                    if attempt == ATTEMPTS_BEFORE_WARNING {
+                        print_warning(&format!("the request failed, retrying: {error}"));
+                    }
                     self.clock.sleep(RETRY.delay(attempt)).await;
                     attempt += 1;
                 },

@@ -81,14 +81,15 @@ async fn a_denial_ends_with_status_1_and_the_counts_on_standard_error() {
 #[tokio::test]
 async fn a_repeat_after_a_lost_answer_takes_one_slot() {
     let fake = FakeLeaseApi::start(Behaviour {
-        lose_create_answers: 2,
+        lose_create_answers: 4,
         ..Behaviour::default()
     })
     .await;
     let done = fake.create(&["--pool", "eu", "-o", "name"]).await;
     assert_eq!(done.code, Some(0), "{}", done.stderr);
     let api = fake.api.lock();
-    assert_eq!((api.creates.len(), api.leases.len()), (3, 1));
+    assert_eq!((api.creates.len(), api.leases.len()), (5, 1));
+    assert!(done.stderr.contains("retrying"), "{}", done.stderr);
     let ids: Vec<_> = api
         .creates
         .iter()

@@ -119,24 +119,19 @@ async fn another_exit_gives_one_warning() {
 }
 
 #[tokio::test]
-async fn a_lost_lease_ends_the_command_with_on_loss_terminate() {
+async fn a_lost_lease_terminates_the_command_and_the_status_is_not_0() {
     let fake = FakeLeaseApi::start(Behaviour {
         ttl_seconds: 2,
-        renewal_fails_with: Some(404),
         ..Behaviour::default()
     })
     .await;
-    let args = [
-        "--pool",
-        "eu",
-        "--on-loss=terminate",
-        "--",
-        "/bin/sh",
-        "-c",
-        "exec sleep 60",
-    ];
-    let done = finish(fake.hold(&args)).await;
-    assert_eq!(done.code, Some(143));
+    let started = fake.path("started");
+    let script = format!("trap 'exit 0' TERM; : >{started}; while :; do sleep 0.05; done");
+    let child = fake.hold(&["--pool", "eu", "--", "/bin/sh", "-c", &script]);
+    fake.wait_for_file("started").await;
+    fake.api.lock().leases.clear();
+    let done = finish(child).await;
+    assert_eq!(done.code, Some(1));
     assert!(
         done.stderr
             .contains("is lost, its proxy may be used by others"),
@@ -146,7 +141,7 @@ async fn a_lost_lease_ends_the_command_with_on_loss_terminate() {
 }
 
 #[tokio::test]
-async fn by_default_a_lost_lease_only_gives_a_warning() {
+async fn with_on_loss_warn_the_command_outlives_its_lease() {
     let fake = FakeLeaseApi::start(Behaviour {
         ttl_seconds: 2,
         renewal_fails_with: Some(404),
@@ -155,7 +150,15 @@ async fn by_default_a_lost_lease_only_gives_a_warning() {
     .await;
     let stop = fake.path("stop");
     let script = format!("until [ -e {stop} ]; do sleep 0.05; done; exit 5");
-    let child = fake.hold(&["--pool", "eu", "--", "/bin/sh", "-c", &script]);
+    let child = fake.hold(&[
+        "--pool",
+        "eu",
+        "--on-loss=warn",
+        "--",
+        "/bin/sh",
+        "-c",
+        &script,
+    ]);
     fake.wait_until("a renewal fails", |api| api.renewals >= 1)
         .await;
     std::fs::write(&stop, "").expect("written");

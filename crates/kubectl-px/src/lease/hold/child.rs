@@ -73,10 +73,13 @@ impl Child {
         loop {
             tokio::select! {
                 status = self.0.wait() => {
-                    return status.map(code_for_status).map_err(|source| Error::System {
+                    let code = status.map(code_for_status).map_err(|source| Error::System {
                         action: "cannot wait for the command",
                         source,
-                    });
+                    })?;
+                    // A command may exit with 0 after SIGTERM, although its work is not done.
+                    let was_terminated = is_lost && on_loss == OnLoss::Terminate;
+                    return Ok(code.max(was_terminated.into()));
                 },
                 signal = signals.next() => {
                     if !comes_from_terminal(signal) {

@@ -30,8 +30,8 @@ Examples:
   # Run a crawler with a proxy of pool eu
   kubectl px lease hold --pool eu -- python crawl.py
 
-  # Wait up to ten minutes for a proxy, and stop the crawler if it loses the lease
-  kubectl px lease hold --pool eu --target shop.example.com --wait 10m --on-loss=terminate -- ./crawl";
+  # Wait up to ten minutes for a proxy, and let the crawler go on if it loses the lease
+  kubectl px lease hold --pool eu --target shop.example.com --wait 10m --on-loss=warn -- ./crawl";
 
 /// Run a command with a leased proxy.
 ///
@@ -40,7 +40,8 @@ Examples:
 /// PROXY_LEASE_NAMESPACE. Signals are passed on to the command.
 ///
 /// The exit status is that of the command; 128+N if signal N ended it, 127 if it was not found, 126 if
-/// it cannot be run, and 1 if no proxy was leased.
+/// it cannot be run, and 1 if no proxy was leased. It is never 0 if the command was terminated because
+/// the lease was lost.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(mut_arg("wait", |wait| {
@@ -53,7 +54,7 @@ pub(crate) struct Hold {
     lease: LeaseFlags,
 
     /// What to do if the lease is lost.
-    #[arg(long, value_enum, value_name = "ACTION", default_value = "warn")]
+    #[arg(long, value_enum, value_name = "ACTION", default_value = "terminate")]
     on_loss: OnLoss,
 
     #[command(flatten)]
