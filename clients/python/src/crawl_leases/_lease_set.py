@@ -75,8 +75,15 @@ class LeaseSet:
 
     async def finish(self, use: Use, result: str) -> None:
         """The request has ended, and its answer came or did not."""
-        self._put_back(use.member)
-        await use.member.holding.count(result, use.exit)
+        if result == "OK":
+            self._put_back(use.member)
+            await use.member.holding.count(result, use.exit)
+            return
+        # The next request must wait, because the lease may get a new password or another exit.
+        try:
+            await use.member.holding.count(result, use.exit)
+        finally:
+            self._put_back(use.member)
 
     async def replace(self, use: Use, report: Mapping[str, Any]) -> None:
         """The request has ended, and the lease needs another exit."""

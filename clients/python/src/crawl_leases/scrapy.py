@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from urllib.parse import urlsplit
 
@@ -55,6 +56,7 @@ class LeaseMiddleware:
         self._requests_per_lease = settings.getint("CRAWL_LEASES_REQUESTS_PER_PROXY", 1)
         self._retry_times = settings.getint("CRAWL_LEASES_RETRY_TIMES", 5)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
+        self._network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
         self._results = dict.fromkeys(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403])), "Banned")
         limited = settings.getlist("CRAWL_LEASES_RATE_LIMITED_STATUS", [429])
         self._results |= dict.fromkeys(map(int, limited), "RateLimited")
@@ -91,6 +93,9 @@ class LeaseMiddleware:
         if request not in self._uses:
             return response
         leases, use = self._uses.pop(request)
+        if response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
+            _background.submit(leases.finish(use, "Error"))
+            return self._retry(request) or response
         try:
             if self._decompression is not None:
                 # If the body is broken, the status code decides.
@@ -111,12 +116,12 @@ class LeaseMiddleware:
         self._count(result)
         return self._retry(request) or response
 
-    def process_exception(self, request: "Request", exception: Exception) -> None:
-        """RetryMiddleware repeats the request."""
-        if request in self._uses:
-            leases, use = self._uses.pop(request)
-            result = "OK" if isinstance(exception, IgnoreRequest) else "Error"
-            _background.submit(leases.finish(use, result))
+    def process_exception(self, request: "Request", exception: Exception) -> "Request | None":
+        if request not in self._uses:
+            return None
+        leases, use = self._uses.pop(request)
+        _background.submit(leases.finish(use, "OK" if isinstance(exception, IgnoreRequest) else "Error"))
+        return self._retry(request) if isinstance(exception, self._network_errors) else None
 
     async def spider_closed(self) -> None:
         for leases in self._sets.values():
