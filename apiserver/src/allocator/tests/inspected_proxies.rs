@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crawl_api::lease::denial;
 
+use super::setting;
 use super::simulation::{Simulation, TTL, for_session, for_target};
 use crate::allocator::constraints::LeaseConstraints;
 use crate::allocator::cooldowns::{Cooldown, CooldownKey};
@@ -14,7 +15,8 @@ use crate::allocator::proxy_info::exit_id;
 use crate::allocator::sessions::{SessionExit, SessionRecord};
 use crate::allocator::testing::proxy;
 
-const PROXIES: usize = 20_000;
+/// `ALLOCATOR_PROXIES` sets another size of the busy pools.
+const PROXIES: usize = 5_000;
 const SHOP: Option<&str> = Some("shop.example");
 
 fn rest(simulation: &Simulation, exit: &Arc<str>, target: &str) {
@@ -65,17 +67,17 @@ fn remember(simulation: &Simulation, proxy_uid: &Arc<str>, exit: &Arc<str>) {
     });
 }
 
-/// Of each ten proxies, three rest for the shop, three are full, and three have the exits of sessions at the shop. The free ones
-/// come last.
-fn start_busy_pool() -> Simulation {
+/// Of each ten proxies, `resting` rest for the shop, `full` are full, and one is free. The others have the exits of sessions at
+/// the shop. The free ones come last.
+fn start_busy_pool(proxies: usize, resting: usize, full: usize) -> Simulation {
     let simulation = Simulation::new();
-    for number in 0..PROXIES {
+    for number in 0..proxies {
         let proxy = proxy(&number.to_string(), 1);
         let exit = exit_id(None, &proxy.uid);
-        match number * 10 / PROXIES {
-            0..3 => rest(&simulation, &exit, "shop.example"),
-            3..6 => fill(&simulation, &proxy.uid),
-            6..9 => remember(&simulation, &proxy.uid, &exit),
+        match number * 10 / proxies {
+            tenth if tenth < resting => rest(&simulation, &exit, "shop.example"),
+            tenth if tenth < resting + full => fill(&simulation, &proxy.uid),
+            ..9 => remember(&simulation, &proxy.uid, &exit),
             _ => {},
         }
         simulation.allocator.observe_proxy(proxy);
@@ -88,6 +90,8 @@ fn inspected(simulation: &mut Simulation, creates: &[LeaseConstraints]) -> usize
     let count = |simulation: &Simulation| simulation.allocator.0.lock().proxies.inspected;
     let before = count(simulation);
     for constraints in creates {
+        // Leases are paced while most exits rest.
+        simulation.clock.advance(Duration::from_secs(1));
         simulation.start_grant(constraints).unwrap().unwrap();
         simulation.settle();
     }
@@ -97,7 +101,7 @@ fn inspected(simulation: &mut Simulation, creates: &[LeaseConstraints]) -> usize
 #[test]
 fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
     let mut simulation = Simulation::new();
-    for number in 0..PROXIES / 10 {
+    for number in 0..PROXIES {
         let proxy = proxy(&number.to_string(), 1);
         rest(&simulation, &exit_id(None, &proxy.uid), "shop.example");
         simulation.allocator.observe_proxy(proxy);
@@ -106,12 +110,12 @@ fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
         for session in 0..100 {
             let lease = for_session(SHOP, &session.to_string());
             let denial = simulation.start_grant(&lease).unwrap().unwrap_err();
-            assert_eq!(denial.counts, [(denial::IN_COOLDOWN, PROXIES / 10)].into());
+            assert_eq!(denial.counts, [(denial::IN_COOLDOWN, PROXIES)].into());
         }
         simulation.clock.advance(Duration::from_secs(1));
     }
     let inspected = simulation.allocator.0.lock().proxies.inspected;
-    let expected = 3 * PROXIES / 10;
+    let expected = 3 * PROXIES;
     assert_eq!(
         inspected, expected,
         "the first choice, and one denial a second"
@@ -120,10 +124,17 @@ fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
 
 #[test]
 fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
-    let mut simulation = start_busy_pool();
+    let proxies = setting("ALLOCATOR_PROXIES", PROXIES);
+    for (resting, full) in [(9, 0), (0, 9), (0, 0), (3, 3)] {
+        println!("of {proxies} proxies, {resting} tenths rest and {full} tenths are full");
+        check_creates(start_busy_pool(proxies, resting, full), proxies);
+    }
+}
+
+fn check_creates(mut simulation: Simulation, proxies: usize) {
     let new_sessions = (0..100).map(|number| for_session(SHOP, &format!("new-{number}")));
     let known_sessions =
-        (0..100).map(|number| for_session(SHOP, &format!("uid-{}", PROXIES * 6 / 10 + number)));
+        (0..100).map(|number| for_session(SHOP, &format!("uid-{}", proxies * 6 / 10 + number)));
     for (name, creates) in [
         ("for the shop", vec![for_target(SHOP); 100]),
         (

@@ -11,3 +11,10 @@ mod random_operations;
 mod sessions;
 mod simulation;
 mod waiting;
+
+/// A number from an environment variable.
+fn setting<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str, default: T) -> T {
+    std::env::var_os(name).map_or(default, |value| {
+        value.to_str().unwrap().parse().expect("a number")
+    })
+}

@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::reference_model::{Lease, Model};
+use super::setting;
 use super::simulation::Simulation;
 use crate::allocator::constraints::Candidates;
 use crate::allocator::counts::Counts;
@@ -44,12 +45,6 @@ struct Driver {
     quotas: BTreeMap<&'static str, usize>,
     last_position: u32,
     last_proxy: u32,
-}
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var_os(name).map_or(default, |value| {
-        value.to_str().unwrap().parse().expect("a number")
-    })
 }
 
 #[test]
