@@ -17,11 +17,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::redb::backends::{FileBackend, InMemoryBackend};
 use ::redb::{BackendError, StorageBackend};
 use parking_lot::Mutex;
+use tokio::time::{Duration, Instant};
 
 use super::journal::Journal;
 
 /// Blocks are allocated in units of this many bytes.
 pub(super) const ALLOCATION_UNIT: u64 = 1 << 20;
+
+/// Each create needs the capacity, and reading it takes two system calls.
+const CAPACITY_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Suffixes of the other files of a database.
 const RESERVE: &str = ".reserve";
@@ -257,6 +261,8 @@ impl StorageBackend for MemoryBackend {
 pub(super) struct DiskSpace {
     disk: Arc<dyn Disk>,
     reserve: u64,
+    /// The last result of [`Self::capacity_bytes`], and its time.
+    capacity: Mutex<Option<(u64, Instant)>>,
     /// Units whose blocks are allocated.
     allocated: Mutex<BTreeSet<u64>>,
     /// The disk is full: there is no reserve, and blocks are not allocated before writes.
@@ -273,6 +279,7 @@ impl DiskSpace {
         Self {
             disk,
             reserve,
+            capacity: Mutex::default(),
             allocated: Mutex::default(),
             full: AtomicBool::new(true),
             almost_full: AtomicBool::new(false),
@@ -286,8 +293,15 @@ impl DiskSpace {
 
     /// About how many bytes the database can use. The reserve counts as free.
     pub(super) fn capacity_bytes(&self) -> u64 {
+        if let Some((bytes, read_at)) = *self.capacity.lock()
+            && read_at.elapsed() < CAPACITY_CACHE_TTL
+        {
+            return bytes;
+        }
         let free = self.disk.free_bytes().saturating_add(self.reserve);
-        self.used_bytes().saturating_add(free)
+        let bytes = self.used_bytes().saturating_add(free);
+        *self.capacity.lock() = Some((bytes, Instant::now()));
+        bytes
     }
 
     /// Whether the disk became almost full since the last call.
