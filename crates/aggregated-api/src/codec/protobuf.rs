@@ -16,6 +16,8 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use super::negotiate::MetaVersion;
+
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 pub(crate) const STREAM_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 /// Magic bytes before each message.
@@ -37,14 +39,12 @@ pub(crate) fn encode(value: &Value) -> Result<Bytes, serde_json::Error> {
             return Err(serde_json::Error::custom(why));
         },
     };
-    let envelope = Unknown {
-        type_meta: Some(TypeMeta {
-            api_version: type_of("apiVersion"),
-            kind,
-        }),
-        raw,
-    };
-    Ok([MAGIC, &envelope.encode_to_vec()].concat().into())
+    Ok(envelope(type_of("apiVersion"), kind, raw).into())
+}
+
+fn envelope(api_version: String, kind: String, raw: Vec<u8>) -> Vec<u8> {
+    let type_meta = Some(TypeMeta { api_version, kind });
+    [MAGIC, &Unknown { type_meta, raw }.encode_to_vec()].concat()
 }
 
 /// Encodes a watch event, preceded by its length.
@@ -52,11 +52,31 @@ pub(crate) fn encode(value: &Value) -> Result<Bytes, serde_json::Error> {
 /// # Errors
 /// As of [`encode`].
 pub(crate) fn encode_event(kind: &str, object: &Value) -> Result<Bytes, serde_json::Error> {
+    event_frame(kind, encode(object)?.into())
+}
+
+/// Encodes a watch event with the metadata of an object in JSON. kube-controller-manager gets one for every write, so this
+/// skips the rest of the object.
+///
+/// # Errors
+/// The metadata is invalid.
+pub(crate) fn encode_metadata_event(
+    kind: &str,
+    version: MetaVersion,
+    object: &[u8],
+) -> Result<Bytes, serde_json::Error> {
+    let raw = serde_json::from_slice::<PartialObjectMetadata>(object)?.encode_to_vec();
+    let api_version = version.api_version().to_owned();
+    event_frame(
+        kind,
+        envelope(api_version, "PartialObjectMetadata".to_owned(), raw),
+    )
+}
+
+fn event_frame(kind: &str, raw: Vec<u8>) -> Result<Bytes, serde_json::Error> {
     let event = WatchEvent {
         kind: kind.to_owned(),
-        object: Some(RawExtension {
-            raw: encode(object)?.into(),
-        }),
+        object: Some(RawExtension { raw }),
     };
     let length = u32::try_from(event.encoded_len()).map_err(serde_json::Error::custom)?;
     let mut frame = BytesMut::with_capacity(event.encoded_len() + 4);
@@ -383,7 +403,9 @@ mod tests {
     #[test]
     fn events_are_preceded_by_their_length() {
         let theirs = BASE64_STANDARD.decode(EVENT).unwrap();
-        let ours = encode_event("BOOKMARK", &bookmark()).unwrap();
+        let json = bookmark().to_string();
+        let ours = encode_metadata_event("BOOKMARK", MetaVersion::V1, json.as_bytes()).unwrap();
+        assert_eq!(ours, encode_event("BOOKMARK", &bookmark()).unwrap());
         let opened = [ours.as_ref(), theirs.as_slice()].map(|frame| {
             let (length, event) = frame.split_at(4);
             let length = u32::from_be_bytes(length.try_into().unwrap());

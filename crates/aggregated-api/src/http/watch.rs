@@ -105,9 +105,7 @@ impl EventEncoder {
             View::Metadata(MetaVersion::V1) if self.representation.format == Format::Json => {
                 self.add_json(event, entry.metadata_body());
             },
-            View::Metadata(version) => {
-                self.add_metadata(event, &partial_metadata(&entry.value(), version))?;
-            },
+            View::Metadata(version) => self.add_metadata(event, version, &entry.body)?,
             View::Whole => {
                 let entry = self.resource.convert_cached(entry)?;
                 self.add_json(event, &entry.body);
@@ -137,7 +135,7 @@ impl EventEncoder {
         match self.representation.view {
             View::Whole => self.add_line(&json!({"type": "BOOKMARK", "object": object})),
             View::Metadata(version) => {
-                self.add_metadata("BOOKMARK", &partial_metadata(&object, version))?;
+                self.add_metadata("BOOKMARK", version, object.to_string().as_bytes())?;
             },
             View::Table(version) => self.add_table(version, "BOOKMARK", object, revision),
         }
@@ -156,14 +154,21 @@ impl EventEncoder {
         }
     }
 
-    fn add_metadata(&mut self, event: &str, metadata: &Value) -> Result<(), ApiError> {
-        if self.representation.format != Format::Protobuf {
-            self.add_line(&json!({"type": event, "object": metadata}));
-            return Ok(());
+    /// `object` is JSON.
+    fn add_metadata(
+        &mut self,
+        event: &str,
+        version: MetaVersion,
+        object: &[u8],
+    ) -> Result<(), ApiError> {
+        let invalid = |e| ApiError::internal("the metadata cannot be encoded", e);
+        if self.representation.format == Format::Protobuf {
+            let event = protobuf::encode_metadata_event(event, version, object).map_err(invalid)?;
+            self.chunk.extend_from_slice(&event);
+        } else {
+            let object = serde_json::from_slice(object).map_err(invalid)?;
+            self.add_line(&json!({"type": event, "object": partial_metadata(&object, version)}));
         }
-        let event = protobuf::encode_event(event, metadata)
-            .map_err(|e| ApiError::internal("the metadata cannot be encoded", e))?;
-        self.chunk.extend_from_slice(&event);
         Ok(())
     }
 
