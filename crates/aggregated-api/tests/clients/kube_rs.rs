@@ -136,7 +136,7 @@ where
             while enabled.wait_for(|enabled| *enabled).await.is_ok() {
                 tokio::select! {
                     biased;
-                    _ = enabled.changed() => {},
+                    changed = enabled.changed() => if changed.is_err() { return },
                     event = events.next() => match event.expect("a watcher never ends") {
                         Ok(event) => recorded.lock().record(&event),
                         Err(error) => recorded.lock().record_error(&error),
