@@ -22,6 +22,7 @@ CORES = os.cpu_count() or 1
 JOBS = int(os.environ.get("TEST_JOBS", CORES + 1))
 LONGEST = {
     "-p proxy-operator --test integration",
+    "-p proxy-operator --test integration python_client",
     "-p lease-apiserver --test integration",
     "-p aggregated-api --test clients",
 }

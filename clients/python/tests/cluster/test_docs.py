@@ -50,7 +50,9 @@ def test_a_code_block_works(heading: str, language: str, text: str, leases: Leas
         shutil.copytree(GO_EXAMPLE, tmp_path, dirs_exist_ok=True)
         for file in tmp_path.glob("*.go"):
             file.write_text(in_test(file.read_text()))
-        subprocess.run(["go", "build", "-o", "crawler", "."], cwd=tmp_path, check=True, timeout=600)
+        # With the flags of the other Go builds, the standard library is compiled only once.
+        build = ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", "crawler", "."]
+        subprocess.run(build, cwd=tmp_path, env={**os.environ, "CGO_ENABLED": "0"}, check=True, timeout=600)
         command = ["./crawler"]
     elif language == "python":
         command = [sys.executable, "-c", in_test(text)]
