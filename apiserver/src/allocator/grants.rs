@@ -245,7 +245,7 @@ impl State {
 
     /// The store has the lease. Its conditions are outdated if the proxy changed while the write was pending.
     pub(super) fn confirm_lease(&mut self, id: ProxyId, key: &LeaseKey) {
-        self.leases.update(&key.uid, |lease| lease.committed = true);
+        self.leases.set_committed(&key.uid);
         let proxy = self.proxies.get(id);
         if proxy.is_some_and(|proxy| proxy.disposition != LeaseDisposition::Keep) {
             self.work.conditions.insert(id);

@@ -145,6 +145,15 @@ impl LeaseIndex {
         }
     }
 
+    /// The store has the lease, so it can expire.
+    pub(super) fn set_committed(&mut self, uid: &str) {
+        if let Some(lease) = self.leases.get_mut(uid) {
+            lease.committed = true;
+            self.ends
+                .insert((lease.ends_at(), Arc::clone(&lease.key.uid)));
+        }
+    }
+
     /// The lease of an earlier create that `new` repeats: it has the same uid, name or request.
     pub(super) fn find_duplicate(&self, new: &NewLease) -> Option<&TrackedLease> {
         let uids = [
