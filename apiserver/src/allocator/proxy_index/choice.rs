@@ -118,12 +118,7 @@ impl ProxyIndex {
                 break;
             }
             found.inspected += 1;
-            let Some(proxy) = self
-                .proxies
-                .get(&sorted.proxy)
-                .filter(|proxy| can_take(proxy))
-            else {
-                found.skipped += 1;
+            let Some(proxy) = self.proxies.get(&sorted.proxy) else {
                 continue;
             };
             let rank = Rank {
@@ -131,7 +126,14 @@ impl ProxyIndex {
                 last_release: proxy.last_release(target),
                 ..sorted
             };
-            best = Some(best.map_or(rank, |best| best.min(rank)));
+            // The rank is compared first, because `can_take` costs much more.
+            if best.is_none_or(|best| rank < best) {
+                if !can_take(proxy) {
+                    found.skipped += 1;
+                    continue;
+                }
+                best = Some(rank);
+            }
             if rank.sessions > 0 {
                 found.skipped += 1;
                 continue;
