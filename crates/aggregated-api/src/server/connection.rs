@@ -29,6 +29,7 @@ use tower::{Service, ServiceExt};
 
 use super::{
     activity::{Activity, TrackedBody},
+    buffered_io::BufferedIo,
     limits::Limits,
     response_timer::{ResponseTimer, StreamExecutor},
     tls::ServingTls,
@@ -89,7 +90,7 @@ impl ConnectionContext {
             },
         };
         if let Err(err) = ended {
-            tracing::debug!(error = %chain(&err), %address, "connection ended");
+            tracing::debug!(error = %chain(&*err), %address, "connection ended");
         }
     }
 
@@ -103,7 +104,7 @@ impl ConnectionContext {
         stream: TlsStream<TcpStream>,
         address: SocketAddr,
         service: S,
-    ) -> hyper::Result<()>
+    ) -> Result<(), BoxError>
     where
         S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible>,
         S: Clone + Send + 'static,
@@ -152,16 +153,18 @@ impl ConnectionContext {
                 }
             })
         };
-        let io = TokioIo::new(stream);
         if is_h2 {
-            let connection = self.http2().serve_connection(io, service);
-            self.drive(connection, &activity, http2::Connection::graceful_shutdown)
-                .await
+            let io = BufferedIo::new(stream);
+            let connection = self
+                .http2()
+                .serve_connection(TokioIo::new(io.clone()), service);
+            let served = self.drive(connection, &activity, http2::Connection::graceful_shutdown);
+            Ok(io.flush_while(served).await??)
         } else {
-            let connection = self.http1().serve_connection(io, service);
+            let connection = self.http1().serve_connection(TokioIo::new(stream), service);
             let begin_shutdown = http1::Connection::graceful_shutdown;
             tokio::select! {
-                ended = self.drive(connection, &activity, begin_shutdown) => ended,
+                ended = self.drive(connection, &activity, begin_shutdown) => Ok(ended?),
                 () = connection_timer.timed_out() => Ok(()),
             }
         }

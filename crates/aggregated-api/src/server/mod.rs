@@ -1,6 +1,7 @@
 //! [`Server`] runs an API server on a cluster. [`serve`] runs only its TLS port, for any [`tower::Service`].
 
 mod activity;
+mod buffered_io;
 mod connection;
 #[cfg(test)]
 mod forwarding_tests;
