@@ -1,6 +1,5 @@
 //! Routes requests: to the handlers of API objects, or to health, metrics, version, discovery and OpenAPI.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -44,9 +43,8 @@ pub(super) struct Router {
     pub(super) clock: Arc<dyn Clock>,
 }
 
-/// The kinds by group, version and plural name.
-#[derive(Default)]
-pub(super) struct Kinds(HashMap<(String, String, String), RegisteredKind>);
+/// All kinds in all versions.
+pub(super) struct Kinds(Vec<RegisteredKind>);
 
 /// A kind in one version, with its description for discovery.
 pub(super) struct RegisteredKind {
@@ -56,24 +54,16 @@ pub(super) struct RegisteredKind {
 
 impl Kinds {
     pub(super) fn new(kinds: impl IntoIterator<Item = RegisteredKind>) -> Self {
-        let by_name = kinds.into_iter().map(|served| {
-            let info = served.kind.info();
-            let resource = info.resource.clone();
-            let name = (resource.group, info.version.clone(), resource.resource);
-            (name, served)
-        });
-        Self(by_name.collect())
+        Self(kinds.into_iter().collect())
     }
 
     pub(super) fn get(&self, request: &ResourceRequest) -> Option<&RegisteredKind> {
-        let ResourceRequest {
-            group,
-            version,
-            resource,
-            ..
-        } = request;
-        self.0
-            .get(&(group.clone(), version.clone(), resource.clone()))
+        self.0.iter().find(|served| {
+            let info = served.kind.info();
+            info.resource.resource == request.resource
+                && info.resource.group == request.group
+                && info.version == request.version
+        })
     }
 }
 

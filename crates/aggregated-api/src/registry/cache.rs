@@ -112,7 +112,7 @@ impl StoreCache {
                     return;
                 };
                 let result = match batch {
-                    Ok(batch) => cache.apply(batch).map_err(|e| e.to_string()),
+                    Ok(batch) => cache.apply(&batch).map_err(|e| e.to_string()),
                     Err(error) => Err(error.to_string()),
                 };
                 if let Err(message) = result {
@@ -183,13 +183,14 @@ impl StoreCache {
         Arc::clone(kind)
     }
 
-    fn apply(&self, batch: Batch) -> Result<(), EntryError> {
-        let mut by_kind: HashMap<String, Vec<Arc<Change>>> = HashMap::new();
+    fn apply(&self, batch: &Batch) -> Result<(), EntryError> {
+        let mut by_kind: HashMap<&str, Vec<Arc<Change>>> = HashMap::new();
         // The objects after earlier events of this batch. The caches of the kinds do not have them yet.
-        let mut latest: HashMap<Arc<str>, Option<Arc<Entry>>> = HashMap::new();
-        for event in batch.events {
+        let mut latest: HashMap<&str, Option<Arc<Entry>>> =
+            HashMap::with_capacity(batch.events.len());
+        for event in &batch.events {
             let prefix = kind_prefix(&event.key);
-            let previous = latest.get(&event.key).cloned().unwrap_or_else(|| {
+            let previous = latest.get(&*event.key).cloned().unwrap_or_else(|| {
                 let kinds = self.kinds.read();
                 kinds.get(prefix).and_then(|kind| kind.get(&event.key))
             });
@@ -216,8 +217,8 @@ impl StoreCache {
                 entry,
                 previous,
             });
-            by_kind.entry(prefix.to_owned()).or_default().push(change);
-            latest.insert(event.key, current);
+            by_kind.entry(prefix).or_default().push(change);
+            latest.insert(&event.key, current);
         }
         for prefix in by_kind.keys() {
             drop(self.kind(prefix));
@@ -229,7 +230,7 @@ impl StoreCache {
             .map(|(prefix, kind)| (prefix.clone(), Arc::clone(kind)))
             .collect();
         for (prefix, kind) in kinds {
-            kind.apply(batch.revision, by_kind.remove(&prefix).unwrap_or_default());
+            kind.apply(batch.revision, by_kind.remove(&*prefix).unwrap_or_default());
         }
         self.revision.send_replace(batch.revision);
         Ok(())

@@ -223,7 +223,9 @@ pub(crate) fn encode(
     object: &mut (impl kube::Resource + Serialize),
 ) -> Result<Bytes, serde_json::Error> {
     object.meta_mut().resource_version = None;
-    serde_json::to_vec(object).map(Bytes::from)
+    let mut json = Vec::with_capacity(1024);
+    serde_json::to_writer(&mut json, object)?;
+    Ok(json.into())
 }
 
 /// Position behind `"metadata":{`.

@@ -141,18 +141,16 @@ impl ResourceInfo {
 
     /// Key prefix of this kind in the store, with a final slash.
     pub(crate) fn prefix(&self) -> String {
-        format!(
-            "{}{}/{}/",
-            SERVED_PREFIX, self.resource.group, self.resource.resource
-        )
+        let GroupResource { group, resource } = &self.resource;
+        [SERVED_PREFIX, group, "/", resource, "/"].concat()
     }
 
     /// Store key of one object.
     pub(crate) fn key(&self, namespace: &str, name: &str) -> String {
         if self.namespaced {
-            format!("{}{namespace}/{name}", self.prefix())
+            [&self.prefix(), namespace, "/", name].concat()
         } else {
-            format!("{}{name}", self.prefix())
+            self.prefix() + name
         }
     }
 }

@@ -236,12 +236,11 @@ impl Schema {
     }
 
     fn default_object(&self, object: &mut Map<String, Value>) {
+        object.retain(|name, value| {
+            let keeps_null = |schema: &Self| schema.nullable && self.required.contains(name);
+            !value.is_null() || self.properties.get(name).is_none_or(keeps_null)
+        });
         for (name, schema) in &self.properties {
-            let drop_null = object.get(name).is_some_and(Value::is_null)
-                && !(schema.nullable && self.required.contains(name));
-            if drop_null {
-                object.remove(name);
-            }
             if let Some(default) = &schema.default
                 && !object.contains_key(name)
             {
@@ -394,7 +393,7 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() {
         name.to_owned()
     } else {
-        format!("{path}.{name}")
+        [path, name].join(".")
     }
 }
 

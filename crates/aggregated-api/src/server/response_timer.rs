@@ -64,6 +64,7 @@ where
         let stream = STREAM_TIMER.scope(Arc::clone(&timer), stream);
         self.0.execute(async move {
             tokio::select! {
+                biased;
                 () = stream => {},
                 () = timer.timed_out() => {},
             }

@@ -119,12 +119,12 @@ impl Journal {
         let end = entry_end(self.end, body.len()).ok_or(io::ErrorKind::StorageFull)?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
         let checksum = self.checksum(length, before, body);
-        let mut header = Vec::new();
-        header.put_u32(checksum);
-        header.put_u32(length);
-        header.put_u64(before);
-        self.file.write(self.end, &header)?;
-        self.file.write(self.end + HEADER_BYTES, body)?;
+        let mut bytes = Vec::new();
+        bytes.put_u32(checksum);
+        bytes.put_u32(length);
+        bytes.put_u64(before);
+        bytes.put_slice(body);
+        self.file.write(self.end, &bytes)?;
         if let Err(err) = self.file.sync_data() {
             // The caller stores the transactions elsewhere, so they must not be read from here, too.
             self.file.write(self.end, &[0; 16])?;
