@@ -24,6 +24,9 @@ pub mod transform;
 
 pub use crate::schema::resource_info::SERVED_PREFIX;
 
+/// Keys with this prefix need no history. Watches, and lists of earlier revisions, may leave them out.
+pub const INTERNAL_PREFIX: &str = "/internal/";
+
 /// Number of a committed transaction. 0 means that there is none.
 pub type Revision = u64;
 

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::tables::{
     CURRENT, Header, LOG, META, META_COMPACTED, META_REVISION, REVISION_TIMES, UNDO, decode_record,
-    failure, log_keys,
+    failure, has_history, log_keys,
 };
 use crate::store::{Batch, Error, Event, Listing, Record, Revision, RevisionTime};
 
@@ -181,8 +181,8 @@ impl Page<'_> {
                 }
                 next_current = current.next().transpose().map_err(failure)?;
             }
-            // A key that was created later did not exist at that revision.
-            if let Some(record) = record.filter(|record| record.create_revision <= at) {
+            // If the record is newer, its key did not exist at that revision, or has no history.
+            if let Some(record) = record.filter(|record| record.mod_revision <= at) {
                 if records.len() == self.limit {
                     return Ok((records, true));
                 }
@@ -219,7 +219,7 @@ pub(super) fn events(
         }
         for key in log_keys(keys.value()) {
             let key = key?;
-            if !key.starts_with(prefix) {
+            if !key.starts_with(prefix) || !has_history(key) {
                 continue;
             }
             let replaced = undo.get((key, revision)).map_err(failure)?;

@@ -2,8 +2,8 @@
 //!
 //! `current` has the latest record of each key. A change writes the record that it replaces to `undo`, under the key
 //! and the revision of the change, and the changed keys to `log`. Creating a key writes no undo entry. The state of a
-//! key at a revision R is its first undo entry after R, or otherwise its current record. If that record was created
-//! after R, the key did not exist.
+//! key at a revision R is its first undo entry after R, or otherwise its current record. If that record was written
+//! after R, the key did not exist. Internal keys have no undo entries.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use ::redb::TableDefinition;
 use bytes::Bytes;
 
-use crate::store::{Error, Record, Revision};
+use crate::store::{Error, INTERNAL_PREFIX, Record, Revision};
 
 /// Latest record of each key: [`HEADER`] bytes, then the value.
 pub(super) const CURRENT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("current");
@@ -61,6 +61,11 @@ impl Header {
             version: number(16)?,
         })
     }
+}
+
+/// Whether changes of a key are written to `undo`. Each entry changes another page, which a commit must write.
+pub(super) fn has_history(key: &str) -> bool {
+    !key.starts_with(INTERNAL_PREFIX)
 }
 
 /// Writes a record into `out`, which is cleared first.

@@ -10,7 +10,7 @@ mod opening;
 use std::sync::Arc;
 
 use ::redb::{ReadableDatabase, ReadableTableMetadata};
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 
 use super::tables::{LOG, UNDO, failure};
 use super::{OpenProgress, Options, RedbStore};
@@ -89,4 +89,28 @@ async fn a_full_queue_refuses_transactions() {
         outcome.await.unwrap();
     }
     store.txn(Vec::new(), op()).await.unwrap();
+}
+
+#[tokio::test]
+async fn internal_keys_have_no_history() {
+    let options = Options {
+        window_bytes: 0,
+        ..Options::default()
+    };
+    let store = RedbStore::in_memory(options).unwrap();
+    for value in ["old", "new"] {
+        let ops = ["/internal/a", "/other"].map(|key| Op::Put(key.into(), value.into()));
+        store.txn(Vec::new(), ops.into()).await.unwrap();
+    }
+    let latest = store.get("/internal/a").await.unwrap().unwrap();
+    assert_eq!((latest.version, latest.value), (2, "new".into()));
+    let past = store.list("", Some(1), None, None).await.unwrap().records;
+    let past: Vec<_> = past
+        .iter()
+        .map(|record| (&*record.key, record.version))
+        .collect();
+    assert_eq!(past, [("/other", 1)]);
+    let events = store.watch("", 0).next().await.unwrap().unwrap().events;
+    let keys: Vec<_> = events.iter().map(|event| &*event.key).collect();
+    assert_eq!(keys, ["/other", "/other"]);
 }

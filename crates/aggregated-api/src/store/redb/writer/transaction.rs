@@ -6,7 +6,7 @@ use ::redb::{Table, WriteTransaction};
 
 use crate::store::redb::history::header;
 use crate::store::redb::tables::{
-    CURRENT, Header, LOG, UNDO, decode_record, encode_record, failure, push_log_key,
+    CURRENT, Header, LOG, UNDO, decode_record, encode_record, failure, has_history, push_log_key,
 };
 use crate::store::{Compare, Error, Event, Op, Outcome, Record, Revision};
 
@@ -99,15 +99,9 @@ impl<'txn, 'buffers> Tables<'txn, 'buffers> {
             .current
             .insert(&**key, self.buffers.record.as_slice())
             .map_err(failure)?;
-        let previous = match replaced {
-            Some(replaced) => {
-                self.undo
-                    .insert((&**key, revision), replaced.value())
-                    .map_err(failure)?;
-                Some(decode_record(key, replaced.value())?)
-            },
-            None => None,
-        };
+        let previous = replaced
+            .map(|replaced| add_to_history(&mut self.undo, key, revision, replaced.value()))
+            .transpose()?;
         let Header {
             create_revision,
             mod_revision,
@@ -133,10 +127,7 @@ impl<'txn, 'buffers> Tables<'txn, 'buffers> {
         let Some(replaced) = self.current.remove(&**key).map_err(failure)? else {
             return Ok(None);
         };
-        self.undo
-            .insert((&**key, revision), replaced.value())
-            .map_err(failure)?;
-        let previous = decode_record(key, replaced.value())?;
+        let previous = add_to_history(&mut self.undo, key, revision, replaced.value())?;
         Ok(Some(Event {
             revision,
             key: Arc::clone(key),
@@ -144,4 +135,17 @@ impl<'txn, 'buffers> Tables<'txn, 'buffers> {
             previous: Some(previous),
         }))
     }
+}
+
+/// Keeps the record that a change replaced, if its key has a history. Returns the record.
+fn add_to_history(
+    undo: &mut Table<'_, (&'static str, u64), &'static [u8]>,
+    key: &Arc<str>,
+    revision: Revision,
+    replaced: &[u8],
+) -> Result<Record, Error> {
+    if has_history(key) {
+        undo.insert((&**key, revision), replaced).map_err(failure)?;
+    }
+    decode_record(key, replaced)
 }
