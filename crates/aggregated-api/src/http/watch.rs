@@ -9,6 +9,7 @@ use http::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use runtime_kit::clock::Clock;
 use serde_json::{Value, json};
+use tokio::time::{Duration, Instant, sleep_until};
 
 use crate::codec::decode::Format;
 use crate::codec::negotiate::{MetaVersion, Representation, View};
@@ -25,6 +26,10 @@ use crate::store::Revision;
 /// memory.
 const CHUNK: usize = 16 * 1024;
 
+/// Pause of a watch that has sent all events, so that a busy watch sends fewer and larger chunks. kube-apiserver forwards each
+/// chunk with a write of its own.
+const CHUNK_INTERVAL: Duration = Duration::from_millis(10);
+
 /// A stream of the watcher's events.
 pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body> {
     let content_type = match encoder.representation.format {
@@ -32,13 +37,18 @@ pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body
         Format::Json | Format::Yaml => "application/json",
     };
     let chunks = futures::stream::unfold(
-        (watcher, encoder),
-        |(mut watcher, mut encoder)| async move {
+        (watcher, encoder, None),
+        |(mut watcher, mut encoder, pause_end)| async move {
+            if let Some(end) = pause_end {
+                sleep_until(end).await;
+            }
             if !encoder.failed {
                 watcher.next(&mut |event| encoder.add(&event)).await;
             }
             let chunk = std::mem::take(&mut encoder.chunk).freeze();
-            (!chunk.is_empty()).then(|| (Ok::<_, Infallible>(chunk), (watcher, encoder)))
+            let pauses = watcher.is_up_to_date();
+            let pause_end = pauses.then(|| Instant::now() + CHUNK_INTERVAL);
+            (!chunk.is_empty()).then(|| (Ok::<_, Infallible>(chunk), (watcher, encoder, pause_end)))
         },
     );
     let mut response = Response::new(Body::from_stream(chunks));

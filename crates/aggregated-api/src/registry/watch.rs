@@ -174,6 +174,13 @@ impl Watcher {
         }
     }
 
+    /// Whether the watch goes on, and has no events to send now.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        let next = self.resource.kind_cache().changes_after(self.sent, 1);
+        let has_started = self.initial.is_none() && !self.initial_bookmark;
+        has_started && !self.ended && next.is_ok_and(|next| next.changes.is_empty())
+    }
+
     fn fail(&mut self, error: &ApiError, send: &mut impl FnMut(WatchEvent<'_>) -> bool) {
         self.ended = true;
         send(WatchEvent::Error(error));
