@@ -4,14 +4,16 @@
 //! the history of their kind and have no queues.
 
 use std::collections::HashMap;
-use std::panic::resume_unwind;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
@@ -145,23 +147,12 @@ impl StoreCache {
         }
     }
 
-    /// Runs a write in a task of its own, so that it continues when its request is cancelled.
+    /// Runs a write. If its request is cancelled, it continues in a task of its own.
     pub(super) async fn run_write<T: Send + 'static>(
         &self,
-        write: impl Future<Output = Result<T, ApiError>> + Send + 'static,
-    ) -> Result<T, ApiError> {
-        let mut write = Box::pin(write);
-        // The store orders transactions by their first polls, and tasks may start in any order.
-        if let Poll::Ready(result) = futures::poll!(&mut write) {
-            return result;
-        }
-        match self.writes.spawn(write).await {
-            Ok(result) => result,
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => resume_unwind(panic),
-                Err(_) => Err(ApiError::service_unavailable("the server is shutting down")),
-            },
-        }
+        write: impl Future<Output = T> + Send + 'static,
+    ) -> T {
+        SpawnOnDrop(Some(Box::pin(self.writes.track_future(write)))).await
     }
 
     /// Waits until all writes have ended, also those of cancelled requests. No write may start after this.
@@ -279,6 +270,33 @@ impl StoreCache {
         }
         let current = *self.revision.borrow();
         Err(ApiError::resource_version_too_large(revision, current))
+    }
+}
+
+/// A future that is spawned if it is dropped before its end.
+struct SpawnOnDrop<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+impl<T: Send + 'static> Future for SpawnOnDrop<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        // It is taken, so that it is not spawned after a panic.
+        let Some(mut future) = self.0.take() else {
+            return Poll::Pending;
+        };
+        let polled = future.as_mut().poll(cx);
+        self.0 = polled.is_pending().then_some(future);
+        polled
+    }
+}
+
+impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
+    fn drop(&mut self) {
+        if let Some(future) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            drop(runtime.spawn(future));
+        }
     }
 }
 
