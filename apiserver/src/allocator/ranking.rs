@@ -97,10 +97,13 @@ impl RankedProxies {
             .by_scheme
             .iter()
             .zip(schemes.flags())
-            .filter(|(_, is_included)| *is_included)
+            .filter(|(ranks, is_included)| *is_included && !ranks.is_empty())
             .map(|(ranks, _)| ranks.iter().copied().peekable())
             .collect();
         std::iter::from_fn(move || {
+            if let [only] = &mut *sorted {
+                return only.next();
+            }
             sorted
                 .iter_mut()
                 .filter_map(|ranks| ranks.peek().copied().map(|rank| (rank, ranks)))

@@ -22,6 +22,9 @@ pub(super) fn of(spec: &ProxyLeaseSpec) -> Option<String> {
 /// ASCII.
 pub(super) fn registrable(text: &str) -> Result<String, Error> {
     let text = text.trim();
+    if is_normal_host_name(text) {
+        return Ok(psl::domain_str(text).unwrap_or(text).to_owned());
+    }
     let url = if text.contains("://") {
         Url::parse(text)
     } else if text.contains(['/', '?', '#', '\\']) {
@@ -50,6 +53,16 @@ pub(super) fn registrable(text: &str) -> Result<String, Error> {
     }
 }
 
+/// Whether the parser of URLs would return this host name unchanged. That is true for most targets, and faster to check.
+fn is_normal_host_name(name: &str) -> bool {
+    let last_label = name.rsplit('.').next().unwrap_or_default();
+    // If the last label is a number, the name is an IP address.
+    last_label.starts_with(|c: char| c.is_ascii_lowercase())
+        && !name.contains(|c: char| c.is_ascii_uppercase())
+        && !name.contains("xn--")
+        && is_host_name(name)
+}
+
 fn is_host_name(name: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     name.len() <= 253
@@ -64,6 +77,13 @@ fn is_host_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_host_name_has_the_same_domain_as_its_url(name in "(xn--|0x|[aB1_.-]|[.]com){1,8}") {
+            assert_eq!(registrable(&name), registrable(&format!("http://{name}")));
+        }
+    }
 
     #[test]
     fn hosts_and_urls_are_reduced_to_their_registrable_domain() {
