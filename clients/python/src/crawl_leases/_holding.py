@@ -184,8 +184,8 @@ class Holding:
             self._changer = asyncio.current_task()
             if used == self._exit:
                 await self._replace(used, {**report, "then": "Replace"})
-            elif used != self._replaced:
-                # It was replaced for another reason.
+            elif used != self._replaced or "retryAfterSeconds" in report:
+                # It was replaced for another reason, or this report may extend its rest.
                 with suppress(ApiError):
                     await self._api.report(self._name, report)
             return self.exit
@@ -308,10 +308,10 @@ class Holding:
                 self._counts += counts
                 raise
             log.info("lease %s has lost its proxy: %s", self._name, error)
-            await self._leave_exit(used, keep_lease=is_pending)
+            await self._refresh_exit(used, keep_lease=is_pending)
             return
         if renewal.get("binding", used.binding) != used.binding:
-            await self._leave_exit(used, keep_lease=True)
+            await self._refresh_exit(used, keep_lease=True)
             return
         self._expires = asyncio.get_running_loop().time() + renewal["remainingSeconds"]
         self._schedule(renewal["remainingSeconds"] * RENEW_AFTER)
@@ -319,13 +319,19 @@ class Holding:
             log.info("the proxy of lease %s is being drained", self._name)
             await self.replace(used, {"result": "OK"})
 
-    async def _leave_exit(self, used: Exit, *, keep_lease: bool) -> None:
+    async def _refresh_exit(self, used: Exit, *, keep_lease: bool) -> None:
         """The lease has ended, or somebody else has given it another exit."""
         async with self._changing:
-            if self._exit == used:
-                with self._without_exit():
-                    if not keep_lease or not await self._use_next_exit(await self._api.get(self._name)):
-                        await self._create_lease()
+            if self._exit != used:
+                return
+            with self._without_exit():
+                try:
+                    if keep_lease and await self._use_next_exit(await self._api.get(self._name)):
+                        return
+                except BaseException:
+                    self._delete_in_background()
+                    raise
+                await self._create_lease()
 
     @contextmanager
     def _without_exit(self) -> Iterator[None]:

@@ -20,6 +20,8 @@ IDLE_SECONDS = 30.0
 PAUSE_SECONDS = 1.0
 #: Seconds until the next attempt after a refusal, such as that of a quota.
 REFUSED_PAUSE_SECONDS = 10.0
+#: After an error, the next request waits at most so many seconds for a new password or another exit.
+ERROR_PAUSE_SECONDS = 2.0
 
 
 @dataclass(eq=False)
@@ -75,13 +77,10 @@ class LeaseSet:
 
     async def finish(self, use: Use, result: str) -> None:
         """The request has ended, and its answer came or did not."""
-        if result == "OK":
-            self._put_back(use.member)
-            await use.member.holding.count(result, use.exit)
-            return
-        # The next request must wait, because the lease may get a new password or another exit.
+        counting = _background.keep_running(use.member.holding.count(result, use.exit))
         try:
-            await use.member.holding.count(result, use.exit)
+            if result == "Error":
+                await asyncio.wait([counting], timeout=ERROR_PAUSE_SECONDS)
         finally:
             self._put_back(use.member)
 

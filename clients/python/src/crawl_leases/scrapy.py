@@ -56,7 +56,8 @@ class LeaseMiddleware:
         self._requests_per_lease = settings.getint("CRAWL_LEASES_REQUESTS_PER_PROXY", 1)
         self._retry_times = settings.getint("CRAWL_LEASES_RETRY_TIMES", 5)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
-        self._network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
+        retried = settings.getlist("RETRY_EXCEPTIONS") if settings.getbool("RETRY_ENABLED") else []
+        self._network_errors = tuple(map(load_object, retried))
         self._results = dict.fromkeys(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403])), "Banned")
         limited = settings.getlist("CRAWL_LEASES_RATE_LIMITED_STATUS", [429])
         self._results |= dict.fromkeys(map(int, limited), "RateLimited")
@@ -121,7 +122,13 @@ class LeaseMiddleware:
             return None
         leases, use = self._uses.pop(request)
         _background.submit(leases.finish(use, "OK" if isinstance(exception, IgnoreRequest) else "Error"))
-        return self._retry(request) if isinstance(exception, self._network_errors) else None
+        if not isinstance(exception, self._network_errors):
+            return None
+        retry = self._retry(request)
+        if retry is None:
+            # Otherwise RetryMiddleware would add its own retries.
+            request.meta["dont_retry"] = True
+        return retry
 
     async def spider_closed(self) -> None:
         for leases in self._sets.values():

@@ -84,3 +84,7 @@ def test_a_request_can_name_its_pool_and_account() -> None:
     request, response = Request(URL, meta={"lease_pool": "us", "lease_account": "jane"}), Response(URL)
     assert download(request, response, ("us", "example.com", "jane")) == (response, {"result": "OK"})
     assert request.meta["lease_exit_ip"] == "203.0.113.7"
+
+
+def test_a_network_error_is_not_repeated_if_retries_are_disabled() -> None:
+    assert download(Request(URL), ConnectionRefusedError(), RETRY_ENABLED=False) == (None, {"result": "Error"})
