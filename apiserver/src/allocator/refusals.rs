@@ -103,13 +103,16 @@ impl State {
         }
         let key = CooldownKey::for_exit(namespace, exit, target, shared);
         let earlier = self.proxies.cooldowns().get(&key);
+        let earlier_cause = earlier
+            .filter(|_| is_repeated)
+            .and_then(|earlier| earlier.cause);
         let cooldown = Cooldown {
             ends_at: earlier.map_or(rest_end, |earlier| earlier.ends_at.max(rest_end)),
             key,
             exit: Arc::clone(exit),
             target: Arc::clone(target),
             shared,
-            cause: Some((*refusal, level)),
+            cause: earlier_cause.or(Some((*refusal, level))),
             reporter: Some(Arc::clone(lease_namespace)),
         };
         self.start_cooldown(cooldown.clone());

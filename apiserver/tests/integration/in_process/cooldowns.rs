@@ -234,13 +234,15 @@ async fn a_report_is_about_the_binding_that_it_names() {
 async fn a_repeated_report_with_a_longer_retry_after_extends_the_rest_once() {
     let (server, _) = leased().await;
     let longer = json!({"result": "RateLimited", "retryAfterSeconds": 3600});
-    let first = json!({"result": "RateLimited"});
+    let first = json!({"result": "Banned"});
     for (report, counted) in [(&first, true), (&longer, true), (&longer, false)] {
         server.clock.advance(Duration::from_secs(1));
         let (_, answer) = server.report(&CRAWLER, "x", report).await;
         assert_eq!(answer["status"]["counted"], counted, "{answer}");
     }
-    assert_eq!(server.cooldowns().await[0]["status"]["level"], 1);
+    let status = &server.cooldowns().await[0]["status"];
+    assert_eq!(status["reason"], "Banned");
+    assert_eq!(status["level"], 1);
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     assert_eq!(denied(&server, "example.com").await.unwrap().1, 3599);
 }
