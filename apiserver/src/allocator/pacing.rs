@@ -38,7 +38,7 @@ impl ProxyIndex {
     pub(super) fn count_paced_grant(&mut self, constraints: &LeaseConstraints, now: Duration) {
         let is_paced = |key: &PacingKey| self.pacing_end(key).is_some_and(|end| end > now);
         if let Some(key) = key(constraints).filter(is_paced) {
-            let (_, others) = self.resting_and_others(&key);
+            let (_, others) = self.count_resting_and_others(&key);
             self.pacing.next_grant.retain(|_, next| *next > now);
             self.pacing.next_grant.insert(key, now + pace(others));
         }
@@ -84,12 +84,12 @@ impl ProxyIndex {
     }
 
     fn most_exits_rest(&self, key: &PacingKey) -> bool {
-        let (resting, others) = self.resting_and_others(key);
+        let (resting, others) = self.count_resting_and_others(key);
         resting > others
     }
 
     /// Numbers of the candidates that rest for the target, and of those that do not.
-    fn resting_and_others(&self, (candidates, target): &PacingKey) -> (usize, usize) {
+    fn count_resting_and_others(&self, (candidates, target): &PacingKey) -> (usize, usize) {
         self.group(candidates).map_or((0, 0), |group| {
             let resting = group.resting.get(Some(ALL_TARGETS)) + group.resting.get(Some(target));
             (resting, group.members.len().saturating_sub(resting))

@@ -17,7 +17,7 @@ const MAX_REPORTED_TARGETS: usize = 100;
 /// How many cooldowns one change removes when they end together.
 const MAX_ENDED: usize = 256;
 
-/// A repeated report extends a rest only by more than this. Requests that were in flight together get the same `Retry-After`,
+/// Shorter extensions of a rest are ignored. Requests that were in flight together get the same `Retry-After`,
 /// but their reports arrive one after the other.
 const MIN_EXTENSION: Duration = Duration::from_secs(10);
 

@@ -22,7 +22,7 @@ pub(super) fn of(spec: &ProxyLeaseSpec) -> Option<String> {
 /// ASCII.
 pub(super) fn registrable(text: &str) -> Result<String, Error> {
     let text = text.trim();
-    if is_normal_host_name(text) {
+    if is_canonical_host_name(text) {
         return Ok(psl::domain_str(text).unwrap_or(text).to_owned());
     }
     let url = if text.contains("://") {
@@ -54,7 +54,7 @@ pub(super) fn registrable(text: &str) -> Result<String, Error> {
 }
 
 /// Whether the parser of URLs would return this host name unchanged. That is true for most targets, and faster to check.
-fn is_normal_host_name(name: &str) -> bool {
+fn is_canonical_host_name(name: &str) -> bool {
     let last_label = name.rsplit('.').next().unwrap_or_default();
     // If the last label is a number, the name is an IP address.
     last_label.starts_with(|c: char| c.is_ascii_lowercase())

@@ -117,7 +117,7 @@ pub struct LeaseReportStatus {
     /// Phase of the lease after the report; missing if the lease was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<LeasePhase>,
-    /// Whether the report had an effect. A ban that was reported already has none.
+    /// Whether the report had an effect. A ban that was reported already has none, unless it extends the rest.
     pub counted: bool,
     /// URL of the present proxy of the lease, without credentials.
     #[serde(default, rename = "proxyURL", skip_serializing_if = "Option::is_none")]

@@ -12,7 +12,7 @@ use crate::allocator::ranking::Rank;
 use crate::allocator::tracked_proxy::{GroupId, TrackedProxy};
 
 /// How many proxies of equal load and latency are compared by their last release for the target. They begin with those
-/// that were released longest ago for any target.
+/// that were released longest ago for any target. A proxy with a worse rank counts, even if it could not serve the lease.
 const MAX_COMPARED: usize = 32;
 
 /// Free exits are counted among so many proxies.

@@ -28,7 +28,7 @@ const CHUNK: usize = 16 * 1024;
 
 /// Pause of a watch that has sent all events, so that a busy watch sends fewer and larger chunks. kube-apiserver forwards each
 /// chunk with a write of its own.
-const CHUNK_INTERVAL: Duration = Duration::from_millis(10);
+const BATCH_PAUSE: Duration = Duration::from_millis(10);
 
 /// A stream of the watcher's events.
 pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body> {
@@ -47,7 +47,7 @@ pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body
             }
             let chunk = std::mem::take(&mut encoder.chunk).freeze();
             let pauses = watcher.is_up_to_date();
-            let pause_end = pauses.then(|| Instant::now() + CHUNK_INTERVAL);
+            let pause_end = pauses.then(|| Instant::now() + BATCH_PAUSE);
             (!chunk.is_empty()).then(|| (Ok::<_, Infallible>(chunk), (watcher, encoder, pause_end)))
         },
     );

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 /// The size of a TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// A stream that only [`Self::flush_while`] and the shutdown flush. Clones share the stream.
+/// A stream that ignores `poll_flush`. It is flushed by [`Self::run_and_flush`] and at the shutdown. Clones share the stream.
 pub(super) struct BufferedIo<T>(Arc<Mutex<BufWriter<T>>>);
 
 impl<T> Clone for BufferedIo<T> {
@@ -34,7 +34,7 @@ impl<T: AsyncWrite + Unpin> BufferedIo<T> {
 
     /// Runs the connection that writes to a clone. Flushes whenever the connection yields, so no response waits for a later
     /// one.
-    pub(super) async fn flush_while<F: Future>(self, connection: F) -> io::Result<F::Output> {
+    pub(super) async fn run_and_flush<F: Future>(self, connection: F) -> io::Result<F::Output> {
         let mut connection = pin!(connection);
         poll_fn(|cx| {
             let ended = connection.as_mut().poll(cx);
@@ -98,7 +98,7 @@ mod tests {
     async fn everything_is_sent_when_the_connection_yields_also_to_a_slow_client() {
         let (server, mut client) = duplex(2);
         let mut io = BufferedIo::new(server);
-        let connection = io.clone().flush_while(async {
+        let connection = io.clone().run_and_flush(async {
             for response in ["one", "two"] {
                 io.write_all(response.as_bytes()).await.unwrap();
                 io.flush().await.unwrap();
@@ -116,7 +116,7 @@ mod tests {
         let (server, _) = duplex(2);
         let mut io = BufferedIo::new(server);
         io.write_all(b"one").await.unwrap();
-        let ended = io.flush_while(std::future::pending::<()>()).await;
+        let ended = io.run_and_flush(std::future::pending::<()>()).await;
         assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 }

@@ -159,7 +159,7 @@ impl ConnectionContext {
                 .http2()
                 .serve_connection(TokioIo::new(io.clone()), service);
             let served = self.drive(connection, &activity, http2::Connection::graceful_shutdown);
-            Ok(io.flush_while(served).await??)
+            Ok(io.run_and_flush(served).await??)
         } else {
             let connection = self.http1().serve_connection(TokioIo::new(stream), service);
             let begin_shutdown = http1::Connection::graceful_shutdown;

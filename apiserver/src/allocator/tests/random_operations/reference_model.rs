@@ -124,12 +124,12 @@ impl Model {
     /// of the candidates rest for everybody, or the pool is half-open.
     fn pace(&self, lease: &LeaseConstraints) -> Option<Duration> {
         let half_open_until = self.half_open_until.get(&pace_key(lease)?);
-        let (resting, others) = self.resting_and_others(lease);
+        let (resting, others) = self.count_resting_and_others(lease);
         let is_paced = resting > others || half_open_until.is_some_and(|until| *until > self.now);
         is_paced.then(|| Duration::from_mins(1) / u32::try_from(others).unwrap().max(1))
     }
 
-    fn resting_and_others(&self, lease: &LeaseConstraints) -> (usize, usize) {
+    fn count_resting_and_others(&self, lease: &LeaseConstraints) -> (usize, usize) {
         let target = lease.target.as_ref();
         let (resting, others): (Vec<_>, Vec<_>) =
             self.candidates(lease).into_iter().partition(|proxy| {
@@ -154,7 +154,7 @@ impl Model {
                 };
                 let members = self.candidates(&lease);
                 let has_exit = members.iter().any(|proxy| exit(proxy) == cooldown.exit);
-                let (resting, others) = self.resting_and_others(&lease);
+                let (resting, others) = self.count_resting_and_others(&lease);
                 if cooldown.shared && has_exit && resting > others {
                     let until = cooldown.ends_at + Duration::from_mins(1);
                     self.half_open_until
