@@ -52,7 +52,7 @@ impl Drop for PendingCooldown {
 /// Reports.
 impl Allocator {
     /// Lets an exit rest because of a report. Returns the cooldown, whose object the caller must write; `None` if the
-    /// refusal was reported before.
+    /// report changes nothing.
     pub fn report_refusal(&self, report: &RefusalReport) -> Option<(Cooldown, PendingCooldown)> {
         let now = self.0.clock.elapsed();
         let random = rand::random();

@@ -166,6 +166,22 @@ fn pace(simulation: &Simulation, proxies: &[ProxyInfo], target: &str) -> Option<
     (resting * 2 > proxies.len()).then(|| Duration::from_mins(1) / others.max(1))
 }
 
+/// Whether a lease is paced shortly after the end of a rest. This asks the allocator; `random_operations` checks the exact rule.
+fn is_half_open(
+    simulation: &Simulation,
+    constraints: &LeaseConstraints,
+    rest_ends: &[Duration],
+) -> bool {
+    let now = simulation.now();
+    // A minute of being half-open, and at most a minute until the next lease.
+    let is_recent = |end: &Duration| (*end..*end + Duration::from_mins(2)).contains(&now);
+    rest_ends.iter().any(is_recent)
+        && simulation.allocator.0.update(|state| {
+            state.end_cooldowns(now);
+            state.proxies.next_paced_grant(constraints) > Some(now)
+        })
+}
+
 /// Whether a proxy can be leased when no write is pending. `shares` tells which leases do not count for the limit of the
 /// target.
 fn is_free(
@@ -239,6 +255,7 @@ fn run(steps: Vec<Step>) {
     let mut simulation = Simulation::new();
     let mut proxies = fleet();
     let mut next_paced: BTreeMap<&str, Duration> = BTreeMap::new();
+    let mut rest_ends = Vec::new();
     // The exit of each session. It never changes, because all exits stay.
     let mut exits: BTreeMap<Arc<SessionKey>, Arc<str>> = BTreeMap::new();
     for proxy in &proxies {
@@ -265,6 +282,7 @@ fn run(steps: Vec<Step>) {
                     .and_then(|target| Some((target, pace(&simulation, &proxies, target)?)));
                 let next = paced.and_then(|(target, _)| next_paced.get(target));
                 let is_denied = next.is_some_and(|next| *next > simulation.now());
+                let is_denied = is_denied || is_half_open(&simulation, &constraints, &rest_ends);
                 let free = proxies.iter().filter(|_| !is_denied);
                 let free: Vec<_> = free
                     .filter(|proxy| is_free(&simulation, &proxies, proxy, &constraints, |_| false))
@@ -371,7 +389,7 @@ fn run(steps: Vec<Step>) {
                 refusal,
             } => {
                 let proxy = &proxies[proxy % count];
-                simulation.report(&RefusalReport {
+                let cooldown = simulation.report(&RefusalReport {
                     refusal,
                     exit: exit_id(proxy.exit_ip.as_deref(), &proxy.uid),
                     target: TARGETS[target].unwrap_or(ALL_TARGETS).into(),
@@ -380,6 +398,7 @@ fn run(steps: Vec<Step>) {
                     used_until: simulation.now(),
                     retry_after: Duration::ZERO,
                 });
+                rest_ends.extend(cooldown.map(|cooldown| cooldown.ends_at));
             },
             Step::Forgive(at) => {
                 let at = at % simulation.cooldowns.len().max(1);
