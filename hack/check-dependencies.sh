@@ -60,10 +60,16 @@ for package in crawl-api scaling; do
     fi
 done
 
-# Prints the direct dependencies with their features.
+if cargo tree --quiet --locked --package proxy-operator --package lease-apiserver --package kubectl-px --edges normal \
+    --prefix none --format '{p} {f}' | grep -E '^tokio .*test-util' >&2; then
+    echo "error: a shipped program has tokio's feature test-util; enable it in [dev-dependencies] only" >&2
+    failed=1
+fi
+
+# Prints the direct dependencies with their features, except the one that only tests have.
 direct_features() {
     cargo tree --quiet --locked "$@" --depth 1 --no-dedupe --edges normal,build,dev --prefix none --format '{p} {f}' |
-        sort -u
+        sed 's/,test-util//' | sort -u
 }
 
 # In a build of the whole workspace, a package could use a feature that only another package enables, and would not

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 # Prints FILE:PATH for each path. A changelog may name files that were deleted later.
 named_paths() {
-    local folders='\.ci|apiserver|benches|config|crates|docs|examples|hack|src|tests'
+    local folders='\.ci|apiserver|benches|config|crates|docs|examples|hack|src|testing|tests'
     git grep -oE "\`($folders)/[^\` ]+" -- '*.md' ':!CHANGELOG.md' | tr -d '`'
     git grep -oE '\]\([^):#]+[)#]' -- '*.md' | sed -E 's/\]\(|[)#]$//g'
     git grep -IoE '\bdocs/[a-z/-]+\.md' -- ':!*.md'

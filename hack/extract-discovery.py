@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Extracts methods and their schemas from a Google API discovery document, for crates/fake-clouds.
+"""Extracts methods and their schemas from a Google API discovery document, for testing/fake-clouds.
 
-Usage: extract-discovery.py METHOD... > crates/fake-clouds/data/compute-v1.json
+Usage: extract-discovery.py METHOD... > testing/fake-clouds/data/compute-v1.json
 
 The document is in the Go module google.golang.org/api. Descriptions are left out.
 """

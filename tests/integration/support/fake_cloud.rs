@@ -71,9 +71,9 @@ impl FakeCloud {
         serde_json::from_str(&text).unwrap()
     }
 
-    /// Applies a script from `crates/fake-clouds/scripts/CLOUD`.
+    /// Applies a script from `testing/fake-clouds/scripts/CLOUD`.
     pub(crate) async fn run_script(&self, script: &str) {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/fake-clouds/scripts");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testing/fake-clouds/scripts");
         let path = folder.join(self.cloud).join(format!("{script}.yaml"));
         let text = std::fs::read_to_string(path).unwrap();
         self.call(Method::PUT, "script", text).await;

@@ -1,6 +1,6 @@
 //! Scripts that change settings of a fake cloud and inject faults.
 //!
-//! A script is YAML or JSON. `crates/fake-clouds/scripts/` has one for each problem of a cloud.
+//! A script is YAML or JSON. `testing/fake-clouds/scripts/` has one for each problem of a cloud.
 
 use std::future::Future;
 use std::time::Duration;
