@@ -254,7 +254,7 @@ if [ "${DEMO_ONESHOT:-}" != 1 ]; then
 ${bold}Everything keeps running.${plain} To use it:
 
     export KUBECONFIG=$KUBECONFIG
-    export PATH=$(dirname "$kubectl"):$(realpath "$bin"):\$PATH
+    export PATH=$(dirname "$(command -v kubectl)"):$(realpath "$bin"):\$PATH
 
     kubectl get proxies
     kubectl create lease mine --pool eu
