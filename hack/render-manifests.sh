@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Renders the chart into manifests/. With --check, only compares.
+# Copies config/crd and config/rbac into the chart, and renders the chart into manifests/. With --check, only compares.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+mode=${1:-}
 devcluster=${CARGO_TARGET_DIR:-target}/debug/devcluster
 helm=$("$devcluster" build helm)
 
@@ -21,20 +22,26 @@ metadata:
   labels:
     pod-security.kubernetes.io/enforce: restricted
 EOF
-    "$helm" template proxy-operator charts/proxy-operator --namespace proxy-operator --include-crds "$@" \
-        2> >(grep -v 'found symbolic link' >&2) | sed '/^# Source: /d'
+    "$helm" template proxy-operator charts/proxy-operator --namespace proxy-operator --include-crds "$@" | sed '/^# Source: /d'
 }
+
+# update SOURCE COPY: gives the folder COPY the files of SOURCE, and no others.
+update() {
+    if [ "$mode" != --check ]; then
+        rm -rf "$2"
+        mkdir "$2"
+        cp "$1"/* "$2"
+    elif ! diff -ru --no-dereference "$2" "$1"; then
+        echo "error: $2 is generated and out of date; run make manifests" >&2
+        exit 1
+    fi
+}
+
+update config/crd charts/proxy-operator/crds
+update config/rbac charts/proxy-operator/rbac
 
 output=$(mktemp -d)
 trap 'rm -rf "$output"' EXIT
 render install.yaml >"$output/install.yaml"
 render demo.yaml --set demo.enabled=true >"$output/demo.yaml"
-if [ "${1:-}" = --check ]; then
-    diff -ru manifests "$output" || {
-        echo "error: manifests/ is out of date; run make manifests" >&2
-        exit 1
-    }
-else
-    mkdir -p manifests
-    cp "$output"/*.yaml manifests/
-fi
+update "$output" manifests

@@ -1,4 +1,9 @@
-{{- /* The roles in config/rbac, with the namespace of this installation. */}}
+{{- /* The roles in rbac/, with the namespace of this installation. `make manifests` copies them from config/rbac. */}}
+{{- range list "crds" "rbac" }}
+{{- if not ($.Files.Glob (printf "%s/*.yaml" .)) }}
+{{- fail (printf "this copy of the chart has no files in %s/: get the whole chart again" .) }}
+{{- end }}
+{{- end }}
 {{- $namespace := printf "namespace: %s" .Release.Namespace }}
 {{- $disabled := list }}
 {{- if not .Values.proxies.enabled }}
