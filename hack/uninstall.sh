@@ -56,8 +56,8 @@ data:
 # First, because Kubernetes cannot delete namespaces while an APIService has no server.
 kubectl delete apiservice v1alpha1.leases.crawl.example.com --ignore-not-found
 installed | kubectl delete --ignore-not-found -f -
-# The chart creates these in the namespaces of its values.
-kubectl delete rolebindings --all-namespaces -l app.kubernetes.io/part-of=proxy-operator
+# The chart creates these for some of its values.
+kubectl delete rolebindings,clusterrolebindings --all-namespaces -l app.kubernetes.io/part-of=proxy-operator
 
 if [ "${1:-}" = --purge ]; then
     kubectl delete -f config/crd --ignore-not-found

@@ -3325,11 +3325,12 @@ spec:
     spec:
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       containers:
       - name: mock-cloud
         image: proxy-operator:0.1.0
@@ -3337,7 +3338,7 @@ spec:
         command: [mock-cloud]
         args:
         - serve
-        - --listen=0.0.0.0:7070
+        - --listen=[::]:7070
         - --state=/var/lib/mock-cloud
         - --shared-address=$(POD_IP)
         env:
@@ -3350,10 +3351,13 @@ spec:
           limits: {memory: 256Mi}
         readinessProbe:
           tcpSocket: {port: api}
+          timeoutSeconds: 20
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
         volumeMounts:
         - {name: state, mountPath: /var/lib/mock-cloud}
       volumes:
@@ -3383,11 +3387,12 @@ spec:
     spec:
       serviceAccountName: lease-apiserver
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
@@ -3404,17 +3409,33 @@ spec:
         command: [lease-apiserver]
         args:
         - --secure-port=6443
-        - --admin-address=0.0.0.0:8081
+        - --admin-address=[::]:8081
         - --cert-dir=/run/lease-apiserver
         - --store=redb:///var/lib/lease-apiserver/leases.redb
         ports:
         - {name: https, containerPort: 6443}
         - {name: health, containerPort: 8081}
         livenessProbe:
-          httpGet: {path: /healthz, port: health}
+          failureThreshold: 6
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 30
+          timeoutSeconds: 20
         readinessProbe:
-          httpGet: {path: /readyz, port: health}
+          failureThreshold: 3
+          httpGet:
+            path: /readyz
+            port: health
           periodSeconds: 5
+          timeoutSeconds: 20
+        startupProbe:
+          failureThreshold: 150
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 2
+          timeoutSeconds: 20
         resources:
           limits:
             memory: 512Mi
@@ -3423,8 +3444,10 @@ spec:
             memory: 128Mi
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
         volumeMounts:
         - {name: tls, mountPath: /run/lease-apiserver}
         - {name: leases, mountPath: /var/lib/lease-apiserver}
@@ -3453,16 +3476,16 @@ spec:
         app.kubernetes.io/name: proxy-operator
         app.kubernetes.io/part-of: proxy-operator
       annotations:
-        # The operator reads its files at start, so a change restarts it.
         checksum/files: 989c8436ec5721ed503d0782fe3df4f26656311e769ce6f51dac2bcc605a62c8
     spec:
       serviceAccountName: proxy-operator
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
@@ -3479,7 +3502,7 @@ spec:
         restartPolicy: Always
         command: [proxy-operator, echo]
         args:
-        - --listen=0.0.0.0:8444
+        - --listen=[::]:8444
         - --self-signed-dir=/run/echo
         - --self-signed-names=$(POD_IP)
         env:
@@ -3493,21 +3516,24 @@ spec:
         startupProbe:
           tcpSocket: {port: echo}
           periodSeconds: 1
-          failureThreshold: 60
+          timeoutSeconds: 20
+          failureThreshold: 300
         volumeMounts:
         - {name: echo, mountPath: /run/echo}
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
       containers:
       - name: proxy-operator
         image: proxy-operator:0.1.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
-        - --bind-address=0.0.0.0:8081
-        - --metrics-address=0.0.0.0:8443
+        - --bind-address=[::]:8081
+        - --metrics-address=[::]:8443
         - --providers-config=/etc/proxy-operator/providers.yaml
         - --echo-url=https://$(POD_IP):8444/
         - --echo-key-file=/run/echo/echo.key
@@ -3519,10 +3545,26 @@ spec:
         - {name: health, containerPort: 8081}
         - {name: metrics, containerPort: 8443}
         livenessProbe:
-          httpGet: {path: /healthz, port: health}
+          failureThreshold: 6
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 30
+          timeoutSeconds: 20
         readinessProbe:
-          httpGet: {path: /readyz, port: health}
+          failureThreshold: 3
+          httpGet:
+            path: /readyz
+            port: health
           periodSeconds: 5
+          timeoutSeconds: 20
+        startupProbe:
+          failureThreshold: 150
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 2
+          timeoutSeconds: 20
         resources:
           limits:
             memory: 256Mi
@@ -3531,8 +3573,10 @@ spec:
             memory: 64Mi
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
         volumeMounts:
         - {name: files, mountPath: /etc/proxy-operator, readOnly: true}
         - {name: echo, mountPath: /run/echo, readOnly: true}

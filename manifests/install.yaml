@@ -3292,11 +3292,12 @@ spec:
     spec:
       serviceAccountName: lease-apiserver
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
@@ -3313,17 +3314,33 @@ spec:
         command: [lease-apiserver]
         args:
         - --secure-port=6443
-        - --admin-address=0.0.0.0:8081
+        - --admin-address=[::]:8081
         - --cert-dir=/run/lease-apiserver
         - --store=redb:///var/lib/lease-apiserver/leases.redb
         ports:
         - {name: https, containerPort: 6443}
         - {name: health, containerPort: 8081}
         livenessProbe:
-          httpGet: {path: /healthz, port: health}
+          failureThreshold: 6
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 30
+          timeoutSeconds: 20
         readinessProbe:
-          httpGet: {path: /readyz, port: health}
+          failureThreshold: 3
+          httpGet:
+            path: /readyz
+            port: health
           periodSeconds: 5
+          timeoutSeconds: 20
+        startupProbe:
+          failureThreshold: 150
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 2
+          timeoutSeconds: 20
         resources:
           limits:
             memory: 512Mi
@@ -3332,8 +3349,10 @@ spec:
             memory: 128Mi
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
         volumeMounts:
         - {name: tls, mountPath: /run/lease-apiserver}
         - {name: leases, mountPath: /var/lib/lease-apiserver}
@@ -3364,11 +3383,12 @@ spec:
     spec:
       serviceAccountName: proxy-operator
       securityContext:
+        fsGroup: 65532
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
@@ -3383,16 +3403,32 @@ spec:
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
-        - --bind-address=0.0.0.0:8081
-        - --metrics-address=0.0.0.0:8443
+        - --bind-address=[::]:8081
+        - --metrics-address=[::]:8443
         ports:
         - {name: health, containerPort: 8081}
         - {name: metrics, containerPort: 8443}
         livenessProbe:
-          httpGet: {path: /healthz, port: health}
+          failureThreshold: 6
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 30
+          timeoutSeconds: 20
         readinessProbe:
-          httpGet: {path: /readyz, port: health}
+          failureThreshold: 3
+          httpGet:
+            path: /readyz
+            port: health
           periodSeconds: 5
+          timeoutSeconds: 20
+        startupProbe:
+          failureThreshold: 150
+          httpGet:
+            path: /healthz
+            port: health
+          periodSeconds: 2
+          timeoutSeconds: 20
         resources:
           limits:
             memory: 256Mi
@@ -3401,8 +3437,10 @@ spec:
             memory: 64Mi
         securityContext:
           allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
           readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
 ---
 # Makes kube-apiserver forward requests for leases.
 apiVersion: apiregistration.k8s.io/v1

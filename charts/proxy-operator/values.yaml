@@ -1,5 +1,13 @@
 # The values of the chart. values.schema.json checks them.
 
+# For a parent chart: name this value in the `condition` of the dependency. Of the parent's `global` values, this chart reads
+# imagePullSecrets and priorityClassName, unless its own are set.
+enabled: true
+
+# On OpenShift, pods get no fixed user and group, and ServiceMonitors get a token of their own. `auto` asks the cluster.
+# `helm template` cannot do that, so set true there.
+openshift: auto
+
 # The image contains all programs. Build it with the Dockerfile.
 image:
   repository: proxy-operator
@@ -42,6 +50,10 @@ operator:
   # Volumes for the files that these flags name.
   extraVolumes: []
   extraVolumeMounts: []
+  # Environment variables, written as in a container.
+  extraEnv: []
+  # Default: replicas prefer different nodes.
+  topologySpreadConstraints: []
   # 1,000 proxies need 55 MiB.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
@@ -50,11 +62,19 @@ operator:
 leaseApiserver:
   # More than one replica needs etcd.
   replicas: 1
+  # Use the network of the node, if kube-apiserver cannot reach pods. Then both ports must be free on the node.
+  hostNetwork: false
+  securePort: 6443
+  healthPort: 8081
   # More flags, see lease-apiserver --help.
   extraArgs: []
   # Volumes for the files that these flags name.
   extraVolumes: []
   extraVolumeMounts: []
+  # Environment variables, written as in a container.
+  extraEnv: []
+  # Default: replicas prefer different nodes.
+  topologySpreadConstraints: []
   # 1,000 proxies and 10,000 leases need 104 MiB, and heavy load 170 MiB.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
@@ -79,9 +99,30 @@ serviceMonitor:
   enabled: false
   # Labels by which your Prometheus selects ServiceMonitors. kube-prometheus-stack needs {release: NAME_OF_ITS_RELEASE}.
   labels: {}
+  # A Secret with the token for scrapes: {credentials: {name: SECRET, key: token}}. Default: Prometheus sends its own.
+  authorization: {}
 
+# The values from here to readinessProbe apply to both servers. You can also set each of them under `operator` or
+# `leaseApiserver`. There, a map is merged with this one key by key, and a list or a name replaces this one.
+podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
 nodeSelector: {}
+affinity: {}
 tolerations: []
+serviceAccount:
+  # If false, create the ServiceAccounts proxy-operator and lease-apiserver yourself.
+  create: true
+  annotations: {}
+  labels: {}
+# Merged with settings that meet the Pod Security Standard `restricted`, with 65532 as user, group and fsGroup.
+podSecurityContext: {}
+containerSecurityContext: {}
+# Each takes enabled, initialDelaySeconds, periodSeconds, timeoutSeconds, successThreshold and failureThreshold. By default,
+# a response may take 20 seconds, a start 5 minutes, and a server is restarted after 3 minutes without a response.
+startupProbe: {}
+livenessProbe: {}
+readinessProbe: {}
 
 # For test clusters: adds the provider `local`, a mock cloud. Its instances are real proxies without passwords.
 demo:

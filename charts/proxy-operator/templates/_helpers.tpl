@@ -1,60 +1,56 @@
-{{- define "labels" -}}
+{{- /*
+A parent chart shares the names of templates with its subcharts, hence the prefix.
+
+`helm upgrade --reuse-values` renders with the values.yaml of the installed version. So a value that 0.1.0 lacks may be
+absent, and its default belongs in a template.
+*/}}
+
+{{- /* Empty if the chart is switched off. */}}
+{{- define "proxy-operator.enabled" -}}
+{{- if ne (toString .Values.enabled) "false" }}true{{ end }}
+{{- end }}
+
+{{- /* Empty on other platforms. */}}
+{{- define "proxy-operator.openshift" -}}
+{{- if kindIs "bool" .Values.openshift }}
+{{- if .Values.openshift }}true{{ end }}
+{{- else if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}true{{ end }}
+{{- end }}
+
+{{- define "proxy-operator.labels" -}}
 app.kubernetes.io/name: {{ . }}
 app.kubernetes.io/part-of: proxy-operator
 {{- end }}
 
-{{- define "image" -}}
+{{- define "proxy-operator.image" -}}
 image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
 
-{{- define "containerSecurity" -}}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+{{- /* Merges a list of maps key by key. The last one wins, also with false or 0, and null removes a key. */}}
+{{- define "proxy-operator.merge" -}}
+{{- $merged := dict }}
+{{- range $map := compact . }}
+{{- range $key, $value := $map }}
+{{- if kindIs "invalid" $value }}
+{{- $_ := unset $merged $key }}
+{{- else }}
+{{- $_ := set $merged $key $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- with $merged }}{{ toYaml . }}{{ end }}
 {{- end }}
 
-{{- /* Settings that all pods share. */}}
-{{- define "podSettings" -}}
-{{- with .Values.imagePullSecrets }}
-imagePullSecrets:
-{{- range . }}
-- name: {{ . }}
+{{- /* How Prometheus authenticates. OpenShift rejects a ServiceMonitor that reads a file. */}}
+{{- define "proxy-operator.scrapeToken" -}}
+{{- if .Values.serviceMonitor.authorization -}}
+authorization:
+  {{- toYaml .Values.serviceMonitor.authorization | nindent 2 }}
+{{- else if include "proxy-operator.openshift" . -}}
+authorization:
+  credentials: {name: crawl-metrics-reader, key: token}
+{{- else -}}
+bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
 {{- end }}
-{{- end }}
-{{- with .Values.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.tolerations }}
-tolerations:
-{{- toYaml . | nindent 0 }}
-{{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  seccompProfile: {type: RuntimeDefault}
-{{- end }}
-
-{{- /* Spreads the replicas over nodes. */}}
-{{- define "spread" -}}
-topologySpreadConstraints:
-- maxSkew: 1
-  topologyKey: kubernetes.io/hostname
-  whenUnsatisfiable: ScheduleAnyway
-  labelSelector:
-    matchLabels:
-      app.kubernetes.io/name: {{ . }}
-{{- end }}
-
-{{- /* The kubelet asks for these without credentials. */}}
-{{- define "probes" -}}
-livenessProbe:
-  httpGet: {path: /healthz, port: health}
-readinessProbe:
-  httpGet: {path: /readyz, port: health}
-  periodSeconds: 5
 {{- end }}

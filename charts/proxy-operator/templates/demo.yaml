@@ -1,4 +1,5 @@
-{{- if .Values.demo.enabled }}
+{{- if and (include "proxy-operator.enabled" .) .Values.demo.enabled }}
+{{- $pod := dict "root" . "name" "mock-cloud" "own" dict }}
 # The mock cloud. Its proxies listen on the address of the pod, from port 3128 on. If the pod is replaced, the operator
 # creates new ones.
 apiVersion: apps/v1
@@ -7,7 +8,7 @@ metadata:
   name: mock-cloud
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "mock-cloud" | nindent 4 }}
+    {{- include "proxy-operator.labels" "mock-cloud" | nindent 4 }}
 spec:
   replicas: 1
   strategy: {type: Recreate}
@@ -16,18 +17,17 @@ spec:
       app.kubernetes.io/name: mock-cloud
   template:
     metadata:
-      labels:
-        {{- include "labels" "mock-cloud" | nindent 8 }}
+      {{- include "proxy-operator.podMetadata" $pod | nindent 6 }}
     spec:
       automountServiceAccountToken: false
-      {{- include "podSettings" . | trim | nindent 6 }}
+      {{- include "proxy-operator.podSettings" $pod | trim | nindent 6 }}
       containers:
       - name: mock-cloud
-        {{- include "image" . | nindent 8 }}
+        {{- include "proxy-operator.image" . | nindent 8 }}
         command: [mock-cloud]
         args:
         - serve
-        - --listen=0.0.0.0:7070
+        - --listen=[::]:7070
         - --state=/var/lib/mock-cloud
         - --shared-address=$(POD_IP)
         env:
@@ -40,7 +40,8 @@ spec:
           limits: {memory: 256Mi}
         readinessProbe:
           tcpSocket: {port: api}
-        {{- include "containerSecurity" . | nindent 8 }}
+          timeoutSeconds: 20
+        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
         volumeMounts:
         - {name: state, mountPath: /var/lib/mock-cloud}
       volumes:
@@ -53,7 +54,7 @@ metadata:
   name: mock-cloud
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "mock-cloud" | nindent 4 }}
+    {{- include "proxy-operator.labels" "mock-cloud" | nindent 4 }}
 spec:
   clusterIP: None
   selector:

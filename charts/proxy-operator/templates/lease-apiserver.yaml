@@ -1,4 +1,5 @@
-{{- if .Values.proxies.enabled }}
+{{- if and (include "proxy-operator.enabled" .) .Values.proxies.enabled }}
+{{- $pod := dict "root" . "name" "lease-apiserver" "own" .Values.leaseApiserver }}
 {{- $etcd := .Values.leaseApiserver.etcd }}
 {{- if and (gt (int .Values.leaseApiserver.replicas) 1) (not $etcd.servers) }}
 {{- fail "leaseApiserver.replicas: more than one replica needs leaseApiserver.etcd.servers" }}
@@ -8,39 +9,52 @@
 {{- fail "leaseApiserver.etcd.secret: servers with https:// need it, and those with http:// do not use it" }}
 {{- end }}
 {{- end }}
+{{- $securePort := .Values.leaseApiserver.securePort | default 6443 | int }}
+{{- $healthPort := .Values.leaseApiserver.healthPort | default 8081 | int }}
+{{- if eq $securePort $healthPort }}
+{{- fail "leaseApiserver.securePort, leaseApiserver.healthPort: choose two different ports" }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "lease-apiserver" | nindent 4 }}
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   replicas: {{ .Values.leaseApiserver.replicas }}
   {{- if not $etcd.servers }}
   # Only one process can use the volume.
   strategy: {type: Recreate}
+  {{- else if .Values.leaseApiserver.hostNetwork }}
+  # A new pod may need the ports of an old one.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   {{- end }}
   selector:
     matchLabels:
       app.kubernetes.io/name: lease-apiserver
   template:
     metadata:
-      labels:
-        {{- include "labels" "lease-apiserver" | nindent 8 }}
+      {{- include "proxy-operator.podMetadata" $pod | nindent 6 }}
     spec:
       serviceAccountName: lease-apiserver
-      {{- include "podSettings" . | trim | nindent 6 }}
-      {{- include "spread" "lease-apiserver" | nindent 6 }}
+      {{- if .Values.leaseApiserver.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
+      {{- include "proxy-operator.podSettings" $pod | trim | nindent 6 }}
+      {{- include "proxy-operator.spread" $pod | nindent 6 }}
       # Longer than --shutdown-delay-duration and --shutdown-grace together.
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        {{- include "image" . | nindent 8 }}
+        {{- include "proxy-operator.image" . | nindent 8 }}
         command: [lease-apiserver]
         args:
-        - --secure-port=6443
-        - --admin-address=0.0.0.0:8081
+        - --secure-port={{ $securePort }}
+        - --admin-address=[::]:{{ $healthPort }}
         {{- if .Values.certManager.enabled }}
         - --tls-cert-file=/etc/lease-apiserver/tls/tls.crt
         - --tls-private-key-file=/etc/lease-apiserver/tls/tls.key
@@ -66,13 +80,17 @@ spec:
         {{- range .Values.leaseApiserver.extraArgs }}
         - {{ . | quote }}
         {{- end }}
+        {{- with .Values.leaseApiserver.extraEnv }}
+        env:
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         ports:
-        - {name: https, containerPort: 6443}
-        - {name: health, containerPort: 8081}
-        {{- include "probes" . | nindent 8 }}
+        - {name: https, containerPort: {{ $securePort }}}
+        - {name: health, containerPort: {{ $healthPort }}}
+        {{- include "proxy-operator.probes" $pod | trim | nindent 8 }}
         resources:
           {{- toYaml .Values.leaseApiserver.resources | nindent 10 }}
-        {{- include "containerSecurity" . | nindent 8 }}
+        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
         volumeMounts:
         {{- if .Values.certManager.enabled }}
         - {name: tls, mountPath: /etc/lease-apiserver/tls, readOnly: true}
@@ -112,7 +130,7 @@ metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "lease-apiserver" | nindent 4 }}
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.leaseApiserver.volume.storageClassName }}
@@ -130,7 +148,7 @@ metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "lease-apiserver" | nindent 4 }}
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
@@ -144,7 +162,7 @@ metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "lease-apiserver" | nindent 4 }}
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
 spec:
   selector:
     app.kubernetes.io/name: lease-apiserver
@@ -157,7 +175,7 @@ kind: APIService
 metadata:
   name: v1alpha1.leases.crawl.example.com
   labels:
-    {{- include "labels" "lease-apiserver" | nindent 4 }}
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
   {{- if .Values.certManager.enabled }}
   annotations:
     cert-manager.io/inject-ca-from: {{ .Release.Namespace }}/lease-apiserver

@@ -1,10 +1,11 @@
+{{- if include "proxy-operator.enabled" . }}
 apiVersion: v1
 kind: Service
 metadata:
   name: proxy-operator
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "proxy-operator" | nindent 4 }}
+    {{- include "proxy-operator.labels" "proxy-operator" | nindent 4 }}
 spec:
   selector:
     app.kubernetes.io/name: proxy-operator
@@ -18,7 +19,7 @@ metadata:
   name: proxy-operator
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "proxy-operator" | nindent 4 }}
+    {{- include "proxy-operator.labels" "proxy-operator" | nindent 4 }}
     {{- with .Values.serviceMonitor.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -31,7 +32,7 @@ spec:
     scheme: https
     # Keeps the label `namespace`.
     honorLabels: true
-    bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+    {{- include "proxy-operator.scrapeToken" . | nindent 4 }}
     # Its certificate is self-signed.
     tlsConfig: {insecureSkipVerify: true}
 {{- if .Values.proxies.enabled }}
@@ -42,7 +43,7 @@ metadata:
   name: lease-apiserver
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "lease-apiserver" | nindent 4 }}
+    {{- include "proxy-operator.labels" "lease-apiserver" | nindent 4 }}
     {{- with .Values.serviceMonitor.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -54,10 +55,37 @@ spec:
   - port: https
     scheme: https
     honorLabels: true
-    bearerTokenFile: /var/run/secrets/kubernetes.io/serviceaccount/token
+    {{- include "proxy-operator.scrapeToken" . | nindent 4 }}
     tlsConfig:
       serverName: lease-apiserver.{{ .Release.Namespace }}.svc
       ca:
         secret: {name: lease-apiserver-tls, key: ca.crt}
+{{- end }}
+{{- if and (include "proxy-operator.openshift" .) (not .Values.serviceMonitor.authorization) }}
+---
+# The identity with which Prometheus scrapes.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: crawl-metrics-reader
+  namespace: {{ .Release.Namespace }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: crawl-metrics-reader
+  namespace: {{ .Release.Namespace }}
+  annotations: {kubernetes.io/service-account.name: crawl-metrics-reader}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: proxy-operator-service-monitor
+  labels: {app.kubernetes.io/part-of: proxy-operator}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: crawl-metrics-reader}
+subjects:
+- {kind: ServiceAccount, name: crawl-metrics-reader, namespace: {{ .Release.Namespace }}}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- if include "proxy-operator.enabled" . }}
+{{- $pod := dict "root" . "name" "proxy-operator" "own" .Values.operator }}
 {{- $providers := .Values.providers }}
 {{- if .Values.demo.enabled }}
 {{- $mock := dict "url" (printf "http://mock-cloud.%s.svc:7070" .Release.Namespace) }}
@@ -9,6 +11,16 @@
 {{- end }}
 {{- with .Values.autoscaler.metricSources }}
 {{- $_ := set $files "metric-sources.yaml" (dict "sources" .) }}
+{{- end }}
+{{- /* The operator reads its files at start, so a change restarts it. */}}
+{{- with $files }}
+{{- $_ := set $pod "annotations" (dict "checksum/files" (toYaml . | sha256sum)) }}
+{{- end }}
+{{- if .Values.securityContext }}
+{{- fail "securityContext: set podSecurityContext or containerSecurityContext instead" }}
+{{- end }}
+{{- if .Values.hostNetwork }}
+{{- fail "hostNetwork: set leaseApiserver.hostNetwork instead; kube-apiserver connects to no other pod" }}
 {{- end }}
 {{- if not (or .Values.proxies.enabled .Values.autoscaler.enabled) }}
 {{- fail "proxies.enabled, autoscaler.enabled: enable at least one" }}
@@ -22,7 +34,7 @@ metadata:
   name: proxy-operator
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "proxy-operator" | nindent 4 }}
+    {{- include "proxy-operator.labels" "proxy-operator" | nindent 4 }}
 spec:
   replicas: {{ .Values.operator.replicas }}
   selector:
@@ -30,27 +42,21 @@ spec:
       app.kubernetes.io/name: proxy-operator
   template:
     metadata:
-      labels:
-        {{- include "labels" "proxy-operator" | nindent 8 }}
-      {{- if $files }}
-      annotations:
-        # The operator reads its files at start, so a change restarts it.
-        checksum/files: {{ toYaml $files | sha256sum }}
-      {{- end }}
+      {{- include "proxy-operator.podMetadata" $pod | nindent 6 }}
     spec:
       serviceAccountName: proxy-operator
-      {{- include "podSettings" . | trim | nindent 6 }}
-      {{- include "spread" "proxy-operator" | nindent 6 }}
+      {{- include "proxy-operator.podSettings" $pod | trim | nindent 6 }}
+      {{- include "proxy-operator.spread" $pod | nindent 6 }}
       terminationGracePeriodSeconds: 30
       {{- if .Values.demo.enabled }}
       initContainers:
       # The target of health probes. It reports the address that a request comes from.
       - name: echo
-        {{- include "image" . | nindent 8 }}
+        {{- include "proxy-operator.image" . | nindent 8 }}
         restartPolicy: Always
         command: [proxy-operator, echo]
         args:
-        - --listen=0.0.0.0:8444
+        - --listen=[::]:8444
         - --self-signed-dir=/run/echo
         - --self-signed-names=$(POD_IP)
         env:
@@ -64,18 +70,19 @@ spec:
         startupProbe:
           tcpSocket: {port: echo}
           periodSeconds: 1
-          failureThreshold: 60
+          timeoutSeconds: 20
+          failureThreshold: 300
         volumeMounts:
         - {name: echo, mountPath: /run/echo}
-        {{- include "containerSecurity" . | nindent 8 }}
+        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
       {{- end }}
       containers:
       - name: proxy-operator
-        {{- include "image" . | nindent 8 }}
+        {{- include "proxy-operator.image" . | nindent 8 }}
         command: [proxy-operator]
         args:
-        - --bind-address=0.0.0.0:8081
-        - --metrics-address=0.0.0.0:8443
+        - --bind-address=[::]:8081
+        - --metrics-address=[::]:8443
         {{- if not .Values.proxies.enabled }}
         - --controllers=autoscalers
         {{- else if not .Values.autoscaler.enabled }}
@@ -98,18 +105,23 @@ spec:
         {{- range .Values.operator.extraArgs }}
         - {{ . | quote }}
         {{- end }}
-        {{- if .Values.demo.enabled }}
+        {{- if or .Values.demo.enabled .Values.operator.extraEnv }}
         env:
+        {{- if .Values.demo.enabled }}
         - name: POD_IP
           valueFrom: {fieldRef: {fieldPath: status.podIP}}
+        {{- end }}
+        {{- with .Values.operator.extraEnv }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         {{- end }}
         ports:
         - {name: health, containerPort: 8081}
         - {name: metrics, containerPort: 8443}
-        {{- include "probes" . | nindent 8 }}
+        {{- include "proxy-operator.probes" $pod | trim | nindent 8 }}
         resources:
           {{- toYaml .Values.operator.resources | nindent 10 }}
-        {{- include "containerSecurity" . | nindent 8 }}
+        {{- include "proxy-operator.containerSecurity" $pod | nindent 8 }}
         {{- if or $files .Values.providerCredentialsSecret .Values.operator.extraVolumeMounts }}
         volumeMounts:
         {{- if $files }}
@@ -151,7 +163,7 @@ metadata:
   name: proxy-operator
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "proxy-operator" | nindent 4 }}
+    {{- include "proxy-operator.labels" "proxy-operator" | nindent 4 }}
 data:
   {{- range $name, $content := $files }}
   {{ $name }}: |
@@ -166,10 +178,11 @@ metadata:
   name: proxy-operator
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "labels" "proxy-operator" | nindent 4 }}
+    {{- include "proxy-operator.labels" "proxy-operator" | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: proxy-operator
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "proxy-operator.enabled" . }}
 {{- /* The roles in rbac/, with the namespace of this installation. `make manifests` copies them from config/rbac. */}}
 {{- range list "crds" "rbac" }}
 {{- if not ($.Files.Glob (printf "%s/*.yaml" .)) }}
@@ -32,6 +33,24 @@ roleRef:
 subjects:
 - {kind: ServiceAccount, name: {{ (first $object.subjects).name }}, namespace: {{ $.Release.Namespace }}}
 {{- end }}
+{{- else if eq (get $object "kind") "ServiceAccount" }}
+{{- $server := eq $object.metadata.name "lease-apiserver" | ternary $.Values.leaseApiserver $.Values.operator }}
+{{- $all := $.Values.serviceAccount | default dict }}
+{{- $own := $server.serviceAccount | default dict }}
+{{- if dig "create" (dig "create" true $all) $own }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $object.metadata.name }}
+  {{ $namespace }}
+  {{- range $key := list "labels" "annotations" }}
+  {{- with include "proxy-operator.merge" (list (get $all $key) (get $own $key)) }}
+  {{ $key }}:
+    {{- . | nindent 4 }}
+  {{- end }}
+  {{- end }}
+{{- end }}
 {{- else if $object }}
 ---
 {{ $document | trim | replace "namespace: proxy-operator" $namespace }}
@@ -55,6 +74,7 @@ roleRef:
   name: {{ . }}-secrets
 subjects:
 - {kind: ServiceAccount, name: {{ . }}, namespace: {{ $.Release.Namespace }}}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

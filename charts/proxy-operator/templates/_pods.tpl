@@ -1,0 +1,93 @@
+{{- /*
+Parts of pods. Each template takes a dict: `root` is the chart's context, `name` the name of the Deployment, and `own` the
+values of this server, which override those at the top level.
+*/}}
+
+{{- /* Also takes `annotations`. */}}
+{{- define "proxy-operator.podMetadata" -}}
+{{- $all := .root.Values }}
+{{- $labels := include "proxy-operator.labels" .name -}}
+labels:
+  {{- $labels | nindent 2 }}
+{{- with include "proxy-operator.merge" (list $all.podLabels .own.podLabels) }}
+{{- range keys (fromYaml .) }}
+{{- if hasKey (fromYaml $labels) . }}
+{{- fail (printf "podLabels: the chart sets %s itself; choose another label" .) }}
+{{- end }}
+{{- end }}
+  {{- . | nindent 2 }}
+{{- end }}
+{{- with include "proxy-operator.merge" (list $all.podAnnotations .own.podAnnotations .annotations) }}
+annotations:
+  {{- . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "proxy-operator.podSettings" -}}
+{{- $all := .root.Values }}
+{{- $global := $all.global | default dict }}
+{{- with $all.imagePullSecrets | default $global.imagePullSecrets }}
+imagePullSecrets:
+{{- range kindIs "slice" . | ternary . (list .) }}
+- name: {{ if kindIs "map" . }}{{ quote .name }}{{ else }}{{ quote . }}{{ end }}
+{{- end }}
+{{- end }}
+{{- with coalesce .own.priorityClassName $all.priorityClassName $global.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- range $key := list "nodeSelector" "affinity" }}
+{{- with include "proxy-operator.merge" (list (get $all $key) (get $.own $key)) }}
+{{ $key }}:
+  {{- . | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- with .own.tolerations | default $all.tolerations }}
+tolerations:
+{{- toYaml . | nindent 0 }}
+{{- end }}
+{{- $restricted := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- $ids := dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
+{{- if include "proxy-operator.openshift" .root }}
+{{- $ids = dict }}
+{{- end }}
+securityContext:
+  {{- include "proxy-operator.merge" (list $restricted $ids $all.podSecurityContext .own.podSecurityContext) | nindent 2 }}
+{{- end }}
+
+{{- define "proxy-operator.containerSecurity" -}}
+{{- $restricted := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+securityContext:
+  {{- include "proxy-operator.merge" (list $restricted .root.Values.containerSecurityContext .own.containerSecurityContext) | nindent 2 }}
+{{- end }}
+
+{{- /* By default, the replicas are spread over nodes. */}}
+{{- define "proxy-operator.spread" -}}
+topologySpreadConstraints:
+{{- with .own.topologySpreadConstraints }}
+{{- toYaml . | nindent 0 }}
+{{- else }}
+- maxSkew: 1
+  topologyKey: kubernetes.io/hostname
+  whenUnsatisfiable: ScheduleAnyway
+  labelSelector:
+    matchLabels:
+      app.kubernetes.io/name: {{ .name }}
+{{- end }}
+{{- end }}
+
+{{- /* The timeouts are long, because a restart does not help a server whose node is short of CPU. */}}
+{{- define "proxy-operator.defaultProbes" -}}
+startupProbe: {httpGet: {path: /healthz, port: health}, periodSeconds: 2, timeoutSeconds: 20, failureThreshold: 150}
+livenessProbe: {httpGet: {path: /healthz, port: health}, periodSeconds: 30, timeoutSeconds: 20, failureThreshold: 6}
+readinessProbe: {httpGet: {path: /readyz, port: health}, periodSeconds: 5, timeoutSeconds: 20, failureThreshold: 3}
+{{- end }}
+
+{{- define "proxy-operator.probes" -}}
+{{- range $key, $default := include "proxy-operator.defaultProbes" . | fromYaml }}
+{{- $probe := include "proxy-operator.merge" (list $default (get $.root.Values $key) (get $.own $key)) | fromYaml }}
+{{- if dig "enabled" true $probe }}
+{{ $key }}:
+  {{- omit $probe "enabled" | toYaml | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- end }}
