@@ -1,48 +1,22 @@
 """Where the API server is, and who we are: from a kubeconfig, or from the ServiceAccount of our pod."""
 
-import asyncio
-import base64
-import json
-import math
 import os
 import ssl
-import subprocess
 import tempfile
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import datetime
+from functools import partial
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
+from ._credentials import Credentials as Credentials
+from ._credentials import impersonation
+from ._kubeconfig import Kubeconfig, Section
 from .errors import ConfigurationError
 
 ACCOUNT_FOLDER = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-#: An exec plugin is asked for another token so many seconds before the old one expires.
-EXPIRY_MARGIN = 60
-
-
-@dataclass
-class Credentials:
-    """Gives the bearer token. Files and plugins are asked again, because tokens expire."""
-
-    text: str | None = None
-    file: Path | None = None
-    plugin: "ExecPlugin | None" = None
-
-    async def token(self) -> str | None:
-        if self.plugin is not None:
-            return await self.plugin.token()
-        if self.file is not None:
-            return self.file.read_text().strip()
-        return self.text
-
-    def renew(self) -> None:
-        """The last token was refused."""
-        if self.plugin is not None:
-            self.plugin.use_until = 0
+#: Only these hosts get credentials without TLS.
+LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 @dataclass
@@ -54,23 +28,52 @@ class Cluster:
     credentials: Credentials
     tls: ssl.SSLContext | None = None
     tls_server_name: str | None = None
+    #: For each request.
+    headers: list[tuple[str, str]] = field(default_factory=list, repr=False)
+    #: Makes a context without a client certificate.
+    new_tls: Callable[[], ssl.SSLContext] | None = field(default=None, repr=False)
+    _certificate: bytes = field(default=b"", repr=False, init=False)
+
+    def current_tls(self) -> ssl.SSLContext | None:
+        """Returns another context whenever the client certificate has changed."""
+        try:
+            certificate = self.credentials.certificate()
+            if self.new_tls is not None and certificate != self._certificate:
+                tls = self.new_tls()
+                if certificate:
+                    _load_client_certificate(tls, certificate)
+                self.tls, self._certificate = tls, certificate
+        except ConfigurationError:
+            # While files are renewed, one may be missing or not match the other.
+            if not (self._certificate and self.credentials.certificate_of):
+                raise
+        return self.tls
 
 
 def find(kubeconfig: str | os.PathLike[str] | None = None, context: str | None = None) -> Cluster:
-    """Uses the same places as kubectl: $KUBECONFIG, ~/.kube/config, and then the pod."""
+    """Uses the same places as kubectl: $KUBECONFIG or ~/.kube/config, and then the pod."""
     if kubeconfig is not None:
-        return from_kubeconfig([Path(kubeconfig)], context)
-    if listed := os.environ.get("KUBECONFIG"):
-        return from_kubeconfig([Path(path) for path in listed.split(os.pathsep) if path], context)
+        return from_kubeconfig([Path(kubeconfig).expanduser()], context)
+    listed = [Path(path) for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
     default = Path.home() / ".kube/config"
-    if default.exists():
-        return from_kubeconfig([default], context)
-    if context is None and (ACCOUNT_FOLDER / "token").exists():
+    paths = listed or [default]
+    if context is None and _is_in_pod() and not Kubeconfig(paths).current_context:
         return from_pod(ACCOUNT_FOLDER)
+    if listed or context or default.exists():
+        return from_kubeconfig(paths, context)
     raise ConfigurationError(
         f"no Kubernetes cluster is configured: KUBECONFIG is not set, and neither {default} nor "
         f"{ACCOUNT_FOLDER}/token exists (does the pod set automountServiceAccountToken: false?)"
     )
+
+
+def _is_in_pod() -> bool:
+    return (ACCOUNT_FOLDER / "token").exists()
+
+
+def _pod_namespace(folder: Path) -> str:
+    file = folder / "namespace"
+    return os.environ.get("POD_NAMESPACE") or (file.read_text().strip() if file.exists() else "default")
 
 
 def from_pod(folder: Path) -> Cluster:
@@ -78,187 +81,86 @@ def from_pod(folder: Path) -> Cluster:
     port = os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     return Cluster(
         server=f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}",
-        namespace=(folder / "namespace").read_text().strip(),
+        namespace=_pod_namespace(folder),
         credentials=Credentials(file=folder / "token"),
-        tls=tls_context((folder / "ca.crt").read_text()),
+        tls=tls_context((folder / "ca.crt").read_text(encoding="ascii", errors="ignore")),
     )
+
+
+def from_kubeconfig(paths: list[Path], context_name: str | None) -> Cluster:
+    if not any(path.exists() for path in paths):
+        raise ConfigurationError(f"kubeconfig not found: {', '.join(map(str, paths))}")
+    config = Kubeconfig(paths)
+    context_name = context_name or config.current_context
+    if not context_name:
+        raise ConfigurationError("the kubeconfig has no current-context")
+    context = config.entry("context", context_name)
+    cluster = config.entry("cluster", context.get("cluster", str))
+    user_name = context.get("user", str)
+    user = config.entry("user", user_name) if user_name else Section(context.file, "", {})
+
+    if cluster.get("proxy-url", str):
+        raise cluster.error("proxy-url", "is not supported: run `kubectl proxy`, and use its address as the server")
+    server = _server(cluster)
+    is_private = server.scheme == "https" or server.hostname in LOOPBACK
+    found = Cluster(
+        server=server.geturl().rstrip("/"),
+        namespace=context.get("namespace", str) or (_pod_namespace(ACCOUNT_FOLDER) if _is_in_pod() else "default"),
+        credentials=Credentials.of(user, cluster) if is_private else Credentials(),
+        tls_server_name=cluster.get("tls-server-name", str) or None,
+        headers=impersonation(user),
+    )
+    if server.scheme == "https":
+        found.new_tls = partial(_cluster_tls, cluster)
+        found.tls = found.current_tls() or found.new_tls()
+    return found
+
+
+def _server(cluster: Section) -> SplitResult:
+    try:
+        url = urlsplit(cluster.get("server", str))
+        if url.scheme in ("http", "https") and url.hostname and url.port != 0 and "@" not in url.netloc:
+            return url._replace(query="", fragment="")
+    except ValueError:
+        pass
+    raise cluster.error("server", "must be a URL such as https://host:6443, without user name and password")
 
 
 def tls_context(ca: str | None) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=ca)
     # Python 3.13 refuses CA certificates without a key identifier, which many clusters have.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # As in Go, the CA may be an intermediate one, and the server's name must be an alternative name.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.hostname_checks_common_name = False
     return context
 
 
-# --- kubeconfig --------------------------------------------------------------------------------
-
-
-def from_kubeconfig(paths: list[Path], context_name: str | None) -> Cluster:
-    """Of several files, the first one that defines a name counts, as in kubectl."""
-    files = [(path, _read(path)) for path in paths if path.exists()]
-    if not files:
-        raise ConfigurationError(f"kubeconfig not found: {', '.join(map(str, paths))}")
-
-    def entry(kind: str, name: str) -> tuple[Path, dict[str, Any]]:
-        for path, config in files:
-            for item in config.get(f"{kind}s") or []:
-                if item.get("name") == name:
-                    return path.parent, item.get(kind) or {}
-        raise ConfigurationError(f"the kubeconfig has no {kind} {name!r}")
-
-    current = (config.get("current-context") for _, config in files)
-    context_name = context_name or next(filter(None, current), None)
-    if context_name is None:
-        raise ConfigurationError("the kubeconfig has no current-context")
-    _, context = entry("context", context_name)
-    folder, cluster = entry("cluster", context.get("cluster", ""))
-    user_folder, user = entry("user", context["user"]) if context.get("user") else (folder, {})
-
-    if cluster.get("proxy-url"):
-        raise ConfigurationError("the kubeconfig has a proxy-url, which is not supported")
-    server = str(cluster.get("server", "")).rstrip("/")
-    found = Cluster(
-        server=server,
-        namespace=context.get("namespace") or "default",
-        credentials=_credentials(user_folder, user, cluster),
-        tls_server_name=cluster.get("tls-server-name"),
-    )
-    if urlsplit(server).scheme == "https":
-        ca = _data(folder, cluster, "certificate-authority")
-        found.tls = tls_context(ca.decode() if ca else None)
-        if cluster.get("insecure-skip-tls-verify"):
-            found.tls.check_hostname = False
-            found.tls.verify_mode = ssl.CERT_NONE
-        certificate, key = (
-            _data(user_folder, user, "client-certificate"),
-            _data(user_folder, user, "client-key"),
-        )
-        if certificate and key:
-            load_client_certificate(found.tls, certificate, key)
-        if found.credentials.plugin is not None:
-            found.credentials.plugin.tls = found.tls
-    return found
-
-
-def _read(path: Path) -> dict[str, Any]:
-    text = path.read_text()
+def _cluster_tls(cluster: Section) -> ssl.SSLContext:
+    ca = cluster.data("certificate-authority")
     try:
-        config = json.loads(text)
-    except ValueError:
-        config = _read_yaml(path, text)
-    if not isinstance(config, dict):
-        raise ConfigurationError(f"{path} is not a kubeconfig")
-    return config
+        # Comments between the certificates may have any characters.
+        tls = tls_context(ca.decode("ascii", errors="ignore") + "\n" if ca else None)
+    except ssl.SSLError:
+        raise cluster.error("certificate-authority", "(or -data) must have certificates in PEM") from None
+    if cluster.get("insecure-skip-tls-verify", bool):
+        if ca:
+            raise cluster.error("insecure-skip-tls-verify", "and certificate-authority exclude each other: remove one")
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
+    return tls
 
 
-def _read_yaml(path: Path, text: str) -> Any:
-    """With PyYAML, or with kubectl."""
-    try:
-        import yaml
-    except ImportError:
-        command = ["kubectl", "config", "view", "--raw", "--output=json", f"--kubeconfig={path}"]
+def _load_client_certificate(tls: ssl.SSLContext, pem: bytes) -> None:
+    """The ssl module reads certificates only from files. Only we can read the folder."""
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "client.pem")
+        file.write_bytes(pem)
         try:
-            return json.loads(subprocess.run(command, capture_output=True, check=True, timeout=60).stdout)
-        except (OSError, subprocess.SubprocessError, ValueError) as error:
-            raise ConfigurationError(f"{path} can be read with PyYAML or kubectl: install one of them") from error
-    try:
-        return yaml.safe_load(text)
-    except yaml.YAMLError as error:
-        raise ConfigurationError(f"{path} is not a kubeconfig: {error}") from None
-
-
-def _data(folder: Path, entry: dict[str, Any], key: str) -> bytes | None:
-    """Reads `KEY-data` or the file of `KEY`, whose path is relative to the kubeconfig."""
-    if text := entry.get(f"{key}-data"):
-        return base64.b64decode(text)
-    if path := entry.get(key):
-        return Path(folder, path).read_bytes()
-    return None
-
-
-def _credentials(folder: Path, user: dict[str, Any], cluster: dict[str, Any]) -> Credentials:
-    if plugin := user.get("exec"):
-        return Credentials(plugin=ExecPlugin(folder, plugin, cluster))
-    if user.get("auth-provider"):
-        raise ConfigurationError("the kubeconfig has an auth-provider, which Kubernetes replaced by exec plugins")
-    if token := user.get("token"):
-        return Credentials(text=token)
-    if path := user.get("tokenFile"):
-        return Credentials(file=folder / path)
-    return Credentials()
-
-
-@contextmanager
-def _temporary_file(content: bytes) -> Iterator[str]:
-    """Only we can read it."""
-    with tempfile.NamedTemporaryFile() as file:
-        file.write(content)
-        file.flush()
-        yield file.name
-
-
-def load_client_certificate(tls: ssl.SSLContext, certificate: bytes, key: bytes) -> None:
-    """The ssl module reads certificates only from files."""
-    with _temporary_file(certificate) as certificate_path, _temporary_file(key) as key_path:
-        tls.load_cert_chain(certificate_path, key_path)
-
-
-@dataclass
-class ExecPlugin:
-    """A program that prints credentials, such as `aws eks get-token`."""
-
-    folder: Path
-    config: dict[str, Any]
-    cluster: dict[str, Any]
-    tls: ssl.SSLContext | None = None
-    last_token: str | None = None
-    #: Unix time.
-    use_until: float = 0
-    _running: asyncio.Lock = field(default_factory=asyncio.Lock)
-
-    async def token(self) -> str | None:
-        async with self._running:
-            if time.time() >= self.use_until:
-                self._use(await asyncio.to_thread(self._run))
-        return self.last_token
-
-    def _run(self) -> dict[str, Any]:
-        command = str(self.config.get("command", ""))
-        if "/" in command:
-            command = str(self.folder / command)
-        info: dict[str, Any] = {
-            "apiVersion": self.config.get("apiVersion"),
-            "kind": "ExecCredential",
-            "spec": {"interactive": False},
-        }
-        if self.config.get("provideClusterInfo"):
-            info["spec"]["cluster"] = self.cluster
-        variables = {item["name"]: item["value"] for item in self.config.get("env") or []}
-        try:
-            output = subprocess.run(
-                [command, *(self.config.get("args") or [])],
-                env={**os.environ, **variables, "KUBERNETES_EXEC_INFO": json.dumps(info)},
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                check=True,
-                timeout=60,
-            ).stdout
-            status = json.loads(output)["status"]
-        except FileNotFoundError:
-            hint = self.config.get("installHint") or "install it, or correct the kubeconfig"
-            raise ConfigurationError(f"the credential plugin {command} is not installed: {hint}") from None
-        except subprocess.CalledProcessError as error:
-            text = error.stderr.decode(errors="replace").strip()
-            raise ConfigurationError(f"the credential plugin {command} failed: {text}") from None
-        except (subprocess.TimeoutExpired, OSError, ValueError, KeyError, TypeError) as error:
-            raise ConfigurationError(f"the credential plugin {command} gave no credentials: {error!r}") from None
-        return dict(status)
-
-    def _use(self, status: dict[str, Any]) -> None:
-        self.last_token = status.get("token")
-        expiry = status.get("expirationTimestamp")
-        self.use_until = datetime.fromisoformat(expiry).timestamp() - EXPIRY_MARGIN if expiry else math.inf
-        certificate, key = status.get("clientCertificateData"), status.get("clientKeyData")
-        if certificate and key and self.tls is not None:
-            load_client_certificate(self.tls, certificate.encode(), key.encode())
+            # Without a password, OpenSSL would ask for one on the terminal.
+            tls.load_cert_chain(file, password="")
+        except ssl.SSLError:
+            raise ConfigurationError(
+                "client-certificate and client-key of the kubeconfig or its plugin must be a matching pair "
+                "in PEM, without a passphrase"
+            ) from None

@@ -2,12 +2,14 @@
 
 import asyncio
 import io
+import re
+import ssl
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from email.message import Message
-from http.client import parse_headers
-from urllib.parse import urlsplit
+from http.client import HTTPException, parse_headers
+from urllib.parse import quote, urlsplit
 
 from ._cluster import Cluster
 
@@ -21,11 +23,20 @@ MAX_IDLE = 8
 class Response:
     status: int
     headers: Message
-    body: bytes
+    #: It may have the password of a proxy.
+    body: bytes = field(repr=False)
+
+
+def _number(pattern: bytes, text: bytes, base: int) -> int:
+    """Unlike `int`, it does not quote the response in its error."""
+    if found := re.match(pattern, text):
+        return int(found[1], base)
+    raise ConnectionError("the response is incomplete or not HTTP")
 
 
 class Connection:
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tls: ssl.SSLContext | None) -> None:
+        self.tls = tls
         self._reader = reader
         self._writer = writer
         self.reusable = False
@@ -39,20 +50,29 @@ class Connection:
         while status < 200:
             head = await self._reader.readuntil(b"\r\n\r\n")
             status_line, _, rest = head.partition(b"\r\n")
-            status = int(status_line.split(maxsplit=2)[1])
-        return status, parse_headers(io.BytesIO(rest))
+            status = _number(rb"HTTP/1\.[01] (\d{3})", status_line, 10)
+        try:
+            headers = parse_headers(io.BytesIO(rest))
+        except HTTPException:
+            raise ConnectionError("the headers of the response are too large") from None
+        # These have no body, whatever their headers say.
+        if status in (204, 304):
+            del headers["Content-Length"], headers["Transfer-Encoding"]
+            headers["Content-Length"] = "0"
+        return status, headers
 
     async def body(self, headers: Message) -> AsyncGenerator[bytes, None]:
         """Yields the parts of the body as they arrive."""
         if headers.get("Transfer-Encoding", "").lower() == "chunked":
-            while size := int((await self._reader.readline()).split(b";")[0], 16):
+            while size := _number(rb"([0-9a-fA-F]+)[;\s]", await self._reader.readline(), 16):
                 yield (await self._reader.readexactly(size + 2))[:-2]
             while (await self._reader.readline()).strip():
                 pass  # Trailers.
         elif (length := headers.get("Content-Length")) is not None:
             yield await self._reader.readexactly(int(length))
         else:
-            yield await self._reader.read()
+            while part := await self._reader.read(1 << 16):
+                yield part
             return
         self.reusable = headers.get("Connection", "").lower() != "close"
 
@@ -72,9 +92,10 @@ class Http:
         self._idle: list[Connection] = []
 
     async def request(self, method: str, path: str, body: bytes = b"") -> Response:
+        request = await self._encode(method, path, body)
         connection = await self._connect()
         try:
-            status, headers = await connection.exchange(await self._encode(method, path, body))
+            status, headers = await connection.exchange(request)
             content = b"".join([part async for part in connection.body(headers)])
         except BaseException:
             connection.close()
@@ -87,9 +108,10 @@ class Http:
 
     async def lines(self, path: str) -> AsyncGenerator[bytes, None]:
         """Yields the lines of a response as they arrive, or nothing if the request is refused."""
+        request = await self._encode("GET", path, b"")
         connection = await self._connect()
         try:
-            status, headers = await connection.exchange(await self._encode("GET", path, b""))
+            status, headers = await connection.exchange(request)
             rest = b""
             async with aclosing(connection.body(headers)) as parts:
                 async for part in parts:
@@ -102,17 +124,18 @@ class Http:
             connection.close()
 
     async def _connect(self) -> Connection:
+        """Call it after `_encode`, which runs the plugin that may give the client certificate."""
+        tls = self._cluster.current_tls()
         while self._idle:
             connection = self._idle.pop()
-            if connection.is_open():
+            if connection.is_open() and connection.tls is tls:
                 return connection
             connection.close()
-        tls = self._cluster.tls
         host = self._url.hostname or ""
         name = (self._cluster.tls_server_name or host) if tls else None
         port = self._url.port or (443 if tls else 80)
         streams = await asyncio.open_connection(host, port, ssl=tls, server_hostname=name, limit=MAX_HEADERS)
-        return Connection(*streams)
+        return Connection(*streams, tls)
 
     async def _encode(self, method: str, path: str, body: bytes) -> bytes:
         headers = {
@@ -123,10 +146,11 @@ class Http:
         }
         if body:
             headers["Content-Type"] = "application/json"
-        if token := await self._cluster.credentials.token():
-            headers["Authorization"] = f"Bearer {token}"
+        if authorization := await self._cluster.credentials.authorization():
+            headers["Authorization"] = authorization
+        target = quote(self._url.path + path, safe="%/?&=:,@+")
         lines = [
-            f"{method} {self._url.path}{path} HTTP/1.1",
-            *(f"{name}: {value}" for name, value in headers.items()),
+            f"{method} {target} HTTP/1.1",
+            *(f"{name}: {value}" for name, value in [*headers.items(), *self._cluster.headers]),
         ]
-        return "\r\n".join([*lines, "", ""]).encode("latin-1") + body
+        return "\r\n".join([*lines, "", ""]).encode(errors="replace") + body

@@ -61,3 +61,25 @@ def test_a_pod_needs_only_its_service_account(tmp_path: Path, monkeypatch: pytes
     (tmp_path / "ca.crt").write_text("")
     cluster = from_pod(tmp_path)
     assert (cluster.server, cluster.namespace) == ("https://[fd00::1]:6443", "crawlers")
+
+
+def test_the_pod_fills_in_what_the_kubeconfig_leaves_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("namespace", "token", "ca.crt"):
+        (tmp_path / name).write_text("crawlers")
+    monkeypatch.setattr("crawl_leases._cluster.ACCOUNT_FOLDER", tmp_path)
+    monkeypatch.setattr("crawl_leases._cluster.tls_context", lambda ca: None)
+    monkeypatch.delenv("POD_NAMESPACE", raising=False)
+    contexts = [{"name": "x", "context": {"cluster": "x"}}]
+    clusters = [{"name": "x", "cluster": {"server": "http://api.example"}}]
+    monkeypatch.setenv("KUBECONFIG", write(tmp_path / "config", contexts=contexts, clusters=clusters))
+    assert find().credentials.file == tmp_path / "token"
+    assert find(context="x").namespace == "crawlers"
+    monkeypatch.setenv("POD_NAMESPACE", "other")
+    assert find().namespace == "other"
+
+
+def test_invalid_yaml_is_not_quoted(tmp_path: Path) -> None:
+    (tmp_path / "config").write_text("users:\n- user:\n    token: hunter2: x\n")
+    with pytest.raises(ConfigurationError, match="invalid YAML in line 3$") as refused:
+        find(tmp_path / "config")
+    assert "hunter2" not in str(refused.value)

@@ -1,0 +1,45 @@
+"""Unusual responses, as load balancers in front of an API server give them."""
+
+import asyncio
+
+import pytest
+
+from crawl_leases._cluster import Cluster, Credentials
+from crawl_leases._http import Http, Response
+
+
+async def receive(response: bytes) -> Response:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(response)
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        return await Http(Cluster(url, "default", Credentials())).request("GET", "/")
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"hunter2\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nhunter2\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\nhunter2",
+        b"HTTP/1.1 200 OK\r\n" + b"A: b\r\n" * 200 + b"\r\n",
+    ],
+    ids=["status", "chunk", "length", "headers"],
+)
+def test_a_broken_response_is_a_connection_error_that_does_not_quote_it(response: bytes) -> None:
+    with pytest.raises((OSError, EOFError)) as failed:
+        asyncio.run(receive(response))
+    assert "hunter2" not in repr(failed.value)
+
+
+def test_repr_hides_the_body() -> None:
+    response = asyncio.run(receive(b"HTTP/1.0 200 OK\r\n\r\nhunter2"))
+    assert response.body == b"hunter2"
+    assert "hunter2" not in repr(response)
+
+
+def test_not_modified_has_no_body() -> None:
+    assert asyncio.run(receive(b"HTTP/1.1 304 \r\nConnection: close\r\nContent-Length: 9\r\n\r\n")).body == b""
