@@ -1,0 +1,37 @@
+# How the programs that we ship are built and named. Scripts source this in the root of the repository.
+# shellcheck shell=bash disable=SC2034
+
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+
+fail() {
+    echo "error: $*" >&2
+    exit 1
+}
+
+# install_programs FOLDER NAME ...: compiles and strips them. The packages are always the same, so that all programs share
+# their compiled dependencies. With --workspace they would get the features of the test support.
+install_programs() {
+    local folder=$1 profile=${PROFILE:-release} flags name
+    shift
+    read -r -a flags <<<"${CARGO_FLAGS:---locked}"
+    cargo build "${flags[@]}" --profile "$profile" --package={proxy-operator,lease-apiserver,mock-cloud,kubectl-px} \
+        "${@/#/--bin=}"
+    for name; do
+        install --strip -D "${CARGO_TARGET_DIR:-target}/${profile/#dev/debug}/$name" "$folder/$name"
+    done
+}
+
+# check_image VARIABLE NAME: accepts the names of the OCI distribution specification, with a tag.
+check_image() {
+    local host='[a-zA-Z0-9][a-zA-Z0-9.-]*(:[0-9]+)?/' part='[a-z0-9]+((\.|__?|-+)[a-z0-9]+)*'
+    local pattern="^($host)?$part(/$part)*:[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}\$"
+    [[ $2 =~ $pattern ]] || fail "$1: \"$2\" is not the name of an image. Write it in lower case, with a tag and" \
+        "without https://, like registry.example.com/team/proxy-operator:$version"
+}
+
+# copy_libraries ROOT: adds the shared libraries that the programs in ROOT/usr/local/bin need.
+copy_libraries() {
+    ldd "$1"/usr/local/bin/* | grep -oP '^\t(\S+ => )?\K/\S+' | sort -u |
+        xargs cp --dereference --parents --target-directory="$1"
+}
