@@ -14,10 +14,15 @@ write_files:
     id -u "$user" >/dev/null 2>&1 || useradd --system --no-create-home --shell /usr/sbin/nologin "$user"
     hash=$(printf %s '{{proxy.passwordBase64}}' | base64 -d | openssl passwd -6 -stdin)
     usermod --password "$hash" "$user"
-    device=$(ip -o -4 route show default | awk '{print $5; exit}')
+    device=$({ ip -o -4 route show default; ip -o -6 route show default; } | sed -nE '1s/.* dev ([^ ]+).*/\1/p')
     {
       echo "logoutput: syslog"
       echo "internal: 0.0.0.0 port = {{proxy.port}}"
+      if ip -o -6 address show dev "$device" scope global | grep -q inet6; then
+        echo "internal: :: port = {{proxy.port}}"
+      fi
+      # An IPv4 address without a route is no reason to prefer the IPv4 addresses of sites.
+      ip -o -4 route show default | grep -q . || echo "external.protocol: ipv6"
       echo "external: $device"
       echo "clientmethod: none"
       echo "socksmethod: username"
@@ -27,12 +32,21 @@ write_files:
         echo "client pass { from: $network to: 0/0 }"
       done
       for inside in 0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16 \
-                    ::1/128 fc00::/7 fe80::/10; do
+                    ::/127 fc00::/7 fe80::/10; do
         echo "socks block { from: 0/0 to: $inside }"
       done
       echo "socks block { from: 0/0 to: 0/0 port = 25 }"
       echo "socks pass { from: 0/0 to: 0/0 command: connect }"
     } > /etc/danted.conf
+# dante ends if the network device has no address yet, as happens at a reboot.
+- path: /etc/systemd/system/danted.service.d/proxy-setup.conf
+  content: |
+    [Unit]
+    After=network-online.target
+    Wants=network-online.target
+    [Service]
+    Restart=on-failure
+    RestartSec=5
 runcmd:
 - [/usr/local/sbin/proxy-setup]
 - [systemctl, enable, danted]
