@@ -43,20 +43,11 @@ start_everything() {
     start_control_plane
 
     step "Start mock-cloud, the echo target, a scripted Prometheus, the operator and lease-apiserver"
-    cloud_port=$(free_port) echo_port=$(free_port)
-    start mock-cloud "$bin/mock-cloud" serve --listen "127.0.0.1:$cloud_port" --state "$dir/cloud"
-    start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
-    wait_until 20 "the start of the echo target" test -s "$dir/echo/echo.key"
-
+    start_mock_cloud
     prometheus_port=$(free_port)
     start prometheus hack/scripted-prometheus.py "$prometheus_port" "$dir/requests-per-second"
     printf 'sources:\n- {name: main, url: "http://127.0.0.1:%s"}\n' "$prometheus_port" >"$dir/metric-sources.yaml"
-    sed "s#http://127.0.0.1:7070#http://127.0.0.1:$cloud_port#" config/providers/mock.yaml \
-        >"$dir/providers.yaml"
-    start_operator --providers-config "$dir/providers.yaml" --provisioning-poll 1s --deletion-poll 1s \
-        --metric-sources "$dir/metric-sources.yaml" \
-        --echo-url "https://127.0.0.1:$echo_port/" --echo-key-file "$dir/echo/echo.key" \
-        --probe-ca-file "$dir/echo/ca.crt"
+    start_operator "${mock_cloud_flags[@]}" --metric-sources "$dir/metric-sources.yaml"
     start_lease_apiserver
     run kubectl api-resources --api-group "$group"
 }

@@ -3,7 +3,7 @@
 # shellcheck shell=bash
 
 : "${dir:?}"
-readonly group=leases.crawl.example.com version=v1alpha1
+readonly group=leases.crawl.example.com api_version=v1alpha1
 readonly bin=${CARGO_TARGET_DIR:-target}/debug
 
 # --- Output ------------------------------------------------------------------------------------
@@ -152,6 +152,19 @@ start_control_plane() {
     run kubectl apply -f config/crd -f config/rbac
 }
 
+# Also starts an echo target. Sets echo_port, and mock_cloud_flags for the operator.
+start_mock_cloud() {
+    cloud_port=$(free_port) echo_port=$(free_port)
+    start mock-cloud "$bin/mock-cloud" serve --listen "127.0.0.1:$cloud_port" --state "$dir/cloud"
+    start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
+    wait_until 20 "the start of the echo target" test -s "$dir/echo/echo.key"
+    sed "s#http://127.0.0.1:7070#http://127.0.0.1:$cloud_port#" config/providers/mock.yaml \
+        >"$dir/providers.yaml"
+    # shellcheck disable=SC2034
+    mock_cloud_flags=(--providers-config "$dir/providers.yaml" --provisioning-poll 1s --deletion-poll 1s
+        --echo-url "https://127.0.0.1:$echo_port/" --echo-key-file "$dir/echo/echo.key" --probe-ca-file "$dir/echo/ca.crt")
+}
+
 # start_operator FLAG ...
 start_operator() {
     kubeconfig_with_token "$dir/operator.kubeconfig" \
@@ -163,7 +176,7 @@ start_operator() {
 start_lease_apiserver() {
     local port admin_port
     port=$(free_port) admin_port=$(free_port)
-    run "$bin/devcluster" --dir "$dir/cluster" register "$group" "$version" "$port" | tee "$dir/registered"
+    run "$bin/devcluster" --dir "$dir/cluster" register "$group" "$api_version" "$port" | tee "$dir/registered"
     kubeconfig_with_token "$dir/lease-apiserver.kubeconfig" \
         "$(kubectl create token lease-apiserver -n proxy-operator --duration=24h)"
     start lease-apiserver "$bin/lease-apiserver" --kubeconfig "$dir/lease-apiserver.kubeconfig" \
@@ -173,7 +186,7 @@ start_lease_apiserver() {
         --admin-address "127.0.0.1:$admin_port"
     wait_until 60 "the readiness of lease-apiserver" \
         curl --silent --fail "http://127.0.0.1:$admin_port/readyz"
-    run kubectl wait --for=condition=Available --timeout=60s "apiservice/$version.$group"
+    run kubectl wait --for=condition=Available --timeout=60s "apiservice/$api_version.$group"
     wait_until 60 "the discovery of the lease API" kubectl get proxyleases.$group
 }
 
