@@ -31,6 +31,14 @@ test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kub
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh
 	@$(STEP) "Installation on the oldest Kubernetes" env CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test-oldest-kubernetes.sh
 
+.PHONY: test-node
+test-node: ## Test the image, the chart and the cloud-init templates in QEMU guests (needs root; PARTS="chart squid")
+	@$(STEP) "Tests on a real node" ./hack/test-node/run.sh $(PARTS)
+
+.PHONY: test-release
+test-release: ## Release to a registry on loopback, and use what was released
+	@$(STEP) "Test of a release" ./hack/test-release.sh
+
 .PHONY: gcp-smoke
 gcp-smoke: ## Create, lease and delete a proxy in your project of Google Cloud (costs money, asks first)
 	@./hack/cloud-smoke.sh gcp
@@ -58,8 +66,20 @@ manifests: ## Generate the CRDs in config/crd, and render the chart into manifes
 	@$(STEP) "Build devcluster" cargo build $(CARGO_FLAGS) --quiet --workspace --bin devcluster
 	@$(STEP) "Render the chart" ./hack/render-manifests.sh
 
+.PHONY: image
+image: ## Build the image into target/image, without a container engine (IMAGE=name:tag)
+	@$(STEP) "Build the image" ./hack/image.sh
+
+.PHONY: install-yaml
+install-yaml: ## Write install.yaml and demo.yaml for your image into target/dist (IMAGE=name:tag)
+	@./hack/install-yaml.sh
+
+.PHONY: release
+release: ## Build a release into target/dist, and push its image and chart (REGISTRY=registry.example.com/team)
+	@$(STEP) "Release" ./hack/release.sh
+
 .PHONY: dist
-dist: ## Build the archives of a release into target/dist
+dist: ## Build the archives of the programs into target/dist
 	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/dist.sh
 
 .PHONY: fmt

@@ -1,26 +1,23 @@
 #!/usr/bin/env bash
-# Builds the archives of a release into target/dist: the servers, the kubectl plugins with shell completion, and
-# SHA256SUMS. They are for Linux on the architecture of this machine.
+# Builds archives for this machine's platform into target/dist: the kubectl plugins with shell completion, on Linux also the
+# servers, and SHA256SUMS. macOS needs GNU tar and coreutils on the PATH.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. hack/shipped.sh
 
-read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-version=$(cargo pkgid --locked --package proxy-operator | sed 's/.*[#@]//')
-platform=linux_$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+platform=$(uname -s | tr '[:upper:]' '[:lower:]')_$arch
 built_from=$(git log -1 --format=%ct)
 license=$PWD/LICENSE
-
-# --workspace, because with other packages cargo enables other features and compiles the dependencies again.
-./hack/step.sh "Build release binaries" cargo build "${flags[@]}" --release --workspace --bins
-programs=${CARGO_TARGET_DIR:-target}/release
 output=target/dist
 servers=$output/proxy-operator_${version}_$platform
 plugins=$output/kubectl-px_${version}_$platform
 
 rm -rf "$output"
-mkdir -p "$servers" "$plugins/completion"
-install --strip --target-directory="$servers" "$programs"/{proxy-operator,lease-apiserver}
-install --strip --target-directory="$plugins" "$programs"/{kubectl-px,kubectl-create-lease,kubectl_complete-px}
+install_programs "$plugins" kubectl-px kubectl-create-lease kubectl_complete-px
+if [[ $platform = linux_* ]]; then
+    install_programs "$servers" proxy-operator lease-apiserver
+fi
+mkdir "$plugins/completion"
 for shell in bash fish zsh; do
     "$plugins/kubectl-px" completion "$shell" >"$plugins/completion/kubectl-px.$shell"
 done

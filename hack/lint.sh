@@ -26,11 +26,16 @@ optional() {
 "$step" "Paths in the docs" ./hack/check-paths.sh
 "$step" "crawl-api alone" cargo check --locked --quiet --package crawl-api
 optional typos "Spelling" typos
-optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh
+optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/test-node/*.sh
 optional yamllint "YAML" yamllint --strict config
 optional ruff "Python client" ruff check clients/python
 optional ruff "Format of the Python client" ruff format --check clients/python
 optional mypy "Types of the Python client" env --chdir=clients/python mypy
+optional ruff "Python scripts" ruff check hack
+optional ruff "Format of the Python scripts" ruff format --check hack
+mapfile -t scripts < <(ruff check --show-files hack 2>/dev/null | grep '\.py$')
+optional mypy "Types of the Python scripts" mypy --strict "${scripts[@]}"
+optional actionlint "Workflows" actionlint
 if command -v cargo-deny >/dev/null; then
     "$step" "Licences and sources" cargo deny --locked check bans licenses sources
 fi

@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Writes install.yaml and demo.yaml for the image IMAGE into target/dist.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. hack/shipped.sh
+
+check_image IMAGE "${IMAGE:-}"
+mkdir -p target/dist
+for file in install.yaml demo.yaml; do
+    sed -E "s|image: \"?proxy-operator:$version\"?\$|image: $IMAGE|; 1s|manifests/||" "manifests/$file" >"target/dist/$file"
+    grep -qF "image: $IMAGE" "target/dist/$file" || fail "manifests/$file is not for version $version: run make manifests"
+    echo "target/dist/$file"
+done
