@@ -1,5 +1,6 @@
 //! `kubectl px cool` and `kubectl px forgive`: let the exits of proxies rest for a site, and end their rest.
 
+use std::net::Ipv6Addr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -138,9 +139,16 @@ fn is_for(cooldown: &ProxyCooldown, target: &str) -> bool {
     let Some(domain) = &cooldown.spec.target else {
         return false;
     };
-    let host = target.split_once("://").map_or(target, |(_, rest)| rest);
-    let host = host.split(['/', ':', '?', '#']).next().unwrap_or_default();
-    let host = host.to_ascii_lowercase();
+    let target = target.trim().split(['?', '#']).next().unwrap_or_default();
+    let mut parts = target.split('/').filter(|part| !part.is_empty());
+    let is_scheme = |part: &str| part.ends_with(':') && !part.ends_with("::");
+    let authority = parts.find(|part| !is_scheme(part)).unwrap_or_default();
+    let in_brackets = authority.split(['[', ']']).nth(1);
+    if let Ok(ip) = in_brackets.unwrap_or(authority).parse::<Ipv6Addr>() {
+        return ip.to_string() == *domain;
+    }
+    let host = authority.split(':').next().unwrap_or_default();
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
     let subdomain = host.strip_suffix(domain.as_str());
     subdomain.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
@@ -158,10 +166,16 @@ mod tests {
             until: Time(SystemClock::new().now()),
         };
         let mut cooldown = ProxyCooldown::new("a", spec);
-        for target in ["example.com", "https://Shop.example.com:8443/x"] {
+        for target in [
+            "example.com",
+            "https://Shop.example.com:8443/x",
+            "*.example.com./a?b=http://c",
+        ] {
             assert!(is_for(&cooldown, target), "{target}");
         }
         assert!(!is_for(&cooldown, "notexample.com"));
+        cooldown.spec.target = Some("2001:db8::7".into());
+        assert!(is_for(&cooldown, "2001:DB8::7") && is_for(&cooldown, "http://[2001:db8::7]:80/"));
         cooldown.spec.target = None;
         assert!(!is_for(&cooldown, "example.com"), "it is for all sites");
     }
