@@ -51,6 +51,8 @@ for user in "${!modules[@]}"; do
     done
 done
 
+python3 hack/check-allocator-layers.py || failed=1
+
 # crawl-api has only types, and scaling only decides: no runtime and no client.
 for package in crawl-api scaling; do
     if cargo tree --quiet --locked --package "$package" --edges normal --prefix none --format '{p}' |

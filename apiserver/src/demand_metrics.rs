@@ -42,13 +42,13 @@ pub fn register(
     let gauges = Gauges {
         leases: gauge(
             "leases",
-            "Leases of a pool that are active, waiting or denied. Those that were denied only because exits rest for \
+            "Leases of a pool that are active, waiting or denied. Those that wait or were denied only because exits rest for \
              their site have the state denied_in_cooldown.",
             &["state"],
         )?,
         largest_target: gauge(
             "largest_target_leases",
-            "Active, waiting and denied leases for the site that has most of them.",
+            "Active, waiting and denied leases for the site that has most of them. The leases of a session count as one.",
             &[],
         )?,
         leasable: gauge(

@@ -2,10 +2,12 @@
 //!
 //! Controllers add leases. `controllers/lease_retention.rs` deletes them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::lease::ProxyLease;
+use kube::ResourceExt;
 use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 use tokio::sync::Notify;
@@ -20,6 +22,8 @@ const MAX_LEASES: usize = 10_000;
 pub struct EndedLeases {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
+    /// Uids of those that finalizers will keep, by namespace.
+    kept: Mutex<HashMap<Arc<str>, HashSet<Arc<str>>>>,
     added: Notify,
 }
 
@@ -29,11 +33,17 @@ struct Queue {
     deadlines: HashMap<LeaseKey, Duration>,
 }
 
+/// Whether a lease is not deleted yet, and finalizers will keep it when it is.
+pub(crate) fn will_be_kept(lease: &ProxyLease) -> bool {
+    lease.metadata.deletion_timestamp.is_none() && !lease.finalizers().is_empty()
+}
+
 impl EndedLeases {
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             clock,
             queue: Mutex::default(),
+            kept: Mutex::default(),
             added: Notify::new(),
         })
     }
@@ -49,7 +59,28 @@ impl EndedLeases {
         self.added.notify_one();
     }
 
+    /// Sets whether an ended lease [`will_be_kept`].
+    pub(crate) fn set_kept(&self, key: &LeaseKey, is_kept: bool) {
+        let mut kept = self.kept.lock();
+        if is_kept {
+            kept.entry(Arc::clone(&key.namespace))
+                .or_default()
+                .insert(Arc::clone(&key.uid));
+        } else if let Some(uids) = kept.get_mut(&key.namespace) {
+            uids.remove(&key.uid);
+            if uids.is_empty() {
+                kept.remove(&key.namespace);
+            }
+        }
+    }
+
+    /// Number of ended leases of a namespace that finalizers will keep.
+    pub(crate) fn kept(&self, namespace: &str) -> usize {
+        self.kept.lock().get(namespace).map_or(0, HashSet::len)
+    }
+
     pub fn remove(&self, key: &LeaseKey) {
+        self.set_kept(key, false);
         let mut queue = self.queue.lock();
         if let Some(deadline) = queue.deadlines.remove(key) {
             queue.by_deadline.remove(&(deadline, key.clone()));

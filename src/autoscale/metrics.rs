@@ -188,7 +188,7 @@ impl MetricReader {
 }
 
 /// The leases that replicas are needed for. A site that allows few leases for each exit needs more replicas than the
-/// sum says.
+/// sum says, and with `countCooldown` so does a site for which proxies are in cooldown.
 fn compute_demand(demand: &LeaseDemandStatus, metric: &ScalingMetric) -> f64 {
     let LeaseDemandStatus {
         active,
@@ -197,13 +197,18 @@ fn compute_demand(demand: &LeaseDemandStatus, metric: &ScalingMetric) -> f64 {
         denied_in_cooldown,
         largest_target_wanted,
         largest_target_wanted_with_cooldown,
+        proxies_wanted_with_cooldown,
         max_leases_per_target,
         ..
     } = *demand;
-    let (in_cooldown, largest_target) = if metric.count_cooldown.unwrap_or_default() {
-        (denied_in_cooldown, largest_target_wanted_with_cooldown)
+    let (in_cooldown, largest_target, proxies) = if metric.count_cooldown.unwrap_or_default() {
+        (
+            denied_in_cooldown,
+            largest_target_wanted_with_cooldown,
+            proxies_wanted_with_cooldown.unwrap_or(0),
+        )
     } else {
-        (0, largest_target_wanted)
+        (0, largest_target_wanted, 0)
     };
     let wanted: f64 = [active, waiting, denied, in_cooldown]
         .map(f64::from)
@@ -211,7 +216,7 @@ fn compute_demand(demand: &LeaseDemandStatus, metric: &ScalingMetric) -> f64 {
         .sum();
     let exits = f64::from(largest_target) / f64::from(max_leases_per_target.max(1));
     let per_replica = quantity::parse(&metric.target_per_replica).unwrap_or_default();
-    wanted.max(exits * per_replica)
+    wanted.max(exits.max(f64::from(proxies)) * per_replica)
 }
 
 fn unavailable(message: String) -> QueryError {

@@ -181,6 +181,24 @@ fn the_demand_for_leases_counts_waiting_clients_and_the_busiest_site() {
 }
 
 #[test]
+fn proxies_in_cooldown_are_made_up_for_only_with_count_cooldown() {
+    let demand = LeaseDemandStatus {
+        active: 6,
+        waiting: 4,
+        largest_target_wanted: 10,
+        largest_target_wanted_with_cooldown: 10,
+        proxies_wanted_with_cooldown: Some(14),
+        max_leases_per_target: 1,
+        ..LeaseDemandStatus::default()
+    };
+    for (count_cooldown, replicas) in [(false, 10.0), (true, 14.0)] {
+        let fields = json!({"targetPerReplica": 2, "countCooldown": count_cooldown});
+        let found = compute_demand(&demand, &metric(&fields)) / 2.0;
+        assert!((found - replicas).abs() < 1e-9, "{found}");
+    }
+}
+
+#[test]
 fn names_are_escaped_in_queries() {
     let profile = profile(&json!({"query": "x{ns=\"{{namespace}}\",name=\"{{name}}\"}"}));
     let scaler = json!({

@@ -11,6 +11,8 @@ impl ControllerContext {
         loop {
             let changed = self.allocator.notifiers().cooldowns.notified();
             let outdated = self.allocator.take_outdated_cooldowns();
+            // Before the cooldowns are deleted, from which a start could restore the same.
+            self.store_bans().await;
             if outdated.is_empty() {
                 match self.allocator.next_cooldown_end() {
                     None => changed.await,

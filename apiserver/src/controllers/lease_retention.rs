@@ -17,6 +17,8 @@ impl ControllerContext {
                 if let Err(error) = context.delete_ended_lease(&key).await {
                     context.ended_leases.add(key);
                     context.back_off("deleting an ended lease", &error).await;
+                } else {
+                    context.ended_leases.set_kept(&key, false);
                 }
             })
             .await;

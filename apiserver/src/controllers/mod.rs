@@ -3,6 +3,7 @@
 //! The allocator notifies a controller when there is work. Each piece of work is one transaction, so the process may
 //! be killed at any time. At the next start, [`restore`](ControllerContext::restore) finds the remaining work.
 
+mod bans;
 mod cooldowns;
 mod ended_pods;
 mod endpoint_schedule;
@@ -36,7 +37,7 @@ use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::lookup::ClusterLookup;
-use crate::ended_leases::EndedLeases;
+use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::metrics::Metrics;
 use crate::resources::Collections;
 use crate::resources::proxyleases::fields;
@@ -121,6 +122,7 @@ impl ControllerContext {
         match self.collections.leases.replace(ended, extras).await {
             Ok(Written::Committed(_)) => {
                 self.allocator.dequeue(&key.uid);
+                self.ended_leases.set_kept(&key, will_be_kept(lease));
                 self.ended_leases.add(key);
                 Ok(true)
             },

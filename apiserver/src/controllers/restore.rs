@@ -10,6 +10,7 @@ use super::resync::{decode_record, is_kept_by_finalizers};
 use crate::allocator::grants_record::KEY_PREFIX;
 use crate::allocator::lease::StoredState;
 use crate::allocator::sessions::{self, SessionRecord};
+use crate::ended_leases::will_be_kept;
 use crate::resources::proxycooldowns;
 use crate::resources::proxyleases::status;
 
@@ -18,6 +19,7 @@ impl ControllerContext {
     /// end early.
     pub async fn restore(&self) -> Result<(), ApiError> {
         self.allocator.start_restore();
+        self.restore_bans().await?;
         let records = self.store.list(KEY_PREFIX, None, None, None).await?.records;
         for stored in records {
             let uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
@@ -50,6 +52,7 @@ impl ControllerContext {
                 StoredState::Ended => {
                     ended += 1;
                     if status::has_ended(lease) {
+                        self.ended_leases.set_kept(&stored.key, will_be_kept(lease));
                         self.ended_leases.add(stored.key);
                     } else if is_kept_by_finalizers(lease) {
                         self.allocator.request_resync(stored.key);

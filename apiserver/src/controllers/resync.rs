@@ -10,6 +10,7 @@ use crawl_api::lease::ProxyLease;
 use super::ControllerContext;
 use crate::allocator::controller_api::Resync;
 use crate::allocator::grants_record::{self, GrantsRecord};
+use crate::ended_leases::will_be_kept;
 use crate::resources::proxyleases::fields;
 use crate::resources::proxyleases::status::{self, EndReason};
 
@@ -46,6 +47,7 @@ impl ControllerContext {
                 },
                 Some(lease) => {
                     if status::has_ended(&lease) {
+                        self.ended_leases.set_kept(key, will_be_kept(&lease));
                         self.ended_leases.add(key.clone());
                     }
                     self.allocator.sync_lease(status::stored_lease(&lease));

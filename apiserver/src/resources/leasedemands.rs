@@ -81,6 +81,8 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
             .collect(),
         largest_target_wanted: number(demand.largest_target_wanted),
         largest_target_wanted_with_cooldown: number(demand.largest_target_wanted_with_cooldown),
+        proxies_wanted_with_cooldown: Some(number(demand.proxies_wanted_with_cooldown))
+            .filter(|proxies| *proxies > 0),
         max_leases_per_target: pool.spec.max_leases_per_target,
         leasable: number(demand.leasable),
         capacity: number(demand.capacity),

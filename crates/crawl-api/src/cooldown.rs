@@ -92,8 +92,8 @@ pub struct ProxyCooldownStatus {
     /// Why the exit rests.
     #[serde(default)]
     pub reason: CooldownReason,
-    /// Whether the exit rests for everybody. Otherwise it rests for the proxies and for the leases of the
-    /// namespace of this object.
+    /// Whether it was reported for everybody who leases the proxies of this object's namespace. Otherwise the exit rests
+    /// for these proxies and also for the leases of this namespace.
     #[serde(default)]
     pub shared: bool,
     /// How many bans (or rate limits) of this exit by this site were reported in a row. Each one doubles the

@@ -64,6 +64,8 @@ pub mod denial {
     pub const SESSION_EXIT_GONE: &str = "SessionExitGone";
     /// The proxy is a gateway with another exit for each connection, so it cannot keep the exit of a session.
     pub const ROTATING_EXIT: &str = "RotatingExit";
+    /// Only in a `LeaseReview`: the proxy is free, but the namespace or pod may have no more leases. A create gets 403.
+    pub const QUOTA_EXCEEDED: &str = "QuotaExceeded";
 }
 
 /// Condition of a lease: its session has another exit than before. Missing if that is not so. The reason is one of
@@ -172,7 +174,8 @@ pub struct ProxyLeaseSpec {
     pub selector: Option<LabelSelector>,
 
     /// The site that the lease is for, as a host name or URL. Limits apply to its registrable domain, which
-    /// status.target shows: `example.co.uk` for `www.shop.example.co.uk`.
+    /// status.target shows: `example.co.uk` for `www.shop.example.co.uk`. The allowedTargets and deniedTargets of a
+    /// proxy match its host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub target: Option<String>,

@@ -46,7 +46,7 @@ use serde::{Deserialize, Serialize};
         name = "Cooldown",
         json_path = ".status.deniedInCooldown",
         type_ = "integer",
-        description = "The same, if they were denied only because exits rest for their site"
+        description = "Leases that wait or were denied only because exits are in cooldown for their site"
     ),
     printcolumn(
         name = "Largest-Target",
@@ -78,7 +78,8 @@ pub struct LeaseDemandSpec {
 ///
 /// A denied lease counts until 30 seconds after its client was told to try again. Repeated creates count once if they
 /// have the same user or pod, and the same name, `session` or `requestID`; without these, if they have the same target. At
-/// most 5000 denied leases count for a pool. Waiting and denied leases count only if they name the pool in `poolRef`.
+/// most 5000 denied leases count for a pool. Waiting and denied leases count only if they name the pool in `poolRef`,
+/// and accept more than the one exit of their session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LeaseDemandStatus {
@@ -87,21 +88,25 @@ pub struct LeaseDemandStatus {
     pub as_of: Option<Time>,
     /// Leases that have a proxy of the pool, and those for which one is reserved.
     pub active: i32,
-    /// Leases that wait for a proxy.
+    /// Leases that wait for a proxy, without those of `deniedInCooldown`.
     pub waiting: i32,
     /// Leases that were denied and are still wanted, without those of `deniedInCooldown`.
     pub denied: i32,
-    /// Leases that were denied only because exits rest for their site, or because the site is paced. The site would
+    /// Leases that wait or were denied only because exits rest for their site, or because the site is paced. The site would
     /// probably ban more proxies, too.
     pub denied_in_cooldown: i32,
     /// All denied leases by the reason of their denial.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub denial_reasons: BTreeMap<String, i32>,
     /// Active, waiting and denied leases for the site that has most of them. Divided by `maxLeasesPerTarget`, it is the
-    /// number of exit IPs that this site needs.
+    /// number of exit IPs that this site needs. The leases of a session that share an exit count as one.
     pub largest_target_wanted: i32,
     /// The same if `deniedInCooldown` counts, too.
     pub largest_target_wanted_with_cooldown: i32,
+    /// How many leasable proxies the pool needs to serve all wanted leases although some are in cooldown. Missing if none is
+    /// in cooldown for a wanted lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxies_wanted_with_cooldown: Option<i32>,
     /// `spec.maxLeasesPerTarget` of the pool.
     pub max_leases_per_target: i32,
     /// Proxies that accept new leases. They may be fully used.

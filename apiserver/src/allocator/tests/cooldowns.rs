@@ -163,7 +163,7 @@ fn a_waiting_lease_gets_an_exit_when_its_rest_ends_and_none_that_was_banned_mean
         ..simulation.new_lease()
     };
     let shop = for_target(Some(SHOP));
-    simulation.allocator.0.enqueue(&lease, shop);
+    simulation.allocator.shared().enqueue(&lease, &shop);
     let waiting = lease.key;
     assert!(simulation.allocator.take_bindings().is_empty());
     simulation
@@ -224,7 +224,7 @@ fn a_choice_skips_few_proxies_although_most_exits_rest() {
         let name = try_grant(&mut simulation, &for_target(Some(SHOP))).unwrap();
         assert_eq!(name.parse::<usize>().unwrap() % 10, 0);
     }
-    let inspected = simulation.allocator.0.lock().proxies.inspected;
+    let inspected = simulation.allocator.shared().read().proxies().inspected();
     assert!(inspected < 10 * 64, "{inspected}");
 }
 
@@ -271,7 +271,7 @@ fn leases_for_a_target_are_paced_while_most_exits_rest_for_it() {
         wait: Duration::from_hours(1),
         ..simulation.new_lease()
     };
-    simulation.allocator.0.enqueue(&lease, shop);
+    simulation.allocator.shared().enqueue(&lease, &shop);
     assert!(simulation.allocator.take_bindings().is_empty());
     let next = simulation.allocator.next_cooldown_end().unwrap();
     assert_eq!(next, simulation.now() + PACE);
@@ -310,7 +310,7 @@ fn a_half_open_pool_is_paced_until_an_exit_that_had_rested_succeeds() {
         ..simulation.new_lease()
     };
     let allocator = &simulation.allocator;
-    allocator.0.enqueue(&lease, for_target(Some(SHOP)));
+    allocator.shared().enqueue(&lease, &for_target(Some(SHOP)));
     let succeed =
         |exit: &str| allocator.report_target_success(&exit.into(), &SHOP.into(), &"fleet".into());
     succeed("proxy/uid-never-banned");

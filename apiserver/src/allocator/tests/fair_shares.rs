@@ -54,13 +54,13 @@ fn take_all(simulation: &mut Simulation, lease: &LeaseConstraints) -> usize {
     leases
 }
 
-fn wait(simulation: &mut Simulation, constraints: LeaseConstraints) -> Arc<str> {
+fn wait(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
     let mut lease = NewLease {
         wait: Duration::from_mins(5),
         ..simulation.new_lease()
     };
     lease.key.namespace = Arc::clone(&constraints.namespace);
-    simulation.allocator.0.enqueue(&lease, constraints);
+    simulation.allocator.shared().enqueue(&lease, constraints);
     lease.key.uid
 }
 
@@ -99,9 +99,9 @@ fn a_namespace_leaves_a_tenth_of_the_proxies_for_a_site_to_others() {
     ];
     assert_eq!(refused.counts, counts.into());
     assert_eq!(take_all(&mut simulation, &others), 2);
-    let above = wait(&mut simulation, crawlers);
+    let above = wait(&mut simulation, &crawlers);
     for _ in 0..8 {
-        let waiting = wait(&mut simulation, others.clone());
+        let waiting = wait(&mut simulation, &others);
         assert_eq!(release_in(&mut simulation, "crawlers"), [waiting]);
     }
     assert!(simulation.allocator.lease(&above).unwrap().proxy.is_none());
@@ -171,8 +171,8 @@ fn freed_slots_go_first_to_namespaces_with_less_than_their_share() {
     let mut simulation = start(true, &[5; 4]);
     take_all(&mut simulation, &lease_in("crawlers"));
     take_all(&mut simulation, &lease_in("others"));
-    let above = wait(&mut simulation, lease_in("crawlers"));
-    let below = [(); 9].map(|()| wait(&mut simulation, lease_in("others")));
+    let above = wait(&mut simulation, &lease_in("crawlers"));
+    let below = [(); 9].map(|()| wait(&mut simulation, &lease_in("others")));
     // Until both have ten.
     for waiting in &below[..8] {
         let bound = release_in(&mut simulation, "crawlers");
@@ -309,7 +309,7 @@ fn run(steps: Vec<Step>) {
             } => {
                 let lease = lease_for(SHOP.filter(|_| has_target), NAMESPACES[namespace]);
                 if waits {
-                    let uid = wait(&mut simulation, lease.clone());
+                    let uid = wait(&mut simulation, &lease);
                     waiting.push((lease, uid));
                 } else {
                     let is_free = may_take(&simulation, &sizes, &lease);

@@ -87,7 +87,8 @@ fn start_busy_pool(proxies: usize, resting: usize, full: usize) -> Simulation {
 
 /// Average number of proxies that a create looks at.
 fn inspected(simulation: &mut Simulation, creates: &[LeaseConstraints]) -> usize {
-    let count = |simulation: &Simulation| simulation.allocator.0.lock().proxies.inspected;
+    let count =
+        |simulation: &Simulation| simulation.allocator.shared().read().proxies().inspected();
     let before = count(simulation);
     for constraints in creates {
         // Leases are paced while most exits rest.
@@ -114,7 +115,7 @@ fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
         }
         simulation.clock.advance(Duration::from_secs(1));
     }
-    let inspected = simulation.allocator.0.lock().proxies.inspected;
+    let inspected = simulation.allocator.shared().read().proxies().inspected();
     let expected = 3 * PROXIES;
     assert_eq!(
         inspected, expected,

@@ -1,5 +1,6 @@
 //! Tests of the whole allocator on a simulated store.
 
+mod agreement;
 mod choice;
 mod cooldowns;
 mod fair_shares;
@@ -9,7 +10,7 @@ mod pending_writes;
 mod quotas;
 mod random_operations;
 mod sessions;
-mod simulation;
+pub(super) mod simulation;
 mod waiting;
 
 /// A number from an environment variable.

@@ -13,6 +13,7 @@ use crate::allocator::ban_history::Refusal;
 use crate::allocator::constraints::{LeaseConstraints, SessionKey};
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::cooldowns::ALL_TARGETS;
+use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::{Denial, Slot, grants_record, testing};
 
@@ -176,9 +177,12 @@ fn is_half_open(
     // A minute of being half-open, and at most a minute until the next lease.
     let is_recent = |end: &Duration| (*end..*end + Duration::from_mins(2)).contains(&now);
     rest_ends.iter().any(is_recent)
-        && simulation.allocator.0.update(|state| {
+        && simulation.allocator.shared().update(|state| {
             state.end_cooldowns(now);
-            state.proxies.next_paced_grant(constraints) > Some(now)
+            state
+                .proxies()
+                .next_paced_grant(&LeaseRequest::of(constraints))
+                > Some(now)
         })
 }
 

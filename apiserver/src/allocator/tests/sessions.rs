@@ -299,7 +299,7 @@ fn waiting_leases_of_a_new_session_get_one_exit() {
             ..simulation.new_lease()
         };
         let allocator = &simulation.allocator;
-        allocator.0.enqueue(&lease, session.clone());
+        allocator.shared().enqueue(&lease, &session);
         lease.key.uid
     });
     for name in ["a", "b", "c"] {
@@ -326,7 +326,9 @@ fn a_waiting_lease_follows_its_session_to_another_exit() {
         ..simulation.new_lease()
     };
     let allocator = &simulation.allocator;
-    allocator.0.enqueue(&lease, required(SHOP, "account"));
+    allocator
+        .shared()
+        .enqueue(&lease, &required(SHOP, "account"));
     allocator.observe_proxy_deletion(&slot.proxy.uid, "ProxyGone");
     allocator.observe_proxy(proxy("b", 9));
     let uid = lease.key.uid;
@@ -355,6 +357,6 @@ fn a_choice_skips_few_proxies_although_sessions_remember_most_exits() {
         exits.insert(grant(&mut simulation, &for_target(SHOP)).proxy.name);
     }
     assert_eq!(exits.len(), 2_000);
-    let inspected = simulation.allocator.0.lock().proxies.inspected;
+    let inspected = simulation.allocator.shared().read().proxies().inspected();
     assert!(inspected < 64 * 64, "{inspected}");
 }

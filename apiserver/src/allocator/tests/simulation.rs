@@ -75,7 +75,7 @@ pub(super) struct Simulation {
     pub(super) lease_count: u32,
 }
 
-pub(super) fn for_target(target: Option<&str>) -> LeaseConstraints {
+pub(crate) fn for_target(target: Option<&str>) -> LeaseConstraints {
     let schemes = [
         crawl_api::endpoint::Scheme::Http,
         crawl_api::endpoint::Scheme::Https,
@@ -248,7 +248,7 @@ impl Simulation {
     /// Stores the cooldown that a report causes, if it counts. The rest has no random part.
     pub(super) fn report(&mut self, report: &RefusalReport) -> Option<Cooldown> {
         let now = self.now();
-        let state = &self.allocator.0;
+        let state = self.allocator.shared();
         let counted = state.update(|state| state.count_refusal(report, now, 0.5))?;
         self.cooldowns.insert(counted.key.clone(), counted.clone());
         state.update(|state| state.finish_cooldown_write(&counted.key, true));

@@ -19,17 +19,17 @@ use crate::allocator::testing::proxy;
 const WAIT: Duration = Duration::from_mins(2);
 
 /// Adds a lease to the queue.
-fn wait_with(simulation: &mut Simulation, constraints: LeaseConstraints) -> Arc<str> {
+fn wait_with(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
     let lease = NewLease {
         wait: WAIT,
         ..simulation.new_lease()
     };
-    simulation.allocator.0.enqueue(&lease, constraints);
+    simulation.allocator.shared().enqueue(&lease, constraints);
     lease.key.uid
 }
 
 fn wait_for(simulation: &mut Simulation, target: Option<&str>) -> Arc<str> {
-    wait_with(simulation, for_target(target))
+    wait_with(simulation, &for_target(target))
 }
 
 /// Leases for which a slot was reserved since the last call.
@@ -104,9 +104,17 @@ fn proxies_are_sorted_once_for_each_selector_of_waiting_leases() {
     }
     simulation.settle();
     for number in 0..MAX_WAITING_SELECTORS {
-        wait_with(&mut simulation, for_selector(number));
+        wait_with(&mut simulation, &for_selector(number));
     }
-    let groups = |simulation: &Simulation| simulation.allocator.0.lock().proxies.group_ids.clone();
+    let groups = |simulation: &Simulation| {
+        simulation
+            .allocator
+            .shared()
+            .read()
+            .proxies()
+            .group_ids()
+            .clone()
+    };
     let sorted = groups(&simulation);
     for number in 1..=10 {
         simulation.start_release(&format!("lease-{number}").into());
@@ -131,7 +139,8 @@ fn one_change_tries_a_limited_number_of_waiting_leases() {
     let waiting: Vec<_> = (0..500)
         .map(|number| wait_for(&mut simulation, Some(&format!("{number}.example"))))
         .collect();
-    let examined = |simulation: &Simulation| simulation.allocator.0.lock().proxies.examined();
+    let examined =
+        |simulation: &Simulation| simulation.allocator.shared().read().proxies().examined();
     let before = examined(&simulation);
     add_proxy(&simulation, "new", "499.example");
     let examined = examined(&simulation) - before;
@@ -140,7 +149,7 @@ fn one_change_tries_a_limited_number_of_waiting_leases() {
     // The controller continues.
     let mut bound = served(&simulation);
     while bound.is_empty() {
-        assert!(simulation.allocator.0.lock().has_untried_waiters());
+        assert!(simulation.allocator.shared().read().has_untried_waiters());
         bound = served(&simulation);
     }
     assert_eq!(bound, [&*waiting[499]]);

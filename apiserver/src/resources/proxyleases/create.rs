@@ -8,7 +8,7 @@ use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CreatePlan, CreateStrategy, RequestCtx};
 use async_trait::async_trait;
 use crawl_api::endpoint::Scheme;
-use crawl_api::lease::{Holder, ProxyLease, ProxyLeaseSpec, REASON_NO_PROXY_AVAILABLE};
+use crawl_api::lease::{Holder, ProxyLease, ProxyLeaseSpec, REASON_NO_PROXY_AVAILABLE, denial};
 use crawl_api::names::GROUP;
 use http::StatusCode;
 use kube::ResourceExt;
@@ -20,8 +20,9 @@ use super::{LeaseStrategy, MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, invalid, not_l
 use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::denied_leases::AttemptId;
 use crate::allocator::lease::NewLease;
+use crate::allocator::proxy_info::ProxyInfo;
 use crate::allocator::quotas::ExceededQuota;
-use crate::allocator::{Denial, GrantOutcome};
+use crate::allocator::{Decision, Denial, GrantOutcome};
 use crate::cluster::cache::WatchState;
 use crate::resources::target_domain;
 
@@ -29,6 +30,8 @@ use crate::resources::target_domain;
 const RETRY_NOT_INSTALLED_SECONDS: u32 = 10;
 /// A create is repeated until the allocator knows that an earlier lease of the same name was deleted.
 const MAX_ATTEMPTS: usize = 64;
+/// Longest list of denied hosts in a warning.
+const MAX_HOSTS_LENGTH: usize = 120;
 
 /// Identifies the lease that a user wants in all attempts to create it: by its name, session or requestID, otherwise by
 /// its target.
@@ -139,6 +142,7 @@ impl LeaseStrategy {
             let (extras, response) = match self.allocator.grant(constraints, &new).await? {
                 GrantOutcome::Granted(slot, extras) => {
                     self.allocator.remove_denied(attempt, constraints);
+                    self.warn_of_wide_target(ctx, constraints, &slot.proxy);
                     status::set_bound(&mut lease, &slot.proxy, Some(slot.token), holder, ctx.now);
                     status::set_session(&mut lease, &slot.session, ctx.now);
                     (extras, create_response(&lease, &slot.proxy))
@@ -242,21 +246,44 @@ impl LeaseStrategy {
         holder: Holder,
     ) -> Result<CreatePlan<ProxyLease>, ApiError> {
         let new = self.new_lease(ctx, &lease, &holder);
-        if let Some(exceeded) = self.allocator.exceeded_quota(&new) {
-            return Err(self.quota_error(&lease, &exceeded));
-        }
-        match self.allocator.preview_grant(constraints).await? {
-            Ok(proxy) => status::set_bound(&mut lease, &proxy, None, holder, ctx.now),
-            Err(_) if lease.spec.wait_seconds > 0 => {
-                status::set_pending(&mut lease, holder, ctx.now);
+        match self.allocator.preview(constraints, &new).await? {
+            Ok(Decision::Granted((proxy, session))) => {
+                self.warn_of_wide_target(ctx, constraints, &proxy);
+                status::set_bound(&mut lease, &proxy, None, holder, ctx.now);
+                status::set_session(&mut lease, &session, ctx.now);
+            },
+            Ok(Decision::Waits) => status::set_pending(&mut lease, holder, ctx.now),
+            Ok(Decision::QuotaExceeded(exceeded)) => {
+                return Err(self.quota_error(&lease, &exceeded));
             },
             Err(denial) => return Err(self.denial_error(ctx, &lease, constraints, &denial)),
         }
         Ok(CreatePlan::write(lease))
     }
 
+    /// The server sees the target of a lease, and none of its requests. So it cannot keep a lease without a target, or for a
+    /// whole domain, from the hosts that the proxy must avoid.
+    fn warn_of_wide_target(
+        &self,
+        ctx: &RequestCtx,
+        constraints: &LeaseConstraints,
+        proxy: &ProxyInfo,
+    ) {
+        let host = constraints.target.as_deref();
+        let denied = proxy.denied_within(host);
+        if !denied.is_empty() {
+            let denied = runtime_kit::shortened(&denied.join(", "), MAX_HOSTS_LENGTH);
+            ctx.warn(format!(
+                "this proxy must not be used for {denied} (deniedTargets): name the host that you crawl in spec.target"
+            ));
+        }
+        if host.is_none() && self.allocator.has_cooldown(proxy, &constraints.namespace) {
+            ctx.warn("this exit is in cooldown for some sites: name yours in spec.target to get an exit that it accepts");
+        }
+    }
+
     pub(super) fn quota_error(&self, lease: &ProxyLease, exceeded: &ExceededQuota) -> ApiError {
-        self.metrics.count_denial("QuotaExceeded");
+        self.metrics.count_denial(denial::QUOTA_EXCEEDED);
         ApiError::forbidden(self.resource(), &lease.name_any(), &exceeded.to_string())
     }
 
@@ -272,13 +299,19 @@ impl LeaseStrategy {
         denial.to_error(self.resource(), &lease.name_any(), constraints, now)
     }
 
-    fn new_lease(&self, ctx: &RequestCtx, lease: &ProxyLease, holder: &Holder) -> NewLease {
+    pub(super) fn new_lease(
+        &self,
+        ctx: &RequestCtx,
+        lease: &ProxyLease,
+        holder: &Holder,
+    ) -> NewLease {
         NewLease {
             key: fields::key(lease),
             ttl: fields::ttl(&lease.spec),
             pod_uid: holder.pod_uid.as_deref().map(Into::into),
             request: fields::request_key(lease, &ctx.user.name),
-            terminating: self.leases.counts(&ctx.namespace).terminating,
+            terminating: self.leases.counts(&ctx.namespace).terminating
+                + self.ended_leases.kept(&ctx.namespace),
             wait: fields::max_wait(&lease.spec),
         }
     }

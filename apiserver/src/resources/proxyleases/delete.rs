@@ -68,9 +68,9 @@ impl Drop for DeleteWaiting {
 }
 
 /// The pending delete of a lease that has ended.
-struct DeleteEnded {
-    ended_leases: Arc<EndedLeases>,
-    key: LeaseKey,
+pub(super) struct DeleteEnded {
+    pub(super) ended_leases: Arc<EndedLeases>,
+    pub(super) key: LeaseKey,
 }
 
 impl CommitHook for DeleteEnded {

@@ -90,7 +90,7 @@ pub fn constraints(namespace: &str, spec: &ProxyLeaseSpec) -> Result<LeaseConstr
     Ok(LeaseConstraints {
         session: session(namespace, &candidates, spec),
         candidates,
-        target: target_domain::of(spec).map(Into::into),
+        target: target_domain::host_of(spec).map(Into::into),
         schemes: spec.schemes.iter().collect(),
         namespace: namespace.into(),
     })

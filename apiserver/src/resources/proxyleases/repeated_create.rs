@@ -3,15 +3,20 @@
 //! The idempotency key is the name, or `spec.requestID` with a generated name. So a client can retry a create whose
 //! response was lost, and a restarted pod gets its lease back.
 
+use std::sync::Arc;
+
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::{CreatePlan, RequestCtx, TxnExtras, Written};
 use crawl_api::lease::{ProxyLease, REASON_REQUEST_ID_REUSED};
 use http::StatusCode;
 use kube::ResourceExt;
+use serde_json::json;
 
+use super::delete::DeleteEnded;
 use super::fields::ChangedField;
 use super::holder::{pod_owner, replace_pod_owner, token_pod};
 use super::{LeaseStrategy, fields, status};
+use crate::resources::target_domain;
 
 /// Attempts to change the pod of a lease while others change the lease.
 const MAX_CONFLICTS: usize = 16;
@@ -49,13 +54,19 @@ impl LeaseStrategy {
         }
         if status::has_ended(&existing) {
             self.past_bindings.add(&existing);
-            self.ended_leases.remove(&fields::key(&existing));
+            let extras = TxnExtras::with_hook(DeleteEnded {
+                ended_leases: Arc::clone(&self.ended_leases),
+                key: fields::key(&existing),
+            });
             return Ok(CreatePlan::Replace {
                 old: existing,
-                extras: TxnExtras::default(),
+                extras,
             });
         }
-        let changed = fields::changed_fields(&ctx.namespace, &lease.spec, &existing.spec);
+        let mut changed = fields::changed_fields(&ctx.namespace, &lease.spec, &existing.spec);
+        if changed.is_empty() {
+            changed.extend(self.excluded_host(&lease, &existing));
+        }
         if !changed.is_empty() {
             return Err(if lease.name_any() == name {
                 self.exists_with_other_spec(&name, &changed)
@@ -78,6 +89,20 @@ impl LeaseStrategy {
         Ok(CreatePlan::Existing {
             response: self.repeated_response(&moved)?,
             object: moved,
+        })
+    }
+
+    /// Another host of the same site is the same target, unless the target lists of the leased proxy exclude it.
+    fn excluded_host(&self, lease: &ProxyLease, existing: &ProxyLease) -> Option<ChangedField> {
+        let host = target_domain::host_of(&lease.spec);
+        if host == target_domain::host_of(&existing.spec) {
+            return None;
+        }
+        let proxy = self.allocator.proxy(&existing.binding()?.proxy_uid)?;
+        (!proxy.allows_target(host.as_deref())).then(|| ChangedField {
+            path: "spec.target",
+            old: json!(existing.spec.target),
+            new: json!(lease.spec.target),
         })
     }
 

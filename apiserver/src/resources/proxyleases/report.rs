@@ -28,7 +28,7 @@ use crate::allocator::Allocator;
 use crate::allocator::ban_history::Refusal;
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::lease::{LeaseKey, StoredLease};
-use crate::ended_leases::EndedLeases;
+use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::metrics::Metrics;
 use crate::resources::{proxycooldowns, target_domain};
 
@@ -277,13 +277,14 @@ impl LeaseStrategy {
             && then == AfterReport::Replace
         {
             let is_gateway = self.is_gateway(&binding);
-            // After a rate limit, the session returns to its exit when that has rested. At a gateway, no exit rests.
-            if is_gateway || report.report.result != ReportResult::RateLimited {
-                self.replace_session_exit(&binding);
-            }
+            // First, so that no waiting lease of the session gets the same exit as its new one.
             if !is_gateway {
                 self.allocator
                     .avoid_exit(&binding.lease, &binding.exit, &binding.target);
+            }
+            // After a rate limit, the session returns to its exit when that has rested. At a gateway, no exit rests.
+            if is_gateway || report.report.result != ReportResult::RateLimited {
+                self.replace_session_exit(&binding);
             }
         }
         let key = fields::key(&lease);
@@ -293,6 +294,7 @@ impl LeaseStrategy {
             report,
             ended_leases: Arc::clone(&self.ended_leases),
             key,
+            is_kept: will_be_kept(&lease),
             waiting: (then == AfterReport::Replace).then(|| status::stored_lease(&lease)),
         }));
         Ok((lease, extras))
@@ -334,6 +336,7 @@ struct PendingRelease {
     report: AcceptedReport,
     ended_leases: Arc<EndedLeases>,
     key: LeaseKey,
+    is_kept: bool,
     /// The lease as it is stored now, if it waits for another proxy.
     waiting: Option<StoredLease>,
 }
@@ -345,15 +348,18 @@ impl CommitHook for PendingRelease {
             report,
             ended_leases,
             key,
+            is_kept,
             waiting,
         } = *self;
         report.count();
         if let Some(slot) = slot {
             slot.committed(revision);
         }
-        match waiting {
-            Some(waiting) => report.allocator.sync_lease(waiting),
-            None => ended_leases.add(key),
+        if let Some(waiting) = waiting {
+            report.allocator.sync_lease(waiting);
+        } else {
+            ended_leases.set_kept(&key, is_kept);
+            ended_leases.add(key);
         }
     }
 }

@@ -8,13 +8,15 @@ use aggregated_api::registry::{
     ComputedResource, CreateStrategy, InvalidResource, RequestCtx, ReviewStrategy,
 };
 use async_trait::async_trait;
-use crawl_api::lease::{LeasedProxy, ProxyLease, ProxyLeaseSpec};
+use crawl_api::lease::{Holder, LeasedProxy, ProxyLease, ProxyLeaseSpec, denial};
 use crawl_api::lease_review::{
     LeaseReview, LeaseReviewSpec, LeaseReviewStatus, ReviewedProxy, ReviewedReason,
 };
 
+use super::holder::token_pod;
 use super::{LeaseStrategy, MIN_TTL, invalid};
-use crate::allocator::{Verdict, describe_reason};
+use crate::allocator::quotas::ExceededQuota;
+use crate::allocator::{Exclusion, Verdict, describe_reason};
 use crate::resources::proxycooldowns::fields::wall_time;
 
 /// Most proxies in a response.
@@ -45,7 +47,15 @@ impl ReviewStrategy<LeaseReview> for Review {
         }
         let constraints = strategy.constraints(ctx, &lease).await?;
         let verdicts = strategy.allocator.review(&constraints).await?;
-        review.status = Some(status(ctx, verdicts));
+        lease.metadata.namespace = Some(ctx.namespace.clone());
+        let holder = Holder {
+            pod_uid: token_pod(&ctx.user).map(|pod| pod.uid),
+            ..Holder::default()
+        };
+        let exceeded = strategy
+            .allocator
+            .exceeded_quota(&strategy.new_lease(ctx, &lease, &holder));
+        review.status = Some(status(ctx, verdicts, exceeded.as_ref()));
         Ok(review)
     }
 }
@@ -69,7 +79,23 @@ fn lease(spec: &LeaseReviewSpec) -> ProxyLease {
     ProxyLease::new("", spec)
 }
 
-fn status(ctx: &RequestCtx, mut verdicts: Vec<Verdict>) -> LeaseReviewStatus {
+fn status(
+    ctx: &RequestCtx,
+    mut verdicts: Vec<Verdict>,
+    exceeded: Option<&ExceededQuota>,
+) -> LeaseReviewStatus {
+    if exceeded.is_some() {
+        for verdict in &mut verdicts {
+            verdict.excluded.get_or_insert(Exclusion {
+                reason: denial::QUOTA_EXCEEDED,
+                ends_at: None,
+            });
+        }
+    }
+    let describe = |reason: &str| match exceeded {
+        Some(exceeded) if reason == denial::QUOTA_EXCEEDED => exceeded.to_string(),
+        Some(_) | None => describe_reason(reason).to_owned(),
+    };
     let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for excluded in verdicts
@@ -84,7 +110,7 @@ fn status(ctx: &RequestCtx, mut verdicts: Vec<Verdict>) -> LeaseReviewStatus {
         .map(|(reason, proxies)| ReviewedReason {
             reason: reason.to_owned(),
             proxies: number(proxies),
-            message: describe_reason(reason).to_owned(),
+            message: describe(reason),
         })
         .collect();
     reasons.sort_by_key(|reason| -reason.proxies);

@@ -1,13 +1,19 @@
 //! Update and patch: only metadata can be changed.
 
+use std::sync::Arc;
+
 use aggregated_api::error::{ApiError, FieldError};
-use aggregated_api::registry::{RequestCtx, TxnExtras, UpdateStrategy};
+use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras, UpdateStrategy};
+use aggregated_api::store::Revision;
 use async_trait::async_trait;
-use crawl_api::lease::ProxyLease;
+use crawl_api::lease::{Holder, ProxyLease};
 
 use super::holder::validate_owners;
 use super::size_limit::validate_size;
-use super::{LeaseStrategy, fields};
+use super::{LeaseStrategy, fields, status};
+use crate::allocator::lease::LeaseKey;
+use crate::allocator::quotas::ExceededQuota;
+use crate::ended_leases::{EndedLeases, will_be_kept};
 
 #[async_trait]
 impl UpdateStrategy<ProxyLease> for LeaseStrategy {
@@ -47,6 +53,36 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         self.check_holder(ctx, old, "change").await?;
         let existing = old.metadata.owner_references.as_deref();
         self.check_owners(new, existing.unwrap_or_default()).await?;
-        Ok(TxnExtras::default())
+        let is_kept = will_be_kept(new);
+        if !status::has_ended(old) || is_kept == will_be_kept(old) {
+            return Ok(TxnExtras::default());
+        }
+        let lease = self.new_lease(ctx, old, &Holder::default());
+        if is_kept
+            && let Some(exceeded @ ExceededQuota::Finalizers { .. }) =
+                self.allocator.exceeded_quota(&lease)
+        {
+            return Err(self.quota_error(old, &exceeded));
+        }
+        Ok(TxnExtras::with_hook(ChangeFinalizers {
+            ended_leases: Arc::clone(&self.ended_leases),
+            key: lease.key,
+            is_kept,
+        }))
+    }
+}
+
+/// The pending write of an ended lease that gets its first finalizer, or loses its last.
+struct ChangeFinalizers {
+    ended_leases: Arc<EndedLeases>,
+    key: LeaseKey,
+    is_kept: bool,
+}
+
+impl CommitHook for ChangeFinalizers {
+    fn committed(self: Box<Self>, _: Revision) {
+        self.ended_leases.set_kept(&self.key, self.is_kept);
+        // If it was deleted meanwhile, the next deletion of ended leases finds that out.
+        self.ended_leases.add(self.key);
     }
 }

@@ -266,3 +266,19 @@ async fn a_success_after_the_rest_keeps_the_next_rest_short() {
         assert_eq!(server.cooldowns().await[0]["status"]["level"], level);
     }
 }
+
+#[tokio::test]
+async fn the_level_of_a_ban_is_remembered_for_a_day_across_a_restart() {
+    for (downtime, level) in [(23, 2), (25, 1)] {
+        let (server, _) = leased().await;
+        let limited = json!({"result": "RateLimited"});
+        assert_eq!(server.report(&CRAWLER, "x", &limited).await.0, 201);
+        server.clock.advance(Duration::from_mins(3));
+        let deleted = async || server.cooldowns().await.is_empty().then_some(());
+        server.until("the end of the cooldown", deleted).await;
+        let server = server.restarted(Duration::from_hours(downtime)).await;
+        server.proxy_with_exit("a", 9, EXIT);
+        assert_eq!(server.report(&CRAWLER, "x", &limited).await.0, 201);
+        assert_eq!(server.cooldowns().await[0]["status"]["level"], level);
+    }
+}

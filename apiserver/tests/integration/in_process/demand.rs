@@ -242,3 +242,82 @@ async fn proxy_metrics_sum_up_what_holders_report_by_site() {
         ])
     );
 }
+
+/// Ten crawlers create a lease with `spec` and may wait. The first `resting` proxies are in cooldown for its target.
+async fn demand_of_ten(proxies: usize, slots: usize, resting: usize, mut spec: Value) -> Value {
+    let server = Server::start().await;
+    server.pool("eu");
+    for number in 0..proxies {
+        server.pool_member(&number.to_string(), slots);
+    }
+    for number in 0..resting {
+        let mut cooldown =
+            json!({"proxyUID": format!("uid-{number}"), "until": "2100-01-01T00:00:00Z"});
+        if let Some(target) = spec.get("target") {
+            cooldown["target"] = target.clone();
+        }
+        assert_eq!(server.create_cooldown(&CRAWLER, &cooldown).await.0, 201);
+    }
+    spec["waitSeconds"] = json!(60);
+    for _ in 0..10 {
+        assert_eq!(server.create(&CRAWLER, &generated(&spec)).await.0, 201);
+    }
+    server.demand().await
+}
+
+#[tokio::test]
+async fn leases_that_wait_for_a_cooldown_count_like_those_denied_for_it() {
+    let demand = demand_of_ten(2, 5, 2, json!({"target": "shop.example"})).await;
+    assert_eq!(demand["largestTargetWanted"], 0);
+    assert_eq!(demand["waiting"], 0);
+    assert_eq!(demand["deniedInCooldown"], 10);
+    assert_eq!(demand["proxiesWantedWithCooldown"], 12);
+}
+
+#[tokio::test]
+async fn proxies_in_cooldown_do_not_count_as_usable() {
+    let demand = demand_of_ten(10, 5, 4, json!({"target": "shop.example"})).await;
+    assert_eq!(demand["largestTargetWanted"], 10);
+    assert_eq!(demand["proxiesWantedWithCooldown"], 14);
+    let grown = demand_of_ten(14, 5, 4, json!({"target": "shop.example"})).await;
+    assert_eq!(
+        grown["proxiesWantedWithCooldown"], 14,
+        "the pool does not shrink again"
+    );
+    let without_target = demand_of_ten(5, 2, 3, json!({})).await;
+    assert_eq!(without_target["proxiesWantedWithCooldown"], 8);
+}
+
+#[tokio::test]
+async fn the_leases_of_a_session_want_one_exit() {
+    let mut spec = json!({"target": "shop.example", "session": "account"});
+    for proxies in [0, 1] {
+        let demand = demand_of_ten(proxies, 10, 0, spec.clone()).await;
+        assert_eq!(demand["largestTargetWanted"], 1);
+    }
+    spec["sessionPolicy"] = json!("Required");
+    let demand = demand_of_ten(1, 4, 0, spec).await;
+    assert_eq!(demand["active"], 4);
+    assert_eq!(demand["waiting"], 0, "more proxies would not help");
+}
+
+#[tokio::test]
+async fn a_review_shows_no_proxy_as_free_if_a_quota_refuses_the_create() {
+    let server = Server::start().await;
+    server.proxy("a", 1);
+    server
+        .context
+        .allocator
+        .observe_quota(("crawlers".into(), "leases".into()), Some(0));
+    let (_, review) = server.review(&json!({})).await;
+    assert_eq!(review["status"]["free"], 0);
+    let reason = &review["status"]["reasons"][0];
+    assert_eq!(reason["reason"], "QuotaExceeded");
+    let (_, refused) = server.create(&CRAWLER, &lease("x", &json!({}))).await;
+    assert!(
+        refused["message"]
+            .as_str()
+            .unwrap()
+            .ends_with(reason["message"].as_str().unwrap())
+    );
+}

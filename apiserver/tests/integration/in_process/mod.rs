@@ -4,11 +4,13 @@
 
 mod cooldowns;
 mod demand;
+mod foreign_bans;
 mod full_store;
 mod lease_api;
 mod lease_credentials;
 mod quotas;
 mod sessions;
+mod targets;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -162,6 +164,14 @@ impl Server {
     }
 
     pub async fn start_on(store: Arc<dyn Store>, clock: SteppedClock) -> Self {
+        Self::start_with_limits(store, clock, LeaseLimits::default()).await
+    }
+
+    async fn start_with_limits(
+        store: Arc<dyn Store>,
+        clock: SteppedClock,
+        limits: LeaseLimits,
+    ) -> Self {
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let authorizer = ListAuthorizer::allow_all()
             .allow(Pattern::user("manager"))
@@ -177,7 +187,7 @@ impl Server {
             metrics: registry.clone(),
             health: Health::new(),
             max_ttl: Duration::from_hours(24),
-            limits: LeaseLimits::default(),
+            limits,
             namespaces: Vec::new(),
         })
         .unwrap();

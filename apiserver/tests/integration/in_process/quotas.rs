@@ -1,9 +1,13 @@
 //! Limits on the number of leases, and shares of a pool.
 
+use std::sync::Arc;
+
+use aggregated_api::store::redb::{Options, RedbStore};
 use futures::future::join_all;
 use lease_apiserver::allocator::pool_info::PoolInfo;
 use lease_apiserver::allocator::quotas::LeaseLimits;
 use lease_apiserver::allocator::testing;
+use runtime_kit::SteppedClock;
 use serde_json::{Value, json};
 
 use super::{Caller, Server};
@@ -177,4 +181,42 @@ async fn a_refusal_because_of_the_share_says_so() {
         .map(|cause| &cause["reason"])
         .collect();
     assert_eq!(causes, ["AboveFairShare"], "{refused}");
+}
+
+#[tokio::test]
+async fn ended_leases_with_finalizers_count_at_once() {
+    let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
+    let limits = LeaseLimits {
+        per_namespace: 2,
+        per_pod: 2,
+    };
+    let server = Server::start_with_limits(store, SteppedClock::default(), limits).await;
+    server.proxy("a", 1);
+    let finalizers = json!(["example.com/audit"]);
+    for name in ["from-the-start", "later", "too-late"] {
+        let mut lease = lease(name, &json!({}));
+        if name == "from-the-start" {
+            lease["metadata"]["finalizers"] = finalizers.clone();
+        }
+        assert_eq!(server.create(&CRAWLER, &lease).await.0, 201);
+        let release = json!({"result": "OK", "then": "Release"});
+        assert_eq!(server.report(&CRAWLER, name, &release).await.0, 201);
+    }
+    let add = json!({"metadata": {"finalizers": finalizers}});
+    assert_eq!(server.patch(&CRAWLER, "later", &add).await.0, 200);
+    // A dry run does not replace the ended lease.
+    server
+        .create_at(&CRAWLER, &lease("later", &json!({})), "?dryRun=All")
+        .await;
+    let next = lease("next", &json!({}));
+    assert_eq!(server.create(&CRAWLER, &next).await.0, 403);
+    assert_eq!(server.patch(&CRAWLER, "too-late", &add).await.0, 403);
+
+    let store = Arc::clone(&server.context.store);
+    let server = Server::start_with_limits(store, SteppedClock::default(), limits).await;
+    server.proxy("a", 1);
+    assert_eq!(server.create(&CRAWLER, &next).await.0, 403);
+    let remove = json!({"metadata": {"finalizers": null}});
+    assert_eq!(server.patch(&CRAWLER, "later", &remove).await.0, 200);
+    assert_eq!(server.create(&CRAWLER, &next).await.0, 201);
 }

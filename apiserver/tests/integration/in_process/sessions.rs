@@ -215,3 +215,29 @@ async fn fields_of_sessions_are_checked() {
         .await;
     assert_eq!(code, 409);
 }
+
+#[tokio::test]
+async fn a_dry_run_says_the_same_as_the_create_if_the_exit_is_gone() {
+    let server = server().await;
+    let first = create(&server, "x", &spec("account-1")).await;
+    delete(&server, "x").await;
+    let uid = first["status"]["proxy"]["uid"].as_str().unwrap();
+    server
+        .context
+        .allocator
+        .observe_proxy_deletion(uid, "ProxyGone");
+    let mut required = spec("account-1");
+    required["sessionPolicy"] = json!("Required");
+    required["waitSeconds"] = json!(60);
+    for query in ["?dryRun=All", ""] {
+        let (code, refused) = server
+            .create_at(&CRAWLER, &lease("x", &required), query)
+            .await;
+        assert_eq!(code, 409, "{refused}");
+        assert_eq!(refused["details"]["causes"][0]["reason"], "SessionExitGone");
+        let (_, made) = server
+            .create_at(&CRAWLER, &lease("x", &spec("account-1")), query)
+            .await;
+        assert_eq!(moved(&made), Some("ExitGone"), "{query}");
+    }
+}

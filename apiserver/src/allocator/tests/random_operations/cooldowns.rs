@@ -47,17 +47,18 @@ impl Driver {
             0 => {},
             1 => self.end(&uid),
             _ => {
+                self.avoid(&key, &exit, &target);
                 if let Some(session) = session.filter(|_| refusal != Some(Refusal::RateLimited)) {
                     self.allocator().replace_session_exit(&session, &exit, None);
                     self.model.replace_exit(&session, &exit);
+                    self.bind_waiting(None);
                 }
-                self.replace(&key, &exit, &target);
+                self.replace(&key);
             },
         }
     }
 
-    /// A lease gives up its proxy and waits for another one.
-    pub(super) fn replace(&mut self, key: &LeaseKey, exit: &Arc<str>, target: &Arc<str>) {
+    fn avoid(&mut self, key: &LeaseKey, exit: &Arc<str>, target: &Arc<str>) {
         self.allocator().avoid_exit(key, exit, target);
         let avoided = CooldownKey {
             namespace: Arc::clone(&key.namespace),
@@ -65,6 +66,11 @@ impl Driver {
         };
         let cooldown = self.allocator().cooldown(&avoided).unwrap();
         self.model.cooldowns.insert(avoided, cooldown);
+        self.bind_waiting(None);
+    }
+
+    /// A lease gives up its proxy and waits for another one.
+    fn replace(&mut self, key: &LeaseKey) {
         let released = self.allocator().release(&key.uid).now_or_never();
         let extras = released.expect("no write is pending").unwrap();
         let stored = waiting(&self.model.leases[&key.uid], TTL);

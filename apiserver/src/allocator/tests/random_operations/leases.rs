@@ -176,12 +176,15 @@ impl Driver {
     }
 
     pub(super) fn observe_reservation(&mut self, uid: &Arc<str>) {
-        let state = self.simulation.allocator.0.lock();
-        let reserved = state.waiting.get(uid).and_then(|waiter| waiter.reserved);
-        let proxy = reserved.and_then(|id| state.proxies.get(id));
-        let proxy = proxy.map(|proxy| Arc::clone(&proxy.uid));
+        let state = self.simulation.allocator.shared().read();
+        let reserved = state
+            .waiting()
+            .get(uid)
+            .and_then(|waiter| waiter.reserved.as_ref());
+        let proxy = reserved.and_then(|reserved| state.proxies().get(reserved.proxy));
+        let proxy = proxy.map(|proxy| Arc::clone(proxy.uid()));
         let waits = |uid: &str| {
-            let waiter = state.waiting.get(uid);
+            let waiter = state.waiting().get(uid);
             waiter.is_some_and(|waiter| waiter.reserved.is_none())
         };
         let waiting = self.model.leases.keys().filter(|uid| waits(uid));

@@ -19,8 +19,7 @@ use self::reference_model::{Lease, Model};
 use super::setting;
 use super::simulation::Simulation;
 use crate::allocator::constraints::Candidates;
-use crate::allocator::counts::Counts;
-use crate::allocator::lease_index::LeaseIndex;
+use crate::allocator::index::lease_index::LeaseIndex;
 use crate::allocator::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::proxy_info::ProxyInfo;
 use crate::allocator::quotas::LeaseLimits;
@@ -187,7 +186,7 @@ impl Driver {
             );
         }
         self.model
-            .check_sessions(&self.allocator().0.lock().sessions);
+            .check_sessions(self.allocator().shared().read().sessions());
         for pool in self.model.pools.keys() {
             let demand = self.allocator().demand(pool);
             let members = self.model.proxies.values();
@@ -206,7 +205,8 @@ impl Driver {
             let waiting = waiting
                 .iter()
                 .filter(|lease| lease.constraints.candidates == candidates);
-            assert_eq!(demand.waiting, waiting.count());
+            let waiting = waiting.filter(|lease| !self.model.needs_own_exit(&lease.constraints));
+            assert_eq!(demand.waiting + demand.denied_in_cooldown, waiting.count());
         }
     }
 
@@ -218,19 +218,10 @@ impl Driver {
         while let Some(proxy) = self.pick_proxy() {
             self.delete(&proxy.uid);
         }
-        let state = self.simulation.allocator.0.lock();
-        let leases = format!("{:?}", state.leases);
+        let state = self.simulation.allocator.shared().read();
+        let leases = format!("{:?}", state.leases());
         assert_eq!(leases, format!("{:?}", LeaseIndex::default()));
-        assert!(state.waiting.len() == 0 && !state.waiting.has_unserved());
-        assert_eq!(state.proxies.iter().count(), 0);
-        assert!(state.proxies.leased_exits.is_empty());
-        for group in state.proxies.groups.values() {
-            assert!(group.members.is_empty());
-            let counts = [&group.targets, &group.slots.by_namespace, &group.resting];
-            let counts = counts
-                .into_iter()
-                .chain([&group.cooldowns, &group.sessions]);
-            assert!(counts.into_iter().all(Counts::is_empty), "{group:?}");
-        }
+        assert!(state.waiting().len() == 0 && !state.waiting().has_unserved());
+        state.proxies().assert_empty();
     }
 }

@@ -306,11 +306,15 @@ impl Model {
         session.is_none_or(|session| session.is_replaced || session.exit == exit(proxy))
     }
 
-    /// Whether the lease accepts only an exit that does not exist any more.
-    pub(super) fn is_exit_gone(&self, lease: &LeaseConstraints) -> bool {
+    pub(super) fn needs_own_exit(&self, lease: &LeaseConstraints) -> bool {
         let required = lease.session.as_ref().filter(|session| session.required);
         let session = required.and_then(|session| self.sessions.get(&session.key));
-        session.is_some_and(|session| !session.is_replaced && self.needs_new_exit(lease))
+        session.is_some_and(|session| !session.is_replaced)
+    }
+
+    /// Whether the lease accepts only an exit that does not exist any more.
+    pub(super) fn is_exit_gone(&self, lease: &LeaseConstraints) -> bool {
+        self.needs_own_exit(lease) && self.needs_new_exit(lease)
     }
 
     /// Checks that the allocator remembers the same exits.

@@ -1,0 +1,367 @@
+//! Reports that a site refused an exit, which then rests for the site.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::State;
+use crate::allocator::limits::ban_history::{HistoryKey, Refusal};
+use crate::allocator::limits::ban_record::{BanFact, BanKey, BanRecord};
+use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey};
+use crate::allocator::limits::report_limit::ReportedExit;
+use crate::allocator::model::constraints::Candidates;
+
+/// For how many targets an exit can rest because of the reports of one namespace. Otherwise a single lease could fill the
+/// store with cooldowns for invented sites.
+const MAX_REPORTED_TARGETS: usize = 100;
+
+/// How many cooldowns one change removes when they end together.
+const MAX_ENDED: usize = 256;
+
+/// Shorter extensions of a rest are ignored. Requests that were in flight together get the same `Retry-After`,
+/// but their reports arrive one after the other.
+const MIN_EXTENSION: Duration = Duration::from_secs(10);
+
+/// A holder reports that a site refused the exit of its lease.
+#[derive(Clone, Debug)]
+pub struct RefusalReport {
+    pub refusal: Refusal,
+    /// As in [`Cooldown::exit`].
+    pub exit: Arc<str>,
+    /// As in [`Cooldown::target`].
+    pub target: Arc<str>,
+    pub proxy_namespace: Arc<str>,
+    pub lease_namespace: Arc<str>,
+    /// Monotonic time at which the lease gave the exit up. If it still has it: now.
+    pub used_until: Duration,
+    /// How long the site wants to get no requests.
+    pub retry_after: Duration,
+}
+
+impl State {
+    /// Lets an exit rest because of a report; `None` if the report changes nothing. `random` is between 0 and 1.
+    pub(crate) fn count_refusal(
+        &mut self,
+        report: &RefusalReport,
+        now: Duration,
+        random: f64,
+    ) -> Option<Cooldown> {
+        let RefusalReport {
+            refusal,
+            exit,
+            target,
+            lease_namespace,
+            ..
+        } = report;
+        self.end_cooldowns(now);
+        let histories = [
+            history(exit, target, &report.proxy_namespace, true),
+            history(exit, target, lease_namespace, false),
+        ];
+        let is_repeated = histories.iter().any(|key| {
+            self.ban_history
+                .is_repeated(key, *refusal, report.used_until)
+        });
+        let wanted_end = report.used_until + report.retry_after;
+        let extends_rest = histories
+            .iter()
+            .all(|key| wanted_end > self.ban_history.rest_end(key).max(now) + MIN_EXTENSION);
+        let cooldowns = self.proxies.cooldowns();
+        let has_too_many =
+            cooldowns.reported_targets(exit, lease_namespace) >= MAX_REPORTED_TARGETS;
+        if has_too_many || (is_repeated && !extends_rest) {
+            return None;
+        }
+        self.count_restored_cooldowns();
+        let pools = self.limited_pools(report);
+        let shared = self.report_limit.try_add(&pools, now);
+        let [for_all, for_namespace] = histories;
+        let (history, namespace) = if shared {
+            (for_all, &report.proxy_namespace)
+        } else {
+            (for_namespace, lease_namespace)
+        };
+        let (level, rest_end) = if is_repeated {
+            (
+                self.ban_history.extend(history, *refusal, wanted_end),
+                wanted_end,
+            )
+        } else {
+            self.ban_history
+                .add(history, *refusal, report.retry_after, now, random)
+        };
+        if shared {
+            for (exit, _) in &pools {
+                self.report_limit.extend(exit, rest_end);
+            }
+        }
+        let key = CooldownKey::for_exit(namespace, exit, target, shared);
+        let earlier = self.proxies.cooldowns().get(&key);
+        let earlier_cause = earlier
+            .filter(|_| is_repeated)
+            .and_then(|earlier| earlier.cause);
+        let cooldown = Cooldown {
+            ends_at: earlier.map_or(rest_end, |earlier| earlier.ends_at.max(rest_end)),
+            key,
+            exit: Arc::clone(exit),
+            target: Arc::clone(target),
+            shared,
+            cause: earlier_cause.or(Some((*refusal, level))),
+            reporter: Some(Arc::clone(lease_namespace)),
+        };
+        self.start_cooldown(cooldown.clone());
+        Some(cooldown)
+    }
+
+    /// The pools in which a report counts against the limit on foreign bans, with their number of proxies.
+    fn limited_pools(&self, report: &RefusalReport) -> Vec<(ReportedExit, usize)> {
+        let (owner, reporter) = (&report.proxy_namespace, &report.lease_namespace);
+        if owner == reporter {
+            return Vec::new();
+        }
+        let mut pools = self.pools_with_exit(&report.exit, owner);
+        // The proxy does not exist any more, but another one may get its exit IP.
+        if pools.is_empty() {
+            pools.insert(Candidates::Namespace(Arc::clone(owner)));
+        }
+        let sized = pools.into_iter().map(|pool| {
+            let size = self.proxies.size_of(&pool);
+            let (reporter, exit) = (Arc::clone(reporter), Arc::clone(&report.exit));
+            (
+                ReportedExit {
+                    reporter,
+                    pool,
+                    exit,
+                },
+                size,
+            )
+        });
+        sized.collect()
+    }
+
+    /// A proxy without a pool counts as a member of a pool with all proxies of its namespace.
+    fn pools_with_exit(&self, exit: &str, owner: &Arc<str>) -> BTreeSet<Candidates> {
+        let infos = self
+            .proxies
+            .infos_with_exit(exit)
+            .filter(|info| info.namespace == *owner);
+        let pools = infos.map(|info| match &info.pool {
+            Some(pool) => Candidates::Pool(pool.clone()),
+            None => Candidates::Namespace(Arc::clone(owner)),
+        });
+        pools.collect()
+    }
+
+    /// A foreign ban counts even if only its cooldown was stored.
+    fn count_restored_cooldowns(&mut self) {
+        for key in std::mem::take(&mut self.uncounted) {
+            let cooldown = self.proxies.cooldowns().get(&key);
+            let Some(Cooldown {
+                exit,
+                ends_at,
+                reporter: Some(reporter),
+                ..
+            }) = cooldown
+            else {
+                continue;
+            };
+            let pools = self.pools_with_exit(exit, &key.namespace);
+            if pools.is_empty() {
+                self.uncounted.push(key);
+            }
+            for pool in pools {
+                let (reporter, exit) = (Arc::clone(reporter), Arc::clone(exit));
+                self.report_limit.extend(
+                    &ReportedExit {
+                        reporter,
+                        pool,
+                        exit,
+                    },
+                    *ends_at,
+                );
+            }
+        }
+    }
+
+    /// A request of a lease to a target succeeded.
+    pub(crate) fn count_success(
+        &mut self,
+        exit: &Arc<str>,
+        target: &Arc<str>,
+        lease_namespace: &Arc<str>,
+        now: Duration,
+    ) {
+        let owners: BTreeSet<_> = self
+            .proxies
+            .infos_with_exit(exit)
+            .map(|info| &info.namespace)
+            .collect();
+        let shared = owners
+            .into_iter()
+            .map(|owner| history(exit, target, owner, true));
+        let histories: Vec<_> = shared
+            .chain([history(exit, target, lease_namespace, false)])
+            .collect();
+        for history in histories {
+            if self.ban_history.add_success(&history, now) {
+                self.proxies.end_half_open(exit, target);
+            }
+        }
+    }
+}
+
+fn history(exit: &Arc<str>, target: &Arc<str>, namespace: &Arc<str>, shared: bool) -> HistoryKey {
+    HistoryKey {
+        exit: Arc::clone(exit),
+        target: Arc::clone(target),
+        namespace: Arc::clone(namespace),
+        shared,
+    }
+}
+
+/// Cooldowns and their objects.
+impl State {
+    /// Adds a cooldown whose object will be written now. [`Self::finish_cooldown_write`] must follow.
+    pub(crate) fn start_cooldown(&mut self, cooldown: Cooldown) {
+        let key = cooldown.key.clone();
+        *self.pending_cooldowns.entry(key).or_default() += 1;
+        self.proxies.set_cooldown(cooldown);
+    }
+
+    /// `committed` is false if the write failed or its outcome is unknown.
+    pub(crate) fn finish_cooldown_write(&mut self, key: &CooldownKey, committed: bool) {
+        if let Some(pending) = self.pending_cooldowns.get_mut(key) {
+            *pending -= 1;
+            if *pending == 0 {
+                self.pending_cooldowns.remove(key);
+            }
+        }
+        if !committed {
+            self.work.cooldowns.insert(key.clone());
+        }
+    }
+
+    /// Adds a cooldown that was read at start.
+    pub(crate) fn restore_cooldown(&mut self, cooldown: Cooldown) {
+        if let Some((refusal, level)) = cooldown.cause {
+            let (history, end) = (history_of(&cooldown), cooldown.ends_at);
+            self.ban_history.restore_rest(history, refusal, level, end);
+        }
+        let is_foreign = |reporter: &Arc<str>| *reporter != cooldown.key.namespace;
+        if cooldown.shared && cooldown.reporter.as_ref().is_some_and(is_foreign) {
+            self.uncounted.push(cooldown.key.clone());
+        }
+        self.proxies.set_cooldown(cooldown);
+    }
+
+    /// Removes a cooldown before its end, and forgets the refusals that caused it.
+    pub(crate) fn remove_cooldown(&mut self, key: &CooldownKey) {
+        if let Some(cooldown) = self.proxies.remove_cooldown(key)
+            && cooldown.cause.is_some()
+        {
+            self.ban_history.forget(&history_of(&cooldown));
+        }
+    }
+
+    pub(crate) fn observe_missing_cooldown(&mut self, key: &CooldownKey) {
+        if !self.pending_cooldowns.contains_key(key) {
+            self.remove_cooldown(key);
+        }
+    }
+
+    pub(crate) fn retry_cooldown(&mut self, key: CooldownKey) {
+        self.work.cooldowns.insert(key);
+    }
+
+    /// Removes cooldowns that have ended, at most [`MAX_ENDED`]. Their objects must be deleted.
+    pub(crate) fn end_cooldowns(&mut self, now: Duration) {
+        for _ in 0..MAX_ENDED {
+            let Some(ended) = self.proxies.cooldowns().first_ended(now).cloned() else {
+                return;
+            };
+            self.proxies.start_half_open(&ended);
+            self.proxies.remove_cooldown(&ended.key);
+            self.work.cooldowns.insert(ended.key);
+        }
+    }
+
+    /// When a cooldown ends, or when a lease for a paced target may be granted.
+    pub(crate) fn next_cooldown_end(&self) -> Option<Duration> {
+        let next_end = self.proxies.cooldowns().next_end();
+        next_end.into_iter().chain(self.next_paced_grant).min()
+    }
+
+    /// Takes the cooldowns whose objects must be read, except those that are being written.
+    pub(crate) fn take_outdated_cooldowns(&mut self, now: Duration) -> Vec<CooldownKey> {
+        self.end_cooldowns(now);
+        let pending = &self.pending_cooldowns;
+        let outdated = &mut self.work.cooldowns;
+        outdated
+            .extract_if(.., |key| !pending.contains_key(key))
+            .collect()
+    }
+}
+
+fn history_of(cooldown: &Cooldown) -> HistoryKey {
+    history(
+        &cooldown.exit,
+        &cooldown.target,
+        &cooldown.key.namespace,
+        cooldown.shared,
+    )
+}
+
+/// The records of bans. `wall` is the time of the present change on the wall clock.
+impl State {
+    pub(crate) fn restore_ban(&mut self, record: BanRecord, wall: Timestamp) {
+        let left = Duration::try_from(record.until.duration_since(wall));
+        let until = self.now + left.unwrap_or_default();
+        match record.fact {
+            BanFact::Levels(key, levels) => self.ban_history.restore_levels(key, levels, until),
+            BanFact::Reported(exit) => self.report_limit.restore(exit, until),
+        }
+    }
+
+    /// The records that must be written; `None` for those that must be deleted.
+    pub(crate) fn take_outdated_bans(
+        &mut self,
+        wall: Timestamp,
+    ) -> Vec<(BanKey, Option<BanRecord>)> {
+        let mut keys = std::mem::take(&mut self.work.bans);
+        keys.extend(
+            self.ban_history
+                .take_changed(self.now)
+                .into_iter()
+                .map(BanKey::Levels),
+        );
+        keys.extend(
+            self.report_limit
+                .take_changed(self.now)
+                .into_iter()
+                .map(BanKey::Reported),
+        );
+        keys.into_iter()
+            .map(|key| (key.clone(), self.ban_record(key, wall)))
+            .collect()
+    }
+
+    fn ban_record(&self, key: BanKey, wall: Timestamp) -> Option<BanRecord> {
+        let (until, fact) = match key {
+            BanKey::Levels(key) => {
+                let (levels, until) = self.ban_history.levels(&key)?;
+                (until, BanFact::Levels(key, levels))
+            },
+            BanKey::Reported(exit) => (self.report_limit.until(&exit)?, BanFact::Reported(exit)),
+        };
+        let until = wall
+            .checked_add(until.saturating_sub(self.now))
+            .unwrap_or(Timestamp::MAX);
+        Some(BanRecord { fact, until })
+    }
+
+    pub(crate) fn retry_bans(&mut self, keys: impl Iterator<Item = BanKey>) {
+        self.work.bans.extend(keys);
+    }
+}

@@ -1,0 +1,93 @@
+//! What a new lease gets. A create carries the decision out, and a dry run shows it.
+
+use super::State;
+use super::session_choice::SessionGrant;
+use crate::allocator::limits::quotas::{self, ExceededQuota};
+use crate::allocator::model::lease::NewLease;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::{self, AcceptedExits, LeaseFacts};
+
+/// `T` stands for the proxy.
+pub(crate) enum Decision<T> {
+    Granted(T),
+    /// No proxy is free, and the lease will wait for one.
+    Waits,
+    QuotaExceeded(ExceededQuota),
+}
+
+impl State {
+    /// `None` if the lease is denied.
+    pub(super) fn decide(
+        &mut self,
+        request: &LeaseRequest,
+        new: &NewLease,
+    ) -> Option<Decision<ProxyId>> {
+        if let Some(exceeded) = self.exceeded_quota(new) {
+            return Some(Decision::QuotaExceeded(exceeded));
+        }
+        let lease = self.lease_facts(request);
+        if let Some(id) = self.choose(&lease) {
+            return Some(Decision::Granted(id));
+        }
+        if new.wait.is_zero() || lease.exits == AcceptedExits::Gone {
+            return None;
+        }
+        if quotas::exceeds_selectors(request, || self.waiting.selectors(&request.namespace)) {
+            return Some(Decision::QuotaExceeded(ExceededQuota::Selectors));
+        }
+        Some(Decision::Waits)
+    }
+
+    /// The decision for a dry run; `None` if the lease is denied.
+    pub(crate) fn preview(
+        &mut self,
+        request: &LeaseRequest,
+        new: &NewLease,
+    ) -> Option<Decision<(ProxyInfo, SessionGrant)>> {
+        Some(match self.decide(request, new)? {
+            Decision::Granted(id) => {
+                let info = self.proxies.get(id)?.info()?.clone();
+                Decision::Granted((info, self.preview_session(request, id)))
+            },
+            Decision::Waits => Decision::Waits,
+            Decision::QuotaExceeded(exceeded) => Decision::QuotaExceeded(exceeded),
+        })
+    }
+
+    /// The proxy that a lease within its quotas would get.
+    pub(crate) fn preview_choice(&mut self, request: &LeaseRequest) -> Option<ProxyInfo> {
+        let lease = self.lease_facts(request);
+        let id = self.choose(&lease)?;
+        self.proxies.get(id)?.info().cloned()
+    }
+
+    /// What the rules need to know of a lease that has no slot yet.
+    pub(super) fn lease_facts<'a>(&mut self, request: &'a LeaseRequest) -> LeaseFacts<'a> {
+        LeaseFacts {
+            turn: self.proxies.turn(request, self.now),
+            ..self.session_facts(request)
+        }
+    }
+
+    /// The best proxy that the rules allow: the exit of the session, its substitute, one in the same country, any.
+    pub(super) fn choose(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        let paced = self
+            .next_paced_grant
+            .into_iter()
+            .chain(lease.turn.paced_until);
+        self.next_paced_grant = paced.min();
+        let known = self.session_proxies(lease.request);
+        let known = known
+            .iter()
+            .find_map(|proxies| self.proxies.choose_among(lease, proxies));
+        if known.is_some() || !rules::may_take_new_exit(lease) {
+            return known;
+        }
+        let record = self.session_record(lease.request);
+        let country = record.and_then(|record| record.exit.country.clone());
+        country
+            .and_then(|country| self.proxies.choose_in_country(lease, &country))
+            .or_else(|| self.proxies.choose(lease))
+    }
+}

@@ -1,0 +1,137 @@
+//! The verdict of the rules for each candidate of a lease: for reviews, and for the reasons of a denial.
+
+use std::sync::Arc;
+
+use super::retry_time::{self, TargetFreeAt};
+use super::{LockedState, PROXIES_PER_LOCK, State, WritePending};
+use crate::allocator::index::tracked_proxy::TrackedProxy;
+use crate::allocator::model::denial::{Denial, Exclusion, Verdict};
+use crate::allocator::model::proxy_auth::ProxyAuth;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::{LeaseFacts, Reason, Shortage};
+
+/// Why no denial can be given.
+pub(crate) enum NoDenial {
+    WritePending,
+    /// A proxy has become free since the choice.
+    ProxyFree,
+}
+
+impl From<WritePending> for NoDenial {
+    fn from(_: WritePending) -> Self {
+        Self::WritePending
+    }
+}
+
+/// Calls `visit` with the verdict for each candidate, until it fails. There is no pause before the first ones, and none
+/// after the last that it has seen.
+pub(super) fn visit_candidates<E>(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+    mut visit: impl FnMut(&State, &LeaseFacts<'_>, ProxyId, Result<(), Reason>) -> Result<(), E>,
+) -> Result<(), E> {
+    let candidates = state.proxies.candidates(&request.candidates);
+    for (number, chunk) in candidates.chunks(PROXIES_PER_LOCK).enumerate() {
+        if number > 0 {
+            state.pause();
+        }
+        state.proxies.count_inspected(chunk.len());
+        let lease = state.lease_facts(request);
+        for id in chunk {
+            visit(state, &lease, *id, state.proxies.check(&lease, *id))?;
+        }
+    }
+    Ok(())
+}
+
+/// Calls `visit` with each candidate and with what excludes it. Fails if a write is pending or a lease is about to expire,
+/// because a slot may then be free in a moment.
+///
+/// The time it takes does not depend on the number of leases.
+fn visit_exclusions<E: From<WritePending>>(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+    mut visit: impl FnMut(&ProxyInfo, Option<Exclusion>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut target_free_at = TargetFreeAt::new();
+    visit_candidates(state, request, |state, lease, id, verdict| {
+        let Some(proxy) = state.proxies.facts(id) else {
+            return Ok(());
+        };
+        if state
+            .proxies
+            .get(id)
+            .is_some_and(TrackedProxy::needs_resync)
+        {
+            return Err(WritePending.into());
+        }
+        let Err(reason) = verdict else {
+            return visit(proxy.info, None);
+        };
+        let ends_at = state.end_of(reason, lease, &proxy, &mut target_free_at);
+        let is_due =
+            reason.shortage() == Shortage::InUse && ends_at.is_some_and(|end| end <= state.now);
+        if is_due && lease.turn.missing_exits <= 1 {
+            return Err(WritePending.into());
+        }
+        visit(
+            proxy.info,
+            Some(Exclusion {
+                reason: reason.name(),
+                ends_at,
+            }),
+        )
+    })
+}
+
+pub(crate) fn review(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+) -> Result<Vec<Verdict>, WritePending> {
+    let mut verdicts = Vec::new();
+    visit_exclusions::<WritePending>(state, request, |info, excluded| {
+        verdicts.push(Verdict {
+            namespace: Arc::clone(&info.namespace),
+            name: Arc::clone(&info.name),
+            uid: Arc::clone(&info.uid),
+            excluded,
+        });
+        Ok(())
+    })?;
+    Ok(verdicts)
+}
+
+/// Why a choice has found no proxy.
+pub(crate) fn denial(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+) -> Result<Denial, NoDenial> {
+    let now = state.now;
+    let mut denial = if let Some(recent) = state.recent_denials.get(request, now) {
+        recent
+    } else {
+        let denial = count_reasons(state, request)?;
+        state.recent_denials.add(request, &denial, now);
+        denial
+    };
+    denial.expected_at = state.expected_at(request, &denial);
+    Ok(denial)
+}
+
+/// Everything but [`Denial::expected_at`].
+fn count_reasons(state: &mut impl LockedState, request: &LeaseRequest) -> Result<Denial, NoDenial> {
+    let mut denial = Denial::default();
+    visit_exclusions::<NoDenial>(state, request, |info, excluded| {
+        let Exclusion { reason, ends_at } = excluded.ok_or(NoDenial::ProxyFree)?;
+        if reason == Reason::CredentialsUnavailable.name() && denial.credentials_problem.is_none() {
+            denial.credentials_problem = info.auth.as_ref().and_then(ProxyAuth::problem);
+        }
+        denial.candidates += 1;
+        *denial.counts.entry(reason).or_default() += 1;
+        denial.free_at = denial.free_at.into_iter().chain(ends_at).min();
+        Ok(())
+    })?;
+    denial.free_at = retry_time::with_shares(state, request, &denial)?;
+    Ok(denial)
+}

@@ -1,0 +1,220 @@
+//! Grants and releases of slots.
+//!
+//! Each takes effect in memory at once and returns a [`RecordWrite`], which the caller commits in the transaction that
+//! writes the lease. Writes of one proxy do not wait for each other: each compares the version of the grants record
+//! that the write before it will create. So if one fails, all later ones fail too. Then the proxy gets no leases until
+//! none of its writes is pending and [`super::resync`] has read the record. Otherwise a late write could find the
+//! version that it compares, although a newer write created it.
+
+use std::sync::Arc;
+
+use super::decision::Decision;
+use super::session_choice::SessionGrant;
+use super::{State, WritePending};
+use crate::allocator::index::record_write::{Binding, Effect, RecordWrite};
+use crate::allocator::index::tracked_proxy::TrackedProxy;
+use crate::allocator::index::wait_queue::Reservation;
+use crate::allocator::model::disposition::LeaseDisposition;
+use crate::allocator::model::lease::{LeaseKey, NewLease, TrackedLease};
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules;
+
+/// The right to use a proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Slot {
+    pub proxy: ProxyInfo,
+    /// Fencing token.
+    pub token: i64,
+    pub session: SessionGrant,
+}
+
+pub(crate) enum Create {
+    New(Decision<Box<(Slot, RecordWrite)>>),
+    /// It repeats an earlier one, which created the lease of this name.
+    Exists(Arc<str>),
+}
+
+impl State {
+    /// Carries out the decision for a new lease; `None` if it is denied.
+    pub(crate) fn grant(
+        &mut self,
+        request: &LeaseRequest,
+        new: &NewLease,
+    ) -> Result<Option<Create>, WritePending> {
+        // A repeated create must not take a second slot, and must not fail because the first one took the last slot.
+        match self.leases.find_duplicate(new) {
+            Some(first) if first.committed => {
+                return Ok(Some(Create::Exists(Arc::clone(&first.key.name))));
+            },
+            Some(_) => return Err(WritePending),
+            None => {},
+        }
+        let Some(decision) = self.decide(request, new) else {
+            return Ok(None);
+        };
+        let lease = new.tracked(request, self.now + new.ttl);
+        Ok(Some(Create::New(match decision {
+            Decision::Granted(id) => {
+                self.proxies.count_paced_grant(request, self.now);
+                self.assign_session(request, id);
+                let lease = TrackedLease {
+                    proxy: Some(id),
+                    ..lease
+                };
+                let granted = self.take_slot(id, lease, Effect::Grant(new.key.clone()));
+                Decision::Granted(Box::new(granted.ok_or(WritePending)?))
+            },
+            Decision::Waits => {
+                self.leases.insert(lease);
+                Decision::Waits
+            },
+            Decision::QuotaExceeded(exceeded) => Decision::QuotaExceeded(exceeded),
+        })))
+    }
+
+    /// Whether the rules still allow a reservation, which must not be counted any more. The lease has had its turn, so
+    /// shares and pace do not apply again, and leases that came after it do not displace it.
+    fn is_still_allowed(&mut self, request: &LeaseRequest, reservation: &Reservation) -> bool {
+        let id = reservation.proxy;
+        let mut lease = self.session_facts(request);
+        let is_settled = self
+            .proxies
+            .get(id)
+            .is_some_and(|proxy| !proxy.needs_resync());
+        is_settled
+            && self.proxies.is_candidate(&request.candidates, id)
+            && self.proxies.facts(id).is_some_and(|proxy| {
+                let has_same_exit = *proxy.exit == *reservation.exit;
+                lease.earlier_leases = has_same_exit.then_some(reservation.earlier_leases);
+                rules::check(&lease, &proxy).is_ok()
+            })
+    }
+
+    /// Gives a waiting lease the slot that is reserved for it; `None` if it has lost the reservation.
+    pub(crate) fn bind(&mut self, uid: &str) -> Option<(Slot, RecordWrite)> {
+        let reservation = self.waiting.get(uid)?.reserved.clone()?;
+        let id = reservation.proxy;
+        let waiting = self.leases.get(uid)?.clone();
+        let (position, waiter) = self.waiting.take(uid)?;
+        self.proxies.unreserve_slot(id, &waiter.request);
+        if !self.is_still_allowed(&waiter.request, &reservation) {
+            self.proxies.cancel_paced_grant(&waiter.request);
+            self.waiting.restore(position, waiter);
+            return None;
+        }
+        let bound = TrackedLease {
+            proxy: Some(id),
+            committed: false,
+            expires_at: self.now + waiting.ttl,
+            ..waiting.clone()
+        };
+        let binding = Binding {
+            position,
+            waiter,
+            lease: waiting,
+        };
+        self.take_slot(id, bound, Effect::Bind(Box::new(binding)))
+    }
+
+    fn take_slot(
+        &mut self,
+        id: ProxyId,
+        lease: TrackedLease,
+        effect: Effect,
+    ) -> Option<(Slot, RecordWrite)> {
+        let proxy = self.proxies.get_mut(id)?;
+        let info = proxy.info()?.clone();
+        let token = proxy.next_token();
+        self.proxies
+            .add_lease(id, lease.target.as_ref(), &lease.key.namespace);
+        let session = lease.session.clone();
+        self.leases.insert(lease);
+        let write = self.write_record(id, effect)?;
+        let (session, session_write) = session
+            .map(|key| self.grant_to_session(&key, id))
+            .unwrap_or_default();
+        let slot = Slot {
+            proxy: info,
+            token,
+            session,
+        };
+        let write = RecordWrite {
+            session: session_write,
+            ..write
+        };
+        Some((slot, write))
+    }
+
+    /// Frees the slot of a lease; `None` if it has none.
+    pub(crate) fn release(&mut self, uid: &str) -> Result<Option<RecordWrite>, WritePending> {
+        let Some(lease) = self.leases.get(uid) else {
+            return Ok(None);
+        };
+        let Some(id) = lease.proxy else {
+            return Ok(None);
+        };
+        let needs_resync = self.proxies.get(id).is_some_and(TrackedProxy::needs_resync);
+        if needs_resync || lease.releasing {
+            return Err(WritePending);
+        }
+        let lease = lease.clone();
+        self.start_release(id, &lease);
+        self.leases.update(uid, |lease| lease.releasing = true);
+        Ok(self.write_record(id, Effect::Release(lease.key)))
+    }
+
+    /// Writes the limits of a `Proxy` into its grants record; `None` if they are there already.
+    pub(crate) fn write_limits(&mut self, uid: &str) -> Result<Option<RecordWrite>, WritePending> {
+        let Some(id) = self.proxies.id(uid) else {
+            return Ok(None);
+        };
+        let Some(proxy) = self.proxies.get_mut(id) else {
+            return Ok(None);
+        };
+        if proxy.needs_resync() {
+            return Err(WritePending);
+        }
+        if !proxy.update_record() {
+            return Ok(None);
+        }
+        Ok(self.write_record(id, Effect::Limits))
+    }
+
+    fn write_record(&mut self, id: ProxyId, effect: Effect) -> Option<RecordWrite> {
+        Some(self.proxies.get_mut(id)?.start_write(id, effect))
+    }
+
+    /// `committed` is false if the write failed or its outcome is unknown.
+    pub(crate) fn finish_write(&mut self, id: ProxyId, effect: Effect, committed: bool) {
+        if committed {
+            self.proxies.finish_write(id, None);
+            match effect {
+                Effect::Grant(key) => self.confirm_lease(id, &key),
+                Effect::Bind(binding) => self.confirm_lease(id, &binding.lease.key),
+                Effect::Release(key) => self.forget_lease(&key.uid),
+                Effect::Limits => {},
+            }
+        } else {
+            self.work.resync_leases.extend(effect.lease().cloned());
+            self.proxies.finish_write(id, Some(effect));
+        }
+        if self
+            .proxies
+            .get(id)
+            .is_some_and(|proxy| proxy.record().is_resync_due())
+        {
+            self.work.resync_proxies.insert(id);
+        }
+        self.mark_endpoint_outdated(id, false);
+    }
+
+    /// The store has the lease. Its conditions are outdated if the proxy changed while the write was pending.
+    pub(crate) fn confirm_lease(&mut self, id: ProxyId, key: &LeaseKey) {
+        self.leases.set_committed(&key.uid);
+        let proxy = self.proxies.get(id);
+        if proxy.is_some_and(|proxy| *proxy.disposition() != LeaseDisposition::Keep) {
+            self.work.conditions.insert(id);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The allocator's state, and all decisions and changes. It does no I/O and reads no clock.
+
+pub(super) mod bans;
+pub(super) mod decision;
+pub mod demand;
+pub(super) mod explain;
+pub(super) mod grants;
+mod leases;
+pub(super) mod proxies;
+pub mod proxy_snapshot;
+pub(super) mod resync;
+mod retry_time;
+pub mod session_choice;
+mod waiters;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::DerefMut;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::allocator::index::lease_index::LeaseIndex;
+use crate::allocator::index::proxy_index::ProxyIndex;
+use crate::allocator::index::recent_denials::RecentDenials;
+use crate::allocator::index::wait_queue::{Position, QueueKey, WaitQueue};
+use crate::allocator::limits::ban_history::BanHistory;
+use crate::allocator::limits::ban_record::BanKey;
+use crate::allocator::limits::cooldowns::CooldownKey;
+use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
+use crate::allocator::limits::report_limit::ReportLimit;
+use crate::allocator::limits::sessions::Sessions;
+use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::proxy_info::ProxyId;
+
+/// After this many proxies, long work pauses.
+const PROXIES_PER_LOCK: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    proxies: ProxyIndex,
+    leases: LeaseIndex,
+    quotas: Quotas,
+    waiting: WaitQueue,
+    /// Waiting leases for which there may be a free slot: the next one of each queue. Those in namespaces that have their
+    /// share of the pool come last.
+    untried: BTreeMap<(bool, Position), QueueKey>,
+    /// Leases that have joined the queue in the present change.
+    arrived: Vec<Position>,
+    recent_denials: RecentDenials,
+    sessions: Sessions,
+    ban_history: BanHistory,
+    report_limit: ReportLimit,
+    /// Restored cooldowns that `report_limit` may lack, until the pools of their exits are known.
+    uncounted: Vec<CooldownKey>,
+    /// Number of writes of each `ProxyCooldown` that have not finished.
+    pending_cooldowns: HashMap<CooldownKey, usize>,
+    /// When a lease may be granted that was denied because its target is paced.
+    next_paced_grant: Option<Duration>,
+    /// Monotonic time of the present change.
+    now: Duration,
+    /// After a start, until all proxies and pools were observed.
+    is_restoring: bool,
+    work: ControllerWork,
+}
+
+/// Work for the controllers.
+#[derive(Debug, Default)]
+struct ControllerWork {
+    /// Proxies whose grants record must be read again.
+    resync_proxies: BTreeSet<ProxyId>,
+    /// Leases that must be read again.
+    resync_leases: BTreeSet<LeaseKey>,
+    /// Waiting leases for which a slot is reserved, oldest first.
+    bindings: VecDeque<LeaseKey>,
+    /// Uids of proxies whose `ProxyEndpoint` may be outdated; `true` if it must be written at once.
+    endpoints: BTreeMap<Arc<str>, bool>,
+    /// Whether to notify the controller of `endpoints`.
+    notify_endpoints: bool,
+    /// Proxies whose leases may show an outdated disposition.
+    conditions: BTreeSet<ProxyId>,
+    /// `ProxyCooldown` objects that have ended, or whose last write may have failed.
+    cooldowns: BTreeSet<CooldownKey>,
+    /// Records of bans whose last write may have failed.
+    bans: BTreeSet<BanKey>,
+}
+
+/// The result depends on a pending write. Try again when it has finished.
+#[derive(Debug)]
+pub(crate) struct WritePending;
+
+/// The locked state, for work that reads all proxies of a pool.
+pub(crate) trait LockedState: DerefMut<Target = State> {
+    /// Lets others use the state for a moment.
+    fn pause(&mut self);
+}
+
+impl State {
+    pub(crate) fn new(limits: LeaseLimits) -> Self {
+        Self {
+            quotas: Quotas::new(limits),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn proxies(&self) -> &ProxyIndex {
+        &self.proxies
+    }
+
+    pub(crate) fn leases(&self) -> &LeaseIndex {
+        &self.leases
+    }
+
+    pub(crate) fn waiting(&self) -> &WaitQueue {
+        &self.waiting
+    }
+
+    pub(crate) fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub(crate) fn has_resync_work(&self) -> bool {
+        !self.work.resync_proxies.is_empty() || !self.work.resync_leases.is_empty()
+    }
+
+    pub(crate) fn has_binding_work(&self) -> bool {
+        !self.work.bindings.is_empty() || self.has_untried_waiters()
+    }
+
+    pub(crate) fn has_endpoint_work(&self) -> bool {
+        self.work.notify_endpoints
+    }
+
+    pub(crate) fn has_condition_work(&self) -> bool {
+        !self.work.conditions.is_empty()
+    }
+
+    pub(crate) fn has_cooldown_work(&self) -> bool {
+        !self.work.cooldowns.is_empty()
+            || !self.work.bans.is_empty()
+            || self.ban_history.has_changed()
+    }
+}

@@ -1,0 +1,137 @@
+//! Changes of proxies and pools, and what they mean for `ProxyEndpoint` objects.
+
+use std::sync::Arc;
+
+use crawl_api::proxy_endpoint::REPORT_STEP;
+use jiff::Timestamp;
+
+use super::State;
+use crate::allocator::model::disposition::LeaseDisposition;
+use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+
+/// Whether `lastSuccessReportTime` must be updated for a report: it is at least [`REPORT_STEP`] older, or newer because
+/// the clock was set back.
+pub fn is_new_success(shown: Option<Timestamp>, at: Timestamp) -> bool {
+    shown.is_none_or(|shown| at.duration_since(shown).unsigned_abs() >= REPORT_STEP)
+}
+
+impl State {
+    pub(crate) fn observe_proxy(&mut self, info: ProxyInfo) {
+        let id = self.proxies.get_or_insert(&info.uid);
+        let Some(proxy) = self.proxies.get_mut(id) else {
+            return;
+        };
+        let known_version = proxy.info().map_or(0, |info| info.resource_version);
+        // A new watch can begin with an older state of the object than the last grants were based on.
+        if info.resource_version < known_version.max(proxy.record().latest().observed_proxy_rv) {
+            return;
+        }
+        let (was_accepting, accepting) = (proxy.is_accepting(), info.accepting.is_ok());
+        if proxy.update_version(&info) {
+            if !accepting {
+                self.mark_endpoint_outdated(id, true);
+            }
+            return;
+        }
+        let invalid = info.invalid_targets();
+        if !invalid.is_empty()
+            && proxy
+                .info()
+                .is_none_or(|known| known.invalid_targets() != invalid)
+        {
+            tracing::warn!(
+                namespace = %info.namespace, proxy = %info.name, entries = ?invalid,
+                "entries of allowedTargets or deniedTargets match nothing: write one host name or IP address in each"
+            );
+        }
+        let disposition = info.disposition.clone();
+        // After a start, leases can show the disposition of a proxy that has recovered meanwhile.
+        let is_new_disposition = proxy.info().is_none() || *proxy.disposition() != disposition;
+        self.proxies.set_info(id, Some(info));
+        if is_new_disposition {
+            self.set_disposition(id, disposition);
+        }
+        self.mark_endpoint_outdated(id, !(accepting && was_accepting));
+    }
+
+    /// Revokes the leases of a proxy whose object was deleted.
+    pub(crate) fn observe_proxy_deletion(&mut self, uid: &str, reason: &'static str) {
+        let Some(id) = self.proxies.id(uid) else {
+            return;
+        };
+        self.proxies.set_info(id, None);
+        self.set_disposition(id, LeaseDisposition::Revoke { reason });
+        self.mark_endpoint_outdated(id, true);
+    }
+
+    fn set_disposition(&mut self, id: ProxyId, disposition: LeaseDisposition) {
+        if let Some(proxy) = self.proxies.get_mut(id) {
+            proxy.set_disposition(disposition);
+            if proxy.usage().leases() > 0 {
+                self.work.conditions.insert(id);
+            }
+        }
+    }
+
+    /// Schedules a write of the `ProxyEndpoint`. It is always urgent during a drain, because the operator waits for it.
+    pub(crate) fn mark_endpoint_outdated(&mut self, id: ProxyId, urgent: bool) {
+        if let Some(proxy) = self.proxies.get(id) {
+            let urgent = urgent || !proxy.is_accepting();
+            let endpoints = &mut self.work.endpoints;
+            *endpoints.entry(Arc::clone(proxy.uid())).or_default() |= urgent;
+            self.work.notify_endpoints |= urgent || !proxy.is_endpoint_polled();
+        }
+    }
+
+    pub(crate) fn report_success(&mut self, lease_uid: &str, at: Timestamp) {
+        let Some(id) = self.leases.get(lease_uid).and_then(|lease| lease.proxy) else {
+            return;
+        };
+        let Some(proxy) = self.proxies.get_mut(id) else {
+            return;
+        };
+        if is_new_success(proxy.last_success(), at) {
+            proxy.set_last_success(at);
+            self.mark_endpoint_outdated(id, false);
+        }
+    }
+
+    pub(crate) fn observe_pool(&mut self, key: &PoolKey, info: Option<PoolInfo>) {
+        self.proxies.set_pool(key, info);
+    }
+
+    pub(crate) fn take_changed_endpoints(&mut self) -> Vec<(Arc<str>, bool)> {
+        self.work.notify_endpoints = false;
+        let changed = std::mem::take(&mut self.work.endpoints);
+        for uid in changed.keys() {
+            let id = self.proxies.id(uid);
+            if let Some(proxy) = id.and_then(|id| self.proxies.get_mut(id)) {
+                proxy.set_endpoint_polled(true);
+            }
+        }
+        changed.into_iter().collect()
+    }
+
+    pub(crate) fn stop_polling_endpoints(&mut self, proxy_uids: &[Arc<str>]) {
+        for uid in proxy_uids {
+            let id = self.proxies.id(uid);
+            if let Some(proxy) = id.and_then(|id| self.proxies.get_mut(id)) {
+                proxy.set_endpoint_polled(false);
+            }
+        }
+    }
+
+    pub(crate) fn confirm_record_removal(&mut self, proxy_uid: &str) {
+        let Some(id) = self.proxies.id(proxy_uid) else {
+            return;
+        };
+        let Some(proxy) = self.proxies.get_mut(id) else {
+            return;
+        };
+        proxy.confirm_record_removal();
+        if proxy.is_unused() {
+            self.proxies.remove(id);
+        }
+    }
+}

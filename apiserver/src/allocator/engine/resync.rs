@@ -1,0 +1,217 @@
+//! Updates the state in memory from the store: at start, and after writes that failed or whose outcome is unknown.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::State;
+use crate::allocator::index::record_write::{Binding, Effect};
+use crate::allocator::model::disposition::LeaseDisposition;
+use crate::allocator::model::grants_record::GrantsRecord;
+use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::request::LeaseRequest;
+
+/// Proxies and leases that must be read from the store again.
+#[derive(Debug)]
+pub struct Resync {
+    /// Uids of proxies, each with the leases of its failed writes.
+    pub proxies: Vec<(Arc<str>, Vec<LeaseKey>)>,
+    pub leases: BTreeSet<LeaseKey>,
+}
+
+impl State {
+    pub(crate) fn start_restore(&mut self) {
+        self.is_restoring = true;
+    }
+
+    pub(crate) fn finish_restore(&mut self) {
+        self.is_restoring = false;
+        self.proxies.set_capacity_freed();
+    }
+
+    pub(crate) fn restore_record(
+        &mut self,
+        proxy_uid: &Arc<str>,
+        record: GrantsRecord,
+        version: u64,
+    ) {
+        let id = self.proxies.get_or_insert(proxy_uid);
+        self.proxies.set_record(id, record, version);
+    }
+
+    pub(crate) fn request_resync(&mut self, key: LeaseKey) {
+        self.work.resync_leases.insert(key);
+    }
+
+    pub(crate) fn take_resync(&mut self) -> Resync {
+        let ids = std::mem::take(&mut self.work.resync_proxies);
+        let proxies = ids.iter().filter_map(|id| self.proxies.get(*id));
+        let proxies = proxies
+            .map(|proxy| (Arc::clone(proxy.uid()), proxy.record().uncertain_leases()))
+            .collect();
+        let leases = std::mem::take(&mut self.work.resync_leases);
+        Resync { proxies, leases }
+    }
+
+    /// Replaces the grants record of a proxy after failed writes, and corrects their leases. `record` comes with its
+    /// version, and is `None` if the store has none. `leases` are those that the store has.
+    pub(crate) fn resync_proxy(
+        &mut self,
+        id: ProxyId,
+        record: Option<(GrantsRecord, u64)>,
+        leases: &[StoredLease],
+        now: Duration,
+    ) {
+        let Some(proxy) = self
+            .proxies
+            .get(id)
+            .filter(|proxy| proxy.record().is_resync_due())
+        else {
+            return;
+        };
+        let uid = Arc::clone(proxy.uid());
+        let (record, version) = record.unwrap_or_default();
+        let Some(failed) = self.proxies.set_record(id, record, version) else {
+            return;
+        };
+
+        let stored: HashMap<_, _> = leases.iter().map(|lease| (&lease.key, lease)).collect();
+        let mut waiting = Vec::new();
+        for effect in failed.effects {
+            let Some(key) = effect.lease() else {
+                continue;
+            };
+            match stored.get(key).map(|lease| &lease.state) {
+                Some(StoredState::Bound(on)) if *on == uid => self.keep_slot(id, key),
+                Some(StoredState::Pending(..)) => {
+                    match effect {
+                        Effect::Bind(binding) => self.undo_binding(*binding),
+                        // It gave up its proxy and waits for another one.
+                        Effect::Release(key) => {
+                            self.forget_lease(&key.uid);
+                            waiting.extend(stored.get(&key).copied());
+                        },
+                        Effect::Grant(_) | Effect::Limits => {},
+                    }
+                },
+                Some(StoredState::Bound(_) | StoredState::Ended) | None => {
+                    self.forget_lease(&key.uid);
+                },
+            }
+        }
+        for lease in waiting {
+            self.sync_lease(lease.clone(), now);
+        }
+        for key in &failed.earlier {
+            match stored.get(key) {
+                Some(lease) => self.sync_lease((*lease).clone(), now),
+                None => self.observe_missing_lease(key),
+            }
+        }
+        self.mark_endpoint_outdated(id, true);
+    }
+
+    fn keep_slot(&mut self, id: ProxyId, key: &LeaseKey) {
+        let lease = self.leases.get(&key.uid);
+        if lease.is_some_and(|lease| lease.releasing) {
+            self.proxies.cancel_release(id, &key.namespace);
+            self.leases
+                .update(&key.uid, |lease| lease.releasing = false);
+        }
+        self.confirm_lease(id, key);
+    }
+
+    fn undo_binding(&mut self, binding: Binding) {
+        let Binding {
+            position,
+            waiter,
+            lease,
+        } = binding;
+        self.forget_lease(&lease.key.uid);
+        self.waiting.restore(position, waiter);
+        self.leases.insert(lease);
+    }
+
+    /// Updates a lease from its stored state.
+    pub(crate) fn sync_lease(&mut self, stored: StoredLease, now: Duration) {
+        let known = self.leases.get(&stored.key.uid);
+        // Its pending write will update it.
+        if known.is_some_and(TrackedLease::is_grant_pending) {
+            return;
+        }
+        let StoredLease {
+            key,
+            state,
+            target,
+            ttl,
+            renewed_at,
+            pod_uid,
+            request,
+            session,
+            shown_disposition,
+        } = stored;
+        let uid = Arc::clone(&key.uid);
+        let lease = TrackedLease {
+            key,
+            proxy: None,
+            committed: true,
+            releasing: false,
+            target,
+            expires_at: now + ttl,
+            drain_deadline: None,
+            ttl,
+            renewed_at,
+            pod_uid,
+            request,
+            session,
+            shown_disposition,
+        };
+        match state {
+            StoredState::Ended => self.observe_missing_lease(&lease.key),
+            StoredState::Pending(constraints, wait) => {
+                if known.is_none_or(|lease| !lease.committed) {
+                    let lease = TrackedLease {
+                        expires_at: now + wait,
+                        shown_disposition: LeaseDisposition::Keep,
+                        ..lease
+                    };
+                    self.enqueue(lease, LeaseRequest::of(&constraints));
+                } else {
+                    self.leases
+                        .update(&uid, |known| known.pod_uid = lease.pod_uid);
+                    // The transaction that binds it may have failed before it was sent.
+                    self.unreserve(&uid);
+                }
+            },
+            StoredState::Bound(proxy) => {
+                let proxy = self.proxies.get_or_insert(&proxy);
+                let mut lease = TrackedLease {
+                    proxy: Some(proxy),
+                    ..lease
+                };
+                if let Some(known) = known.filter(|known| known.proxy == Some(proxy)) {
+                    lease.releasing = known.releasing;
+                    lease.drain_deadline = known.drain_deadline;
+                    if known.renewed_at == lease.renewed_at {
+                        lease.expires_at = known.expires_at;
+                    }
+                } else {
+                    self.forget_lease(&uid);
+                    let (target, namespace) = (lease.target.as_ref(), &lease.key.namespace);
+                    self.proxies.add_lease(proxy, target, namespace);
+                }
+                self.leases.insert(lease);
+                self.work.conditions.insert(proxy);
+            },
+        }
+    }
+
+    /// The store does not have this lease, or the lease has ended.
+    pub(crate) fn observe_missing_lease(&mut self, key: &LeaseKey) {
+        let known = self.leases.get(&key.uid);
+        if known.is_some_and(|lease| !lease.is_grant_pending()) {
+            self.forget_lease(&key.uid);
+        }
+    }
+}

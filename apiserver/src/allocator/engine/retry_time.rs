@@ -1,0 +1,210 @@
+//! When a denied client should try again. These are estimates, and decide nothing.
+
+use std::collections::{BinaryHeap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{LockedState, PROXIES_PER_LOCK, State, WritePending};
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::denial::Denial;
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::{LeaseFacts, ProxyFacts, Reason};
+
+/// If more leases must end before a slot is free, the time is unknown.
+const MAX_ENDS: usize = 64;
+
+/// When an exit IP has capacity for another lease for the target. The key has the exit IP, and the number of leases that
+/// must end first.
+pub(super) type TargetFreeAt = HashMap<(Arc<str>, usize), Option<Duration>>;
+
+impl State {
+    /// When a proxy that is excluded for `reason` can be leased if no lease is renewed; `None` if that is unknown.
+    pub(super) fn end_of(
+        &self,
+        reason: Reason,
+        lease: &LeaseFacts<'_>,
+        proxy: &ProxyFacts<'_>,
+        target_free_at: &mut TargetFreeAt,
+    ) -> Option<Duration> {
+        let is_timed = matches!(
+            reason,
+            Reason::InCooldown
+                | Reason::AtCapacity
+                | Reason::ReservedForWaiters
+                | Reason::AtTargetCapacity
+                | Reason::Paced
+        );
+        if !is_timed {
+            return None;
+        }
+        let LeaseRequest {
+            target, namespace, ..
+        } = lease.request;
+        let ends = self.leases.on_proxy(proxy.id, None).map(|(_, end)| end);
+        let slot_free = nth_end(proxy.slot_excess(), ends)?;
+        let target_free = match lease.target_excess(proxy) {
+            0 => Some(Duration::ZERO),
+            excess => *target_free_at
+                .entry((proxy.exit.into(), excess))
+                .or_insert_with(|| {
+                    let proxies = self.proxies.proxies_with_exit(proxy.exit);
+                    let ends = proxies
+                        .flat_map(|id| self.leases.on_proxy(id, target.as_ref()).take(MAX_ENDS));
+                    let mut ends: Vec<_> = ends.map(|(_, end)| end).collect();
+                    ends.sort_unstable();
+                    nth_end(excess, ends.into_iter())
+                }),
+        }?;
+        let cooldown_end = proxy.cooldown_end(target.as_deref(), namespace);
+        Some(slot_free.max(target_free))
+            .max(cooldown_end)
+            .max(lease.turn.paced_until)
+    }
+
+    /// When other leases have probably released enough slots.
+    pub(super) fn expected_at(
+        &mut self,
+        request: &LeaseRequest,
+        denial: &Denial,
+    ) -> Option<Duration> {
+        let turn = self.proxies.turn(request, self.now);
+        let is_excluded_by = |reason: Reason| denial.counts.contains_key(reason.name());
+        // With `OtherExit`, the lease needs a slot of a certain exit.
+        if turn.paced_until.is_some() || is_excluded_by(Reason::OtherExit) {
+            return None;
+        }
+        let needs_slot = [
+            Reason::AtCapacity,
+            Reason::ReservedForWaiters,
+            Reason::AboveFairShare,
+        ];
+        let has_free_exit = is_excluded_by(Reason::AboveFairShare);
+        let target = if turn.missing_exits > 1 || (turn.missing_exits == 1 && has_free_exit) {
+            request.target.as_ref()
+        } else if needs_slot.into_iter().any(is_excluded_by) {
+            None
+        } else if is_excluded_by(Reason::AtTargetCapacity) {
+            request.target.as_ref()
+        } else {
+            return None;
+        };
+        let waiting: usize = self
+            .waiting
+            .unserved(&request.candidates)
+            .map(|(_, n)| n)
+            .sum();
+        let earlier = waiting + turn.missing_slots.saturating_sub(1);
+        self.proxies.plan_retry(request, target, earlier, self.now)
+    }
+}
+
+/// [`Denial::free_at`], delayed until enough is free for the shares of others.
+pub(super) fn with_shares(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+    denial: &Denial,
+) -> Result<Option<Duration>, WritePending> {
+    let now = state.now;
+    let turn = state.proxies.turn(request, now);
+    let mut one_free = denial.free_at.filter(|_| turn.missing_exits <= 1);
+    if turn.missing_slots == 0 {
+        return Ok(one_free);
+    }
+    let enough_free = nth_end_of_all(state, &request.candidates, turn.missing_slots);
+    if enough_free.is_some_and(|end| end <= now) {
+        return Err(WritePending);
+    }
+    if denial.counts.contains_key(Reason::AboveFairShare.name()) && turn.missing_exits == 0 {
+        one_free = Some(turn.paced_until.unwrap_or(now));
+    }
+    Ok(one_free
+        .zip(enough_free)
+        .map(|(one, enough)| one.max(enough)))
+}
+
+/// When `number` leases on these proxies will have ended.
+fn nth_end_of_all(
+    state: &mut impl LockedState,
+    candidates: &Candidates,
+    number: usize,
+) -> Option<Duration> {
+    if number > MAX_ENDS {
+        return None;
+    }
+    let mut earliest = EarliestEnds::new(number);
+    for chunk in state
+        .proxies
+        .candidates(candidates)
+        .chunks(PROXIES_PER_LOCK)
+    {
+        for id in chunk {
+            let ends = state.leases.on_proxy(*id, None);
+            earliest.add(ends.map(|(_, end)| end));
+        }
+        state.pause();
+    }
+    earliest.last()
+}
+
+/// When `number` leases will have ended. `ends` is sorted.
+fn nth_end(number: usize, mut ends: impl Iterator<Item = Duration>) -> Option<Duration> {
+    match number {
+        0 => Some(Duration::ZERO),
+        1..=MAX_ENDS => ends.nth(number - 1),
+        _ => None,
+    }
+}
+
+/// The earliest ends of leases.
+#[derive(Debug)]
+struct EarliestEnds {
+    number: usize,
+    ends: BinaryHeap<Duration>,
+}
+
+impl EarliestEnds {
+    fn new(number: usize) -> Self {
+        Self {
+            number,
+            ends: BinaryHeap::new(),
+        }
+    }
+
+    /// `ends` must be sorted.
+    fn add(&mut self, ends: impl Iterator<Item = Duration>) {
+        for end in ends.take(self.number) {
+            if self.ends.len() == self.number {
+                if self.ends.peek().is_some_and(|last| *last <= end) {
+                    break;
+                }
+                self.ends.pop();
+            }
+            self.ends.push(end);
+        }
+    }
+
+    /// The last of them; `None` if there were fewer leases.
+    fn last(&self) -> Option<Duration> {
+        let is_complete = self.ends.len() == self.number;
+        self.ends.peek().copied().filter(|_| is_complete)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_of_a_free_slot_is_found_without_reading_all_leases() {
+        let end = |excess| {
+            let mut reads = 0;
+            let ends = (1..6_000).map(Duration::from_secs);
+            let end = nth_end(excess, ends.inspect(|_| reads += 1));
+            (end, reads)
+        };
+        assert_eq!(end(0), (Some(Duration::ZERO), 0));
+        assert_eq!(end(1), (Some(Duration::from_secs(1)), 1));
+        assert_eq!(end(3), (Some(Duration::from_secs(3)), 3));
+        assert_eq!(end(5_000), (None, 0), "maxLeases was lowered by far");
+    }
+}

@@ -1,0 +1,321 @@
+//! Chooses the exit of a lease with a session.
+//!
+//! The lease gets the exit of its session. If that is not available, the session uses a substitute and returns later. If
+//! the exit is gone, the substitute stays: preferably one in the same country.
+
+use std::sync::Arc;
+
+use crawl_api::lease::session_moved;
+use crawl_api::proxy::ExitMode;
+
+use super::State;
+use crate::allocator::index::record_write::SessionWrite;
+use crate::allocator::index::tracked_proxy::TrackedProxy;
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
+use crate::allocator::limits::sessions::{SessionExit, SessionMove, SessionRecord};
+use crate::allocator::model::constraints::SessionKey;
+use crate::allocator::model::counts::Counts;
+use crate::allocator::model::proxy_info::{ProxyId, UNKNOWN_EXIT};
+use crate::allocator::model::record_op::RecordOp;
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::{AcceptedExits, LeaseFacts, Turn};
+
+/// How many sessions one change ends.
+const MAX_ENDED: usize = 256;
+
+/// What the status of a lease says about its session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionGrant {
+    /// [`SessionRecord::vendor_session`], if the proxy is a gateway.
+    pub vendor_session: Option<i64>,
+    /// Set if the session has another exit than before.
+    pub moved: Option<SessionMove>,
+}
+
+impl SessionExit {
+    fn of(proxy: &TrackedProxy) -> Option<Self> {
+        let info = proxy.info()?;
+        Some(Self {
+            exit: Arc::clone(proxy.exit()),
+            proxy_uid: Arc::clone(proxy.uid()),
+            country: info.country().map(Into::into),
+            is_gateway: info.is_gateway(),
+            is_replaced: false,
+        })
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        let is_unknown = [self, other]
+            .iter()
+            .any(|exit| exit.exit.starts_with(UNKNOWN_EXIT));
+        self.exit == other.exit || (is_unknown && self.proxy_uid == other.proxy_uid)
+    }
+}
+
+impl State {
+    pub(super) fn session_record(&self, request: &LeaseRequest) -> Option<&SessionRecord> {
+        self.sessions.get(&request.session.as_ref()?.key)
+    }
+
+    /// The candidates that have the exit of the session, and those that have its substitute.
+    pub(super) fn session_proxies(&mut self, request: &LeaseRequest) -> [Vec<ProxyId>; 2] {
+        let session = request.session.as_ref();
+        let Some(record) = session.and_then(|session| self.sessions.get(&session.key)) else {
+            return Default::default();
+        };
+        [Some(&record.exit), record.substitute.as_ref()].map(|exit| {
+            exit.filter(|exit| !exit.is_replaced)
+                .map(|exit| self.proxies.candidates_with_exit(exit, &request.candidates))
+                .unwrap_or_default()
+        })
+    }
+
+    /// Whether the lease accepts only the exit that its session has.
+    pub(crate) fn needs_own_exit(&self, request: &LeaseRequest) -> bool {
+        request
+            .session
+            .as_ref()
+            .is_some_and(|session| session.required)
+            && self
+                .session_record(request)
+                .is_some_and(|record| !record.exit.is_replaced)
+    }
+
+    /// What the rules need to know of a lease whose turn it is.
+    pub(super) fn session_facts<'a>(&mut self, request: &'a LeaseRequest) -> LeaseFacts<'a> {
+        let [own, substitute] = self.session_proxies(request);
+        let has_lease = |id: &ProxyId| {
+            request.session.as_ref().is_some_and(|session| {
+                self.leases
+                    .has_session_lease(&session.key, *id, request.target.as_ref())
+                    || self.waiting.has_session_slot(request, *id)
+            })
+        };
+        let shared = [&own, &substitute]
+            .into_iter()
+            .filter(|proxies| proxies.iter().any(has_lease));
+        let shared = shared.flatten().copied().collect();
+        // No session moves because the watch has not delivered its proxy yet.
+        let is_unknown = |record: &SessionRecord| {
+            let proxy = self.proxies.by_uid(&record.exit.proxy_uid);
+            !record.exit.is_replaced && proxy.is_some_and(TrackedProxy::is_unknown)
+        };
+        let exits = if own.is_empty() && self.session_record(request).is_some_and(is_unknown) {
+            AcceptedExits::Only(own)
+        } else if !self.needs_own_exit(request) {
+            AcceptedExits::Any
+        } else if own.is_empty() {
+            AcceptedExits::Gone
+        } else {
+            AcceptedExits::Only(own)
+        };
+        LeaseFacts {
+            request,
+            exits,
+            shared,
+            earlier_leases: None,
+            turn: Turn::default(),
+        }
+    }
+
+    /// The record of the session once a lease has this proxy, and whether the session then moves for good.
+    fn next_record(
+        &mut self,
+        request: &LeaseRequest,
+        id: ProxyId,
+    ) -> Option<(SessionRecord, Option<SessionMove>)> {
+        let session = request.session.as_ref()?;
+        let chosen = SessionExit::of(self.proxies.get(id)?)?;
+        let key = &session.key;
+        let known = self.sessions.get(key).cloned();
+        let mut record = known.unwrap_or_else(|| SessionRecord {
+            session: Arc::clone(key),
+            exit: chosen.clone(),
+            substitute: None,
+            targets: Vec::new(),
+            ttl: session.ttl,
+            vendor_session: 0,
+        });
+        record.ttl = session.ttl;
+        let target = request.target.clone();
+        record.add_target(&target.unwrap_or_else(|| ALL_TARGETS.into()));
+        let mut moved = None;
+        if record.exit.is_same(&chosen) {
+            (record.exit, record.substitute) = (chosen, None);
+        } else if let [own, _] = self.session_proxies(request)
+            && own.is_empty()
+        {
+            let reason = if record.exit.is_replaced {
+                session_moved::EXIT_REPLACED
+            } else {
+                session_moved::EXIT_GONE
+            };
+            let from = std::mem::replace(&mut record.exit, chosen).exit;
+            record.substitute = None;
+            moved = Some(SessionMove { reason, from });
+        } else {
+            record.substitute = Some(chosen);
+        }
+        Some((record, moved))
+    }
+
+    /// What a lease with this proxy would say about its session.
+    pub(super) fn preview_session(&mut self, request: &LeaseRequest, id: ProxyId) -> SessionGrant {
+        self.next_record(request, id)
+            .and_then(|(record, moved)| self.session_grant(&record, moved, id))
+            .unwrap_or_default()
+    }
+
+    /// A lease with a session gets a proxy, whose exit the session now has.
+    pub(super) fn assign_session(&mut self, request: &LeaseRequest, id: ProxyId) {
+        let Some((record, moved)) = self.next_record(request, id) else {
+            return;
+        };
+        let key = &Arc::clone(&record.session);
+        self.set_session(key, Some(record));
+        self.sessions.touch(key, self.now);
+        if let Some(moved) = moved {
+            self.sessions.set_moved(key, moved);
+        }
+        while let Some(oldest) = self.sessions.surplus(&key.namespace) {
+            self.end_session(&oldest);
+        }
+    }
+
+    /// Replaces the record of a session. Others avoid its exits from now on, and no longer its earlier ones.
+    fn set_session(&mut self, key: &Arc<SessionKey>, record: Option<SessionRecord>) {
+        let avoided = |record: Option<&SessionRecord>| {
+            let avoided = record.map(SessionRecord::avoided);
+            avoided.unwrap_or_default()
+        };
+        let before = avoided(self.sessions.get(key));
+        let after = avoided(record.as_ref());
+        self.sessions.set(key, record);
+        for (exit, target) in before.difference(&after) {
+            self.proxies.count_session(exit, target, Counts::subtract);
+        }
+        for (exit, target) in after.difference(&before) {
+            self.proxies.count_session(exit, target, Counts::add);
+        }
+        // Waiting leases of the session may accept the exit that it has now.
+        if self.waiting.has_unserved_session(key) {
+            self.proxies.set_capacity_freed();
+        }
+    }
+
+    fn end_session(&mut self, key: &Arc<SessionKey>) {
+        self.set_session(key, None);
+        self.sessions.touch(key, self.now);
+        self.sessions.request_write(key);
+    }
+
+    /// What the lease says, and the write that belongs into the transaction of the grant.
+    pub(crate) fn grant_to_session(
+        &mut self,
+        key: &Arc<SessionKey>,
+        id: ProxyId,
+    ) -> (SessionGrant, Option<SessionWrite>) {
+        let write = self.sessions.start_write(key).map(|op| SessionWrite {
+            key: Arc::clone(key),
+            op,
+        });
+        let grant = self
+            .sessions
+            .get(key)
+            .and_then(|record| self.session_grant(record, None, id));
+        (grant.unwrap_or_default(), write)
+    }
+
+    /// `moved` is a move that the session does not have yet.
+    fn session_grant(
+        &self,
+        record: &SessionRecord,
+        moved: Option<SessionMove>,
+        id: ProxyId,
+    ) -> Option<SessionGrant> {
+        let proxy = self.proxies.get(id)?;
+        let moved = if record.exit.is_same(&SessionExit::of(proxy)?) {
+            moved.or_else(|| self.sessions.moved(&record.session).cloned())
+        } else {
+            Some(SessionMove {
+                reason: session_moved::EXIT_UNAVAILABLE,
+                from: Arc::clone(&record.exit.exit),
+            })
+        };
+        let has_sessions = proxy.info()?.exit_mode == ExitMode::Session;
+        Some(SessionGrant {
+            vendor_session: has_sessions.then_some(record.vendor_session),
+            moved,
+        })
+    }
+
+    pub(crate) fn take_session_writes(&mut self) -> Vec<(Arc<SessionKey>, RecordOp)> {
+        self.end_sessions();
+        self.sessions.start_outdated()
+    }
+
+    /// A write of [`Self::take_session_writes`] has finished.
+    pub(crate) fn finish_outdated_session(&mut self, key: &Arc<SessionKey>, committed: bool) {
+        self.sessions.finish_write(key, committed);
+    }
+
+    /// The transaction of a grant has finished.
+    pub(crate) fn finish_session_write(&mut self, key: &Arc<SessionKey>, committed: bool) {
+        if committed {
+            self.sessions.clear_moved(key);
+        }
+        self.sessions.finish_write(key, committed);
+    }
+
+    /// A holder wants another exit than the one that its lease has or had. `vendor_session` is that of the lease.
+    pub(crate) fn replace_session_exit(
+        &mut self,
+        key: &Arc<SessionKey>,
+        exit: &Arc<str>,
+        vendor_session: Option<i64>,
+    ) {
+        let Some(mut record) = self.sessions.get(key).cloned() else {
+            return;
+        };
+        if let Some(number) = vendor_session {
+            if record.vendor_session != number {
+                return;
+            }
+            record.vendor_session += 1;
+            let moved = SessionMove {
+                reason: session_moved::EXIT_REPLACED,
+                from: Arc::clone(exit),
+            };
+            self.sessions.set_moved(key, moved);
+        } else if record.exit.exit == *exit {
+            record.exit.is_replaced = true;
+        } else {
+            record.substitute.take_if(|other| other.exit == *exit);
+        }
+        self.set_session(key, Some(record));
+        self.sessions.request_write(key);
+    }
+
+    /// Adds a session that was read at start.
+    pub(crate) fn restore_session(&mut self, record: SessionRecord) {
+        for (exit, target) in record.avoided() {
+            self.proxies.count_session(&exit, &target, Counts::add);
+        }
+        self.sessions.restore(record, self.now);
+    }
+
+    /// Ends sessions that have had no lease for their ttl, at most [`MAX_ENDED`].
+    pub(crate) fn end_sessions(&mut self) {
+        let (used, unused): (Vec<_>, Vec<_>) = self
+            .sessions
+            .ended(self.now)
+            .into_iter()
+            .partition(|key| self.leases.has_session(key));
+        for key in used {
+            self.sessions.touch(&key, self.now);
+        }
+        for key in unused.iter().take(MAX_ENDED) {
+            self.end_session(key);
+        }
+    }
+}

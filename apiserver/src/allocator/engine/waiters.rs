@@ -1,0 +1,152 @@
+//! Leases that wait for a slot. They are served after each change, by [`State::update`] alone.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::State;
+use crate::allocator::index::wait_queue::{Position, QueueKey, Reservation};
+use crate::allocator::model::lease::{LeaseKey, TrackedLease};
+use crate::allocator::model::request::LeaseRequest;
+
+/// How many proxies one change may look at to serve the waiting leases of a namespace. A controller continues, so that no
+/// change holds the lock for long.
+const MAX_EXAMINED: usize = 1024;
+
+impl State {
+    /// Makes a change at the monotonic time `now`, and gives what it has freed to waiting leases.
+    pub(crate) fn update<R>(&mut self, now: Duration, change: impl FnOnce(&mut Self) -> R) -> R {
+        self.now = now;
+        let result = change(self);
+        self.serve_waiting();
+        result
+    }
+
+    /// The change that must come before a verdict for a new lease, so that it takes nothing from those that wait.
+    pub(crate) fn catch_up(&mut self) {
+        self.end_cooldowns(self.now);
+        self.proxies.offer_released_slots();
+    }
+
+    /// Reserves free slots for waiting leases, oldest first. Those in namespaces that have less than their share come
+    /// before all others.
+    fn serve_waiting(&mut self) {
+        if self.next_paced_grant.is_some_and(|next| next <= self.now) {
+            self.next_paced_grant = None;
+            self.proxies.set_capacity_freed();
+        }
+        let mut examined: HashMap<Arc<str>, usize> = HashMap::new();
+        let mut postponed = BTreeMap::new();
+        while !self.is_restoring && self.waiting.has_unserved() {
+            let Some(((had_share, position), queue)) = self.untried.pop_first() else {
+                // A lease that is served can change what others of its session accept.
+                if self.proxies.take_capacity_freed() {
+                    self.untried = self.first_waiters();
+                    self.arrived.clear();
+                    postponed.clear();
+                } else if postponed.is_empty() && !self.arrived.is_empty() {
+                    // There may be a free slot that no other waiting lease accepts.
+                    let position = self.arrived.remove(0);
+                    self.try_reserve(position);
+                } else {
+                    break;
+                }
+                continue;
+            };
+            if !self.proxies.has_free_slots(&queue) {
+                continue;
+            }
+            if !had_share && self.proxies.has_share(&queue.candidates, &queue.namespace) {
+                self.untried.insert((true, position), queue);
+                continue;
+            }
+            let examined = examined.entry(Arc::clone(&queue.namespace)).or_default();
+            if *examined >= MAX_EXAMINED {
+                postponed.insert((had_share, position), queue);
+                continue;
+            }
+            let before = self.proxies.examined();
+            self.try_reserve(position);
+            *examined += self.proxies.examined() - before;
+            if let Some(next) = self.waiting.next_after(&queue, position) {
+                let has_share = self.proxies.has_share(&queue.candidates, &queue.namespace);
+                self.untried.insert((has_share, next), queue);
+            }
+        }
+        self.untried.append(&mut postponed);
+        // Older leases are still untried, so these take their turn in the next round.
+        if !std::mem::take(&mut self.arrived).is_empty() {
+            self.proxies.set_capacity_freed();
+        }
+    }
+
+    /// The first waiting lease of each queue for whose proxies there are free slots. Those in namespaces that have less than
+    /// their share come first.
+    fn first_waiters(&self) -> BTreeMap<(bool, Position), QueueKey> {
+        let mut first = BTreeMap::new();
+        for (queue, position) in self.waiting.queues() {
+            if self.proxies.has_free_slots(queue) {
+                let has_share = self.proxies.has_share(&queue.candidates, &queue.namespace);
+                first.insert((has_share, position), queue.clone());
+            }
+        }
+        first
+    }
+
+    /// Whether [`Self::serve_waiting`] has stopped at its limit.
+    pub(crate) fn has_untried_waiters(&self) -> bool {
+        !self.untried.is_empty() && !self.is_restoring && self.waiting.has_unserved()
+    }
+
+    /// Reserves a slot for a waiting lease, if there is one that it accepts.
+    fn try_reserve(&mut self, position: Position) {
+        let Some(request) = self.waiting.unserved_at(position) else {
+            return;
+        };
+        self.proxies.count_inspected(1);
+        let lease = self.lease_facts(&request);
+        let Some(proxy) = self.choose(&lease).and_then(|id| self.proxies.facts(id)) else {
+            return;
+        };
+        let id = proxy.id;
+        let reservation = Reservation {
+            proxy: id,
+            exit: proxy.exit.into(),
+            earlier_leases: lease.competitors(&proxy),
+        };
+        self.proxies.count_paced_grant(&request, self.now);
+        self.proxies.reserve_slot(id, &request);
+        if let Some(lease) = self.waiting.reserve(position, reservation) {
+            self.work.bindings.push_back(lease);
+        }
+        self.assign_session(&request, id);
+    }
+
+    /// Adds a lease that was stored as Pending to the queue.
+    pub(crate) fn enqueue(&mut self, lease: TrackedLease, request: LeaseRequest) {
+        self.arrived
+            .extend(self.waiting.push(lease.key.clone(), request));
+        self.leases.insert(lease);
+        self.proxies.offer_released_slots();
+    }
+
+    /// Removes a lease that waits.
+    pub(crate) fn dequeue(&mut self, uid: &str) {
+        self.unreserve(uid);
+        if self.waiting.remove(uid).is_some() {
+            self.leases.remove(uid);
+        }
+    }
+
+    /// Frees the slot that is reserved for a waiting lease. The lease keeps its place in the queue.
+    pub(super) fn unreserve(&mut self, uid: &str) {
+        if let Some((id, request)) = self.waiting.unreserve(uid) {
+            self.proxies.unreserve_slot(id, &request);
+            self.proxies.cancel_paced_grant(&request);
+        }
+    }
+
+    pub(crate) fn take_bindings(&mut self) -> Vec<LeaseKey> {
+        self.work.bindings.drain(..).collect()
+    }
+}

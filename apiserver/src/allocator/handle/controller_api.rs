@@ -1,0 +1,286 @@
+//! Functions for controllers and watches.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::registry::TxnExtras;
+use runtime_kit::watch::Scope;
+
+use super::Allocator;
+use super::pending_write::PendingWrite;
+use super::shared_state::{Notifiers, PendingWritesTimeout};
+use crate::allocator::engine::State;
+use crate::allocator::engine::grants::Slot;
+use crate::allocator::engine::proxy_snapshot::SnapshotResult;
+pub use crate::allocator::engine::resync::Resync;
+use crate::allocator::model::disposition::LeaseDisposition;
+use crate::allocator::model::grants_record::GrantsRecord;
+use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
+use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
+use crate::allocator::model::proxy_info::ProxyInfo;
+
+/// Numbers for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub active_leases: usize,
+    pub waiting_leases: usize,
+    pub proxies: usize,
+    pub cooldowns: usize,
+}
+
+impl Allocator {
+    pub fn notifiers(&self) -> &Notifiers {
+        &self.0.notifiers
+    }
+
+    pub fn totals(&self) -> Totals {
+        let state = self.0.read();
+        Totals {
+            active_leases: state
+                .proxies()
+                .iter()
+                .map(|proxy| proxy.usage().leases())
+                .sum(),
+            waiting_leases: state.waiting().len(),
+            proxies: state
+                .proxies()
+                .iter()
+                .filter(|proxy| proxy.info().is_some())
+                .count(),
+            cooldowns: state.proxies().cooldowns().len(),
+        }
+    }
+}
+
+/// For watches of proxies and pools.
+impl Allocator {
+    /// Ignores states that are older than the last one.
+    pub fn observe_proxy(&self, info: ProxyInfo) {
+        self.0.update(|state| state.observe_proxy(info));
+    }
+
+    /// Changes the credentials of a proxy, unless it was changed or deleted while they were read.
+    pub fn observe_credentials(&self, info: ProxyInfo) {
+        self.0.update(|state| {
+            let known = state.proxies().id(&info.uid);
+            let known = known.and_then(|id| state.proxies().get(id)?.info());
+            if known.is_some_and(|known| known.resource_version == info.resource_version) {
+                state.observe_proxy(info);
+            }
+        });
+    }
+
+    /// The latest state of a proxy; `None` if the object was deleted or is unknown.
+    pub fn proxy(&self, uid: &str) -> Option<ProxyInfo> {
+        let state = self.0.read();
+        state.proxies().by_uid(uid)?.info().cloned()
+    }
+
+    /// Revokes the leases of a deleted proxy. Their condition `Bound` gets this reason.
+    pub fn observe_proxy_deletion(&self, uid: &str, reason: &'static str) {
+        self.0
+            .update(|state| state.observe_proxy_deletion(uid, reason));
+    }
+
+    /// `info` is `None` if the pool was deleted.
+    pub fn observe_pool(&self, key: &PoolKey, info: Option<PoolInfo>) {
+        if info.is_none() {
+            self.0.denied.lock().remove_pool(key);
+        }
+        self.0.update(|state| state.observe_pool(key, info));
+    }
+
+    pub fn disposition_of(&self, proxy_uid: &str) -> Option<LeaseDisposition> {
+        let state = self.0.read();
+        let proxy = state.proxies().by_uid(proxy_uid)?;
+        Some(proxy.disposition().clone())
+    }
+
+    /// Uids of all proxies in a scope, including deleted ones that have leases.
+    pub fn proxy_uids(&self, scope: &Scope) -> Vec<Arc<str>> {
+        let state = self.0.read();
+        let proxies = state.proxies().iter();
+        let proxies = proxies.filter(|proxy| scope.contains(proxy.namespace_and_name().0));
+        proxies.map(|proxy| Arc::clone(proxy.uid())).collect()
+    }
+}
+
+/// For reads from the store.
+impl Allocator {
+    /// Must be called before leases are restored. Until [`Self::finish_restore`], no waiting lease gets a proxy, because
+    /// the limits of exits and pools are unknown.
+    pub fn start_restore(&self) {
+        self.0.update(State::start_restore);
+    }
+
+    /// All proxies and pools were observed.
+    pub fn finish_restore(&self) {
+        self.0.update(State::finish_restore);
+    }
+
+    /// Adds a grants record that was read at start.
+    pub fn restore_record(&self, proxy_uid: &Arc<str>, record: GrantsRecord, version: u64) {
+        self.0
+            .update(|state| state.restore_record(proxy_uid, record, version));
+    }
+
+    /// Adds a lease that was read at start.
+    pub fn restore_lease(&self, stored: StoredLease) {
+        let now = self.0.clock.elapsed();
+        self.0.update(|state| state.sync_lease(stored, now));
+    }
+
+    /// Corrects the state of a lease that was read again.
+    pub fn sync_lease(&self, stored: StoredLease) {
+        let now = self.0.clock.elapsed();
+        self.0.update(|state| {
+            // A lease with a slot is in memory until it ends. If it is not, it ended after it was read.
+            let has_ended = matches!(stored.state, StoredState::Bound(_))
+                && state.leases().get(&stored.key.uid).is_none();
+            if !has_ended {
+                state.sync_lease(stored, now);
+            }
+        });
+        self.0.notifiers.writes_finished.notify_waiters();
+    }
+
+    /// The store does not have this lease.
+    pub fn observe_missing_lease(&self, key: &LeaseKey) {
+        self.0.update(|state| state.observe_missing_lease(key));
+        self.0.notifiers.writes_finished.notify_waiters();
+    }
+
+    pub fn take_resync(&self) -> Resync {
+        self.0.update(State::take_resync)
+    }
+
+    /// Corrects the state of a proxy of [`Resync::proxies`]. `record` comes with its version. `leases` are those that
+    /// the store has.
+    pub fn resync_proxy(
+        &self,
+        uid: &str,
+        record: Option<(GrantsRecord, u64)>,
+        leases: &[StoredLease],
+    ) {
+        let now = self.0.clock.elapsed();
+        self.0.update(|state| {
+            if let Some(id) = state.proxies().id(uid) {
+                state.resync_proxy(id, record, leases, now);
+            }
+        });
+        self.0.notifiers.writes_finished.notify_waiters();
+    }
+}
+
+/// Leases that end, and leases that wait.
+impl Allocator {
+    /// Monotonic time at which the next lease ends.
+    pub fn next_end(&self) -> Option<Duration> {
+        self.0.read().leases().next_end()
+    }
+
+    /// Leases that must end now, at most `limit`.
+    pub fn expired(&self, limit: usize) -> Vec<TrackedLease> {
+        let now = self.0.clock.elapsed();
+        self.0.read().leases().expired(now, limit)
+    }
+
+    pub fn leases_of_pod(&self, pod_uid: &str) -> Vec<LeaseKey> {
+        self.0.read().leases().of_pod(pod_uid)
+    }
+
+    /// Uids of all pods that have leases.
+    pub fn pods(&self) -> Vec<Arc<str>> {
+        self.0.read().leases().pods()
+    }
+
+    /// Waiting leases for which a slot is reserved, oldest first.
+    pub fn take_bindings(&self) -> Vec<LeaseKey> {
+        // Continues with the waiting leases that earlier changes have left untried.
+        self.0.update(|_| ());
+        self.0.update(State::take_bindings)
+    }
+
+    /// Gives a waiting lease the slot that is reserved for it; `None` if it has lost the reservation.
+    pub fn bind(&self, lease_uid: &str) -> Option<(Slot, TxnExtras)> {
+        let (slot, write) = self.0.update(|state| state.bind(lease_uid))?;
+        Some((slot, PendingWrite::extras(&self.0, write)))
+    }
+}
+
+/// For the conditions of leases.
+impl Allocator {
+    /// Leases whose conditions must be written again, with the disposition of their proxy.
+    pub fn take_outdated_conditions(&self) -> Vec<(TrackedLease, LeaseDisposition)> {
+        self.0.update(State::take_outdated_conditions)
+    }
+
+    /// The next [`Allocator::take_outdated_conditions`] includes this lease again.
+    pub fn retry_conditions(&self, lease_uid: &str) {
+        self.0.update(|state| state.retry_conditions(lease_uid));
+    }
+
+    /// The conditions of a lease were written for a disposition. A drain ends the lease at `drain_deadline`.
+    pub fn confirm_conditions(
+        &self,
+        lease_uid: &str,
+        disposition: LeaseDisposition,
+        drain_deadline: Option<Duration>,
+    ) {
+        self.0
+            .update(|state| state.confirm_conditions(lease_uid, disposition, drain_deadline));
+    }
+}
+
+/// For `ProxyEndpoint` objects and grants records.
+impl Allocator {
+    /// Uids of proxies whose `ProxyEndpoint` may be outdated; `true` if it must be written at once.
+    ///
+    /// The caller must read these proxies again without a notification, until it calls
+    /// [`Allocator::stop_polling_endpoints`]. Only urgent changes notify it meanwhile.
+    pub fn take_changed_endpoints(&self) -> Vec<(Arc<str>, bool)> {
+        self.0.update(State::take_changed_endpoints)
+    }
+
+    pub fn stop_polling_endpoints(&self, proxy_uids: &[Arc<str>]) {
+        self.0
+            .update(|state| state.stop_polling_endpoints(proxy_uids));
+    }
+
+    /// The next [`Allocator::take_changed_endpoints`] includes this proxy again.
+    pub fn retry_endpoint(&self, proxy_uid: &str, urgent: bool) {
+        self.0.update(|state| {
+            if let Some(id) = state.proxies().id(proxy_uid) {
+                state.mark_endpoint_outdated(id, urgent);
+            }
+        });
+    }
+
+    pub fn snapshot(&self, proxy_uid: &str) -> SnapshotResult {
+        self.0.read().snapshot(proxy_uid)
+    }
+
+    /// The transaction that writes the limits of a `Proxy` into its grants record; `None` if they are there already.
+    pub async fn write_limits(
+        &self,
+        proxy_uid: &str,
+    ) -> Result<Option<TxnExtras>, PendingWritesTimeout> {
+        let attempt = || self.0.update(|state| state.write_limits(proxy_uid));
+        let write = self.0.retry_while_pending(attempt).await?;
+        Ok(write.map(|write| PendingWrite::extras(&self.0, write)))
+    }
+
+    /// Version of the grants record of a proxy that can be removed: its object was deleted, it has no leases,
+    /// and no write is pending.
+    pub fn removable_record(&self, proxy_uid: &str) -> Option<u64> {
+        let state = self.0.read();
+        let proxy = state.proxies().by_uid(proxy_uid)?;
+        (proxy.is_unused() && !proxy.needs_resync()).then_some(proxy.record().version())
+    }
+
+    /// The grants record was removed. Forgets the proxy, unless it has leases again.
+    pub fn confirm_record_removal(&self, proxy_uid: &str) {
+        self.0
+            .update(|state| state.confirm_record_removal(proxy_uid));
+    }
+}

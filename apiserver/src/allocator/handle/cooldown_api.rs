@@ -1,0 +1,208 @@
+//! Functions for reports and for `ProxyCooldown` objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::registry::CommitHook;
+use aggregated_api::store::{Op, Revision};
+
+use super::Allocator;
+use super::pending_write::store_op;
+use super::shared_state::SharedState;
+pub use crate::allocator::engine::bans::RefusalReport;
+use crate::allocator::limits::ban_record::{BanKey, BanRecord};
+use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey, Parties};
+use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::proxy_info::ProxyInfo;
+
+/// How long a lease avoids the exit that it has given up.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
+
+/// A cooldown whose object is being written. If it is dropped without [`Self::finish`], a controller reads the object
+/// again.
+#[derive(Debug)]
+pub struct PendingCooldown {
+    state: Arc<SharedState>,
+    key: Option<CooldownKey>,
+}
+
+impl PendingCooldown {
+    /// The object is stored.
+    pub fn finish(mut self) {
+        self.end(true);
+    }
+
+    fn end(&mut self, committed: bool) {
+        if let Some(key) = self.key.take() {
+            self.state
+                .update(|state| state.finish_cooldown_write(&key, committed));
+        }
+    }
+}
+
+impl CommitHook for PendingCooldown {
+    fn committed(self: Box<Self>, _: Revision) {
+        self.finish();
+    }
+}
+
+impl Drop for PendingCooldown {
+    fn drop(&mut self) {
+        self.end(false);
+    }
+}
+
+/// Reports.
+impl Allocator {
+    /// Lets an exit rest because of a report. Returns the cooldown, whose object the caller must write; `None` if the
+    /// report changes nothing.
+    pub fn report_refusal(&self, report: &RefusalReport) -> Option<(Cooldown, PendingCooldown)> {
+        let now = self.0.clock.elapsed();
+        let random = rand::random();
+        let counted = self
+            .0
+            .update(|state| state.count_refusal(report, now, random))?;
+        let pending = self.pending_cooldown(&counted.key);
+        Some((counted, pending))
+    }
+
+    /// A request of a lease to a target succeeded. Each success after a rest undoes one refusal.
+    pub fn report_target_success(
+        &self,
+        exit: &Arc<str>,
+        target: &Arc<str>,
+        lease_namespace: &Arc<str>,
+    ) {
+        let now = self.0.clock.elapsed();
+        self.0
+            .update(|state| state.count_success(exit, target, lease_namespace, now));
+    }
+
+    /// Leases of this namespace do not get an exit for some seconds, so that a lease that gives it up gets another one.
+    pub fn avoid_exit(&self, lease: &LeaseKey, exit: &Arc<str>, target: &Arc<str>) {
+        let key = CooldownKey {
+            namespace: Arc::clone(&lease.namespace),
+            name: format!("replaced/{}", lease.uid).into(),
+        };
+        // It has no object.
+        self.restore_cooldown(Cooldown {
+            key,
+            exit: Arc::clone(exit),
+            target: Arc::clone(target),
+            ends_at: self.0.clock.elapsed() + REPLACEMENT_TIME,
+            shared: false,
+            cause: None,
+            reporter: None,
+        });
+    }
+
+    /// Whether the exit of a proxy is in cooldown for some target, for the leases of a namespace.
+    pub(crate) fn has_cooldown(&self, proxy: &ProxyInfo, lease_namespace: &str) -> bool {
+        let parties = Parties {
+            proxy: &proxy.namespace,
+            lease: lease_namespace,
+        };
+        let state = self.0.read();
+        let proxies = state.proxies();
+        proxies
+            .by_uid(&proxy.uid)
+            .is_some_and(|proxy| proxies.cooldowns().has_any(proxy.exit(), parties))
+    }
+
+    /// When an exit can be leased for a target again; `None` if it does not rest.
+    pub fn rest_end(&self, report: &RefusalReport) -> Option<Duration> {
+        let parties = Parties {
+            proxy: &report.proxy_namespace,
+            lease: &report.lease_namespace,
+        };
+        let state = self.0.read();
+        let cooldowns = state.proxies().cooldowns();
+        cooldowns.end(&report.exit, Some(&report.target), parties)
+    }
+}
+
+/// `ProxyCooldown` objects.
+impl Allocator {
+    /// Adds a cooldown whose object the caller writes now.
+    pub fn start_cooldown(&self, cooldown: Cooldown) -> PendingCooldown {
+        let pending = self.pending_cooldown(&cooldown.key);
+        self.0.update(|state| state.start_cooldown(cooldown));
+        pending
+    }
+
+    fn pending_cooldown(&self, key: &CooldownKey) -> PendingCooldown {
+        PendingCooldown {
+            state: Arc::clone(&self.0),
+            key: Some(key.clone()),
+        }
+    }
+
+    /// Adds a cooldown that was read at start.
+    pub fn restore_cooldown(&self, cooldown: Cooldown) {
+        self.0.update(|state| state.restore_cooldown(cooldown));
+    }
+
+    /// Number of cooldowns that users of a namespace created for an exit.
+    pub fn requested_cooldowns(&self, exit: &str, namespace: &str) -> usize {
+        let state = self.0.read();
+        let cooldowns = state.proxies().cooldowns();
+        let is_counted =
+            |cooldown: &Cooldown| cooldown.cause.is_none() && *cooldown.key.namespace == *namespace;
+        cooldowns.of_exit(exit, is_counted).sum()
+    }
+
+    pub fn cooldown(&self, key: &CooldownKey) -> Option<Cooldown> {
+        self.0.read().proxies().cooldowns().get(key).cloned()
+    }
+
+    /// The object was deleted.
+    pub fn remove_cooldown(&self, key: &CooldownKey) {
+        self.0.update(|state| state.remove_cooldown(key));
+    }
+
+    /// The store does not have the object.
+    pub fn observe_missing_cooldown(&self, key: &CooldownKey) {
+        self.0.update(|state| state.observe_missing_cooldown(key));
+    }
+
+    /// Monotonic time at which the caller must call [`Allocator::take_outdated_cooldowns`] at the latest.
+    pub fn next_cooldown_end(&self) -> Option<Duration> {
+        self.0.read().next_cooldown_end()
+    }
+
+    /// Removes cooldowns that have ended. Returns the keys of all objects that must be read or deleted.
+    pub fn take_outdated_cooldowns(&self) -> Vec<CooldownKey> {
+        let now = self.0.clock.elapsed();
+        self.0.update(|state| state.take_outdated_cooldowns(now))
+    }
+
+    /// The next [`Allocator::take_outdated_cooldowns`] includes this object again.
+    pub fn retry_cooldown(&self, key: CooldownKey) {
+        self.0.update(|state| state.retry_cooldown(key));
+    }
+}
+
+/// The records of bans.
+impl Allocator {
+    /// Adds a record that was read at start, before the cooldowns.
+    pub(crate) fn restore_ban(&self, record: BanRecord) {
+        self.0
+            .update(|state| state.restore_ban(record, self.0.clock.now()));
+    }
+
+    /// The writes of outdated records. The caller commits them before it asks again, or calls [`Self::retry_bans`].
+    pub(crate) fn take_ban_writes(&self) -> Vec<(BanKey, Op)> {
+        let outdated = self
+            .0
+            .update(|state| state.take_outdated_bans(self.0.clock.now()));
+        let writes = outdated.into_iter().map(|(key, record)| {
+            let op = store_op(key.write(record.as_ref()));
+            (key, op)
+        });
+        writes.collect()
+    }
+
+    pub(crate) fn retry_bans(&self, keys: impl Iterator<Item = BanKey>) {
+        self.0.update(|state| state.retry_bans(keys));
+    }
+}

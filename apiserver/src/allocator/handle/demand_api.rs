@@ -1,0 +1,46 @@
+//! Functions for the demand of pools.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Allocator;
+use crate::allocator::engine::demand::{self, PoolDemand};
+use crate::allocator::index::denied_leases::{AttemptId, DeniedLease};
+use crate::allocator::model::constraints::{Candidates, LeaseConstraints};
+use crate::allocator::model::denial::Denial;
+use crate::allocator::model::pool_info::PoolKey;
+use crate::allocator::model::request::LeaseRequest;
+
+/// How long after its next expected attempt a denied lease counts.
+const TOLERANCE: Duration = Duration::from_secs(30);
+/// Longest time until the next expected attempt.
+const MAX_RETRY_TIME: Duration = Duration::from_mins(5);
+
+impl Allocator {
+    /// Counts a lease that was denied. `id` is the same for all attempts to create it.
+    pub fn add_denied(&self, id: AttemptId, constraints: &LeaseConstraints, denial: &Denial) {
+        let Candidates::Pool(pool) = &constraints.candidates else {
+            return;
+        };
+        let now = self.0.clock.elapsed();
+        let retry_time = Duration::from_secs(denial.retry_seconds(now).into());
+        let lease = DeniedLease {
+            request: Arc::new(LeaseRequest::of(constraints)),
+            reason: demand::main_reason(denial),
+            ends_at: now + retry_time.min(MAX_RETRY_TIME) + TOLERANCE,
+        };
+        self.0.denied.lock().add(pool, id, lease);
+    }
+
+    /// A lease that may have been denied before now has a proxy, or waits for one.
+    pub fn remove_denied(&self, id: AttemptId, constraints: &LeaseConstraints) {
+        if let Candidates::Pool(pool) = &constraints.candidates {
+            self.0.denied.lock().remove(pool, id);
+        }
+    }
+
+    pub fn demand(&self, pool: &PoolKey) -> PoolDemand {
+        let denied = self.0.denied.lock().of_pool(pool, self.0.clock.elapsed());
+        demand::of_pool(&mut self.0.caught_up(), pool, &denied)
+    }
+}

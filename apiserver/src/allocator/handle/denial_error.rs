@@ -1,0 +1,60 @@
+//! The response to a create that gets no proxy.
+
+use std::time::Duration;
+
+use aggregated_api::error::{ApiError, GroupResource};
+use crawl_api::lease::REASON_NO_PROXY_AVAILABLE;
+use http::StatusCode;
+
+use crate::allocator::model::constraints::LeaseConstraints;
+use crate::allocator::model::denial::Denial;
+use crate::allocator::rules::{Reason, describe_reason};
+
+impl Denial {
+    pub fn to_error(
+        &self,
+        resource: &GroupResource,
+        lease: &str,
+        constraints: &LeaseConstraints,
+        now: Duration,
+    ) -> ApiError {
+        let candidates = &constraints.candidates;
+        let retry = self.retry_seconds(now);
+        let mut message = if self.candidates == 0 {
+            format!("no proxy can be leased: there are no proxies {candidates}")
+        } else {
+            let counts: Vec<_> = self
+                .counts
+                .iter()
+                .map(|(reason, count)| format!("{count} {reason}"))
+                .collect();
+            format!(
+                "no proxy can be leased: of {} {candidates}, {}; try again in {retry} s",
+                number_of_proxies(self.candidates),
+                counts.join(", "),
+            )
+        };
+        let remedies = self
+            .counts
+            .keys()
+            .filter_map(|reason| Reason::named(reason)?.advice());
+        for remedy in remedies {
+            message = format!("{message}. {remedy}");
+        }
+        if let Some(problem) = &self.credentials_problem {
+            message = format!("{message}. {problem}");
+        }
+        let refusal = ApiError::new(StatusCode::CONFLICT, REASON_NO_PROXY_AVAILABLE, message)
+            .regarding(resource, lease)
+            .retry_after(retry);
+        self.counts.iter().fold(refusal, |error, (reason, count)| {
+            let text = format!("{}: {}", number_of_proxies(*count), describe_reason(reason));
+            error.cause(reason, text, "")
+        })
+    }
+}
+
+fn number_of_proxies(count: usize) -> String {
+    let noun = if count == 1 { "proxy" } else { "proxies" };
+    format!("{count} {noun}")
+}

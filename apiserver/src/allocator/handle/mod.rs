@@ -1,0 +1,33 @@
+//! The allocator as the server uses it: the lock, notifications, commit hooks and errors of the API.
+
+pub mod controller_api;
+pub mod cooldown_api;
+mod demand_api;
+mod denial_error;
+pub(super) mod lease_api;
+mod pending_write;
+mod quota_api;
+pub mod session_api;
+pub(super) mod shared_state;
+
+use std::sync::Arc;
+
+use runtime_kit::clock::Clock;
+
+use self::shared_state::SharedState;
+use crate::allocator::limits::quotas::LeaseLimits;
+
+/// Clones share the state.
+#[derive(Clone, Debug)]
+pub struct Allocator(Arc<SharedState>);
+
+impl Allocator {
+    pub fn new(clock: Arc<dyn Clock>, limits: LeaseLimits) -> Self {
+        Self(Arc::new(SharedState::new(clock, limits)))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn shared(&self) -> &SharedState {
+        &self.0
+    }
+}

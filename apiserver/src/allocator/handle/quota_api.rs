@@ -1,0 +1,64 @@
+//! Functions for the limits on the leases of a namespace or pod.
+
+use std::sync::Arc;
+
+use aggregated_api::registry::{CommitHook, TxnExtras};
+use aggregated_api::store::Revision;
+use runtime_kit::watch::CompleteList;
+
+use super::Allocator;
+use super::shared_state::SharedState;
+use crate::allocator::limits::quotas::{ExceededQuota, QuotaKey};
+use crate::allocator::model::lease::{LeaseKey, NewLease};
+
+impl Allocator {
+    /// Why [`Allocator::grant`] would refuse the lease, whichever proxies are free.
+    pub fn exceeded_quota(&self, lease: &NewLease) -> Option<ExceededQuota> {
+        self.0.read().exceeded_quota(lease)
+    }
+
+    /// Sets the limit of a `ResourceQuota`; `None` if it has none for leases, or was deleted.
+    pub fn observe_quota(&self, quota: QuotaKey, limit: Option<usize>) {
+        self.0.update(|state| state.observe_quota(quota, limit));
+    }
+
+    /// Forgets the `ResourceQuota` objects that do not exist any more.
+    pub fn retain_quotas(&self, existing: &CompleteList<QuotaKey>) {
+        self.0.update(|state| state.retain_quotas(existing));
+    }
+
+    /// From now on, the lease counts for this pod and ends with it. The transaction that changes the holder must
+    /// include the result.
+    pub fn move_to_pod(
+        &self,
+        lease: &LeaseKey,
+        pod_uid: Option<&str>,
+    ) -> Result<TxnExtras, ExceededQuota> {
+        self.0.update(|state| state.move_to_pod(lease, pod_uid))?;
+        Ok(TxnExtras::with_hook(PendingMove {
+            state: Arc::clone(&self.0),
+            lease: Some(lease.clone()),
+        }))
+    }
+}
+
+/// A lease whose change of the pod is not stored yet.
+struct PendingMove {
+    state: Arc<SharedState>,
+    lease: Option<LeaseKey>,
+}
+
+impl CommitHook for PendingMove {
+    fn committed(mut self: Box<Self>, _: Revision) {
+        self.lease = None;
+    }
+}
+
+impl Drop for PendingMove {
+    /// If the change was not stored, or the outcome is unknown, the stored lease says which pod it has.
+    fn drop(&mut self) {
+        if let Some(lease) = self.lease.take() {
+            self.state.request_resync(lease);
+        }
+    }
+}

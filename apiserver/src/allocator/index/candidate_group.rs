@@ -1,0 +1,253 @@
+//! The proxies that a lease can choose from: those of a pool, of a namespace, or with certain labels.
+
+use std::collections::{BTreeSet, HashMap};
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::pool::LeasePolicy;
+use crawl_api::proxy::ExitMode;
+use kube::core::{Selector, SelectorExt};
+
+use super::ranking::{Rank, RankedProxies};
+use super::release_rate::ReleaseRates;
+use super::tracked_proxy::{GroupId, TrackedProxy};
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
+use crate::allocator::limits::fair_share::SlotUsage;
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::counts::Counts;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+use crate::allocator::rules::LeaseClass;
+
+/// If a choice skips more members because they cannot serve the target, leases for this target get their own ranking, which
+/// has only the members that can serve them.
+pub(super) const MAX_SKIPPED: usize = 64;
+/// Most classes of leases with their own ranking. For others, members are skipped.
+const MAX_CLASS_RANKINGS: usize = 64;
+/// A ranking that so many choices did not use can be replaced.
+const MIN_UNUSED: u64 = 1000;
+
+#[derive(Debug)]
+pub(super) struct CandidateGroup {
+    pub(super) policy: LeasePolicy,
+    pub(super) members: BTreeSet<ProxyId>,
+    /// Number of members that restrict their targets.
+    restricted: usize,
+    /// Number of members that cannot keep the exit of a session.
+    rotating: usize,
+    /// Leases of all members.
+    pub(super) targets: Counts,
+    pub(super) slots: SlotUsage,
+    pub(super) releases: ReleaseRates,
+    /// Members with a free slot.
+    pub(super) free: RankedProxies,
+    /// Cooldowns of the exits of all members, by target.
+    pub(super) cooldowns: Counts,
+    /// Number of members that rest for everybody, by target. Those that rest for all targets count only for
+    /// [`ALL_TARGETS`].
+    pub(super) resting: Counts,
+    /// Sessions that remember the exits of all members, by target.
+    pub(super) sessions: Counts,
+    /// Members with a free slot that can serve certain leases.
+    pub(super) free_by_class: HashMap<LeaseClass, RankedProxies>,
+}
+
+/// The selector of a group whose members are selected by labels.
+#[derive(Debug)]
+pub(super) struct LabelGroup {
+    pub(super) id: GroupId,
+    pub(super) selector: Option<Selector>,
+    pub(super) candidates: Candidates,
+    /// Sequence number of the lookup that used it last.
+    pub(super) last_used: u64,
+}
+
+impl CandidateGroup {
+    pub(super) fn new(policy: LeasePolicy) -> Self {
+        Self {
+            policy,
+            members: BTreeSet::new(),
+            restricted: 0,
+            rotating: 0,
+            targets: Counts::default(),
+            slots: SlotUsage::default(),
+            releases: ReleaseRates::default(),
+            free: RankedProxies::default(),
+            cooldowns: Counts::default(),
+            resting: Counts::default(),
+            sessions: Counts::default(),
+            free_by_class: HashMap::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, id: ProxyId, proxy: &TrackedProxy) {
+        self.members.insert(id);
+        self.targets.add_all(&proxy.usage.targets().sums());
+        self.slots
+            .count_namespaces(|counts| counts.add_all(proxy.usage.namespaces()));
+        self.cooldowns.add_all(&proxy.cooldowns);
+        self.resting.add_each(&proxy.rested_targets());
+        self.sessions.add_all(&proxy.sessions);
+        self.restricted += usize::from(restricts_targets(proxy));
+        self.rotating += usize::from(rotates(proxy));
+    }
+
+    pub(super) fn remove(&mut self, id: ProxyId, proxy: &TrackedProxy) {
+        self.members.remove(&id);
+        self.targets.subtract_all(&proxy.usage.targets().sums());
+        self.slots
+            .count_namespaces(|counts| counts.subtract_all(proxy.usage.namespaces()));
+        self.slots.remove(id);
+        self.cooldowns.subtract_all(&proxy.cooldowns);
+        self.resting.subtract_each(&proxy.rested_targets());
+        self.sessions.subtract_all(&proxy.sessions);
+        let restricted = usize::from(restricts_targets(proxy));
+        self.restricted = self.restricted.saturating_sub(restricted);
+        self.rotating = self.rotating.saturating_sub(usize::from(rotates(proxy)));
+        self.free.set(id, None);
+        for ranking in self.free_by_class.values_mut() {
+            ranking.set(id, None);
+        }
+    }
+
+    /// Adds a ranking for a class of leases if it needs one. `now` is the number of choices. If this returns `true`, the
+    /// caller must update the ranks of all members.
+    pub(super) fn add_class_ranking(&mut self, class: &LeaseClass, now: u64) -> bool {
+        if !self.may_skip(class, MAX_SKIPPED) || self.free_by_class.contains_key(class) {
+            return false;
+        }
+        if self.free_by_class.len() >= MAX_CLASS_RANKINGS {
+            let rankings = self.free_by_class.iter();
+            let oldest = rankings.min_by_key(|(_, ranking)| ranking.last_used);
+            let unused = oldest.filter(|(_, ranking)| ranking.last_used + MIN_UNUSED <= now);
+            let Some(unused) = unused.map(|(class, _)| class.clone()) else {
+                return false;
+            };
+            self.free_by_class.remove(&unused);
+        }
+        let ranking = self.free_by_class.entry(class.clone()).or_default();
+        ranking.last_used = now;
+        true
+    }
+
+    /// The ranking for a class of leases, or the one for the same leases in all namespaces. The latter also has members that
+    /// rest for this namespace only.
+    pub(super) fn ranking(&self, class: &LeaseClass) -> Option<&RankedProxies> {
+        let own = self.free_by_class.get(class);
+        own.or_else(|| self.free_by_class.get(&class.in_all_namespaces()))
+    }
+
+    /// A lease is chosen from [`Self::ranking`]. `now` is the number of choices.
+    pub(super) fn mark_used(&mut self, class: &LeaseClass, now: u64) {
+        for class in [class, &class.in_all_namespaces()] {
+            if let Some(ranking) = self.free_by_class.get_mut(class) {
+                ranking.last_used = now;
+                break;
+            }
+        }
+    }
+
+    /// Updates the rank of a member in all rankings.
+    pub(super) fn update_rank(
+        &mut self,
+        id: ProxyId,
+        proxy: &TrackedProxy,
+        can_serve: impl Fn(&LeaseClass) -> bool,
+    ) {
+        self.slots
+            .set(id, proxy.usage.used_slots(), proxy.free_slots());
+        let is_free = proxy.has_free_slot();
+        let any_target = is_free.then(|| self.rank(id, proxy, None)).flatten();
+        self.free.set(id, any_target);
+        self.update_class_ranks(id, proxy, |_| true, can_serve);
+    }
+
+    /// Updates the rank of a member in the rankings for certain leases. Drops those that are no longer needed.
+    pub(super) fn update_class_ranks(
+        &mut self,
+        id: ProxyId,
+        proxy: &TrackedProxy,
+        is_affected: impl Fn(&LeaseClass) -> bool,
+        can_serve: impl Fn(&LeaseClass) -> bool,
+    ) {
+        let is_free = proxy.has_free_slot();
+        let mut rankings = std::mem::take(&mut self.free_by_class);
+        rankings.retain(|class, ranking| {
+            if !is_affected(class) {
+                return true;
+            }
+            // The limit is lower than for adding, so that a ranking is not added and dropped again and again.
+            let needed = self.may_skip(class, MAX_SKIPPED / 4);
+            if needed {
+                let target = class.target.as_deref();
+                let is_candidate = is_free && can_serve(class);
+                let rank = is_candidate.then(|| self.rank(id, proxy, target)).flatten();
+                let rank = rank.map(|(scheme, rank)| {
+                    let sessions = proxy.sessions_for(target);
+                    (scheme, Rank { sessions, ..rank })
+                });
+                ranking.set(id, rank);
+            }
+            needed
+        });
+        self.free_by_class = rankings;
+    }
+
+    fn rank(
+        &self,
+        id: ProxyId,
+        proxy: &TrackedProxy,
+        target: Option<&str>,
+    ) -> Option<(Scheme, Rank)> {
+        let info = proxy.info.as_ref()?;
+        let last_release = proxy.last_release(target);
+        let rank = Rank::new(
+            self.policy,
+            proxy.usage.used_slots(),
+            info,
+            last_release,
+            id,
+        );
+        Some((info.scheme(), rank))
+    }
+
+    pub(super) fn has_target_lists(&self) -> bool {
+        self.restricted > 0
+    }
+
+    pub(super) fn has_rotating(&self) -> bool {
+        self.rotating > 0
+    }
+
+    /// Whether a choice may skip at least `limit` members, because they cannot serve the leases or because sessions
+    /// remember their exits.
+    fn may_skip(&self, class: &LeaseClass, limit: usize) -> bool {
+        let target = class.target.as_deref();
+        let count = |counts: &Counts| counts.get(Some(ALL_TARGETS)) + counts.get(target);
+        let rotating = if class.has_session { self.rotating } else { 0 };
+        self.targets.get(target)
+            + count(&self.cooldowns)
+            + count(&self.sessions)
+            + self.restricted
+            + rotating
+            >= limit
+    }
+}
+
+fn restricts_targets(proxy: &TrackedProxy) -> bool {
+    proxy
+        .info
+        .as_ref()
+        .is_some_and(ProxyInfo::restricts_targets)
+}
+
+fn rotates(proxy: &TrackedProxy) -> bool {
+    let info = proxy.info.as_ref();
+    info.is_some_and(|info| info.exit_mode == ExitMode::Rotating)
+}
+
+impl LabelGroup {
+    /// Whether the selector matches a proxy of its namespace.
+    pub(super) fn matches(&self, proxy: &ProxyInfo) -> bool {
+        let selector = self.selector.as_ref();
+        selector.is_some_and(|selector| selector.matches(&proxy.labels))
+    }
+}

@@ -1,0 +1,117 @@
+//! Leases that were denied and are still wanted.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::allocator::model::pool_info::PoolKey;
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::Reason;
+
+/// For each pool. If there are more, those that end first are forgotten.
+const MAX_LEASES: usize = 5_000;
+
+/// The same for all attempts to create one lease. It is a hash, because names can be long.
+pub type AttemptId = u64;
+
+/// By pool.
+#[derive(Debug, Default)]
+pub(crate) struct DeniedLeases(HashMap<PoolKey, DeniedLeasesOfPool>);
+
+#[derive(Debug, Default)]
+struct DeniedLeasesOfPool {
+    leases: HashMap<AttemptId, DeniedLease>,
+    ends: BTreeSet<(Duration, AttemptId)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeniedLease {
+    pub(crate) request: Arc<LeaseRequest>,
+    /// `None` if there were no candidates.
+    pub(crate) reason: Option<Reason>,
+    /// Monotonic time at which nobody wants the lease any more, unless it is denied again.
+    pub(crate) ends_at: Duration,
+}
+
+impl DeniedLeases {
+    /// Replaces an earlier attempt.
+    pub(crate) fn add(&mut self, pool: &PoolKey, id: AttemptId, lease: DeniedLease) {
+        let pool = self.0.entry(pool.clone()).or_default();
+        pool.remove(id);
+        pool.ends.insert((lease.ends_at, id));
+        pool.leases.insert(id, lease);
+        if pool.leases.len() > MAX_LEASES {
+            pool.remove_first();
+        }
+    }
+
+    pub(crate) fn remove(&mut self, pool: &PoolKey, id: AttemptId) {
+        if let Some(pool) = self.0.get_mut(pool) {
+            pool.remove(id);
+        }
+    }
+
+    pub(crate) fn remove_pool(&mut self, pool: &PoolKey) {
+        self.0.remove(pool);
+    }
+
+    pub(crate) fn of_pool(&mut self, pool: &PoolKey, now: Duration) -> Vec<DeniedLease> {
+        let Some(denied) = self.0.get_mut(pool) else {
+            return Vec::new();
+        };
+        while denied.ends.first().is_some_and(|(end, _)| *end <= now) {
+            denied.remove_first();
+        }
+        denied.leases.values().cloned().collect()
+    }
+}
+
+impl DeniedLeasesOfPool {
+    fn remove(&mut self, id: AttemptId) {
+        if let Some(lease) = self.leases.remove(&id) {
+            self.ends.remove(&(lease.ends_at, id));
+        }
+    }
+
+    fn remove_first(&mut self) {
+        if let Some((_, id)) = self.ends.pop_first() {
+            self.leases.remove(&id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::allocator::testing;
+    use crate::allocator::tests::simulation::for_target;
+
+    fn ending_at(seconds: u64) -> DeniedLease {
+        DeniedLease {
+            request: Arc::new(LeaseRequest::of(&for_target(None))),
+            reason: Some(Reason::AtCapacity),
+            ends_at: Duration::from_secs(seconds),
+        }
+    }
+
+    #[test]
+    fn repeated_attempts_count_once_until_the_last_one_ends() {
+        let (mut leases, pool) = (DeniedLeases::default(), testing::pool());
+        for (id, end) in [(1, 90), (2, 60), (1, 80)] {
+            leases.add(&pool, id, ending_at(end));
+        }
+        let mut count = |at| leases.of_pool(&pool, Duration::from_secs(at)).len();
+        assert_eq!([59, 60, 79, 80].map(&mut count), [2, 1, 1, 0]);
+    }
+
+    #[test]
+    fn the_number_of_leases_is_limited() {
+        let (mut leases, pool) = (DeniedLeases::default(), testing::pool());
+        for id in 0..6_000 {
+            leases.add(&pool, id, ending_at(id));
+        }
+        let kept = leases.0.get(&pool).expect("denied leases");
+        assert_eq!((kept.leases.len(), kept.ends.len()), (5_000, 5_000));
+        assert!(!kept.leases.contains_key(&999));
+    }
+}

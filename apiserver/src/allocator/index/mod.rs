@@ -1,0 +1,13 @@
+//! All proxies, leases and waiters in memory, sorted for each lookup. Indexes narrow the candidates; the rules decide.
+
+mod candidate_group;
+pub mod denied_leases;
+pub(super) mod lease_index;
+pub(super) mod proxy_index;
+mod ranking;
+pub(super) mod recent_denials;
+pub(super) mod record_state;
+pub(super) mod record_write;
+mod release_rate;
+pub(super) mod tracked_proxy;
+pub(super) mod wait_queue;

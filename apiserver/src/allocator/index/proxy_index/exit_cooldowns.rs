@@ -1,0 +1,52 @@
+//! Adds and removes cooldowns, and counts them for the proxies with their exit.
+
+use std::sync::Arc;
+
+use super::ProxyIndex;
+use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey, Cooldowns};
+use crate::allocator::model::counts::{Change, Counts};
+
+impl ProxyIndex {
+    pub(crate) fn cooldowns(&self) -> &Cooldowns {
+        &self.limits.cooldowns
+    }
+
+    /// Adds a cooldown, or replaces the one with the same key.
+    pub(crate) fn set_cooldown(&mut self, cooldown: Cooldown) {
+        self.remove_cooldown(&cooldown.key);
+        self.count_cooldown(&cooldown, Counts::add);
+        let (exit, target) = (Arc::clone(&cooldown.exit), Arc::clone(&cooldown.target));
+        self.limits.cooldowns.insert(cooldown);
+        self.update_ranks_of_exit(&exit, &target, None);
+    }
+
+    pub(crate) fn remove_cooldown(&mut self, key: &CooldownKey) -> Option<Cooldown> {
+        let cooldown = self.limits.cooldowns.remove(key)?;
+        self.count_cooldown(&cooldown, Counts::subtract);
+        self.update_ranks_of_exit(&cooldown.exit, &cooldown.target, None);
+        self.capacity_freed = true;
+        Some(cooldown)
+    }
+
+    fn count_cooldown(&mut self, cooldown: &Cooldown, change: Change) {
+        for id in self.limits.exits.proxies(&cooldown.exit) {
+            let Some(proxy) = self.proxies.get_mut(&id) else {
+                continue;
+            };
+            let target = &cooldown.target;
+            change(&mut proxy.cooldowns, target, 1);
+            let rested_before = proxy.rested_targets();
+            if cooldown.is_shared_in(proxy.namespace_and_name().0) {
+                change(&mut proxy.resting, target, 1);
+            }
+            let rested = proxy.rested_targets();
+            for group in &proxy.groups {
+                if let Some(group) = self.groups.get_mut(group) {
+                    change(&mut group.cooldowns, target, 1);
+                    group.resting.subtract_each(&rested_before);
+                    group.resting.add_each(&rested);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Creates the groups of candidates, and keeps their rankings current.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::ProxyIndex;
+use crate::allocator::index::candidate_group::{CandidateGroup, LabelGroup};
+use crate::allocator::index::tracked_proxy::GroupId;
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::pool_info::PoolInfo;
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::rules::LeaseClass;
+
+/// Number of selectors in a namespace whose groups are kept. A new one replaces the least recently used.
+const MAX_LABEL_GROUPS: usize = 128;
+
+impl ProxyIndex {
+    /// Updates the rank of a proxy in all its groups.
+    pub(super) fn update_ranks(&mut self, id: ProxyId) {
+        self.free_exits.clear();
+        let Some(proxy) = self.proxies.get(&id) else {
+            return;
+        };
+        for group in &proxy.groups {
+            if let Some(group) = self.groups.get_mut(group) {
+                group.update_rank(id, proxy, |class| self.limits.may_serve(class, id, proxy));
+            }
+        }
+    }
+
+    /// The leases, cooldowns or sessions of an exit have changed for a target, or for [`ALL_TARGETS`]. This updates the
+    /// rankings of its proxies for the target. The `changed` proxy has also got or lost a lease.
+    pub(super) fn update_ranks_of_exit(
+        &mut self,
+        exit: &str,
+        target: &str,
+        changed: Option<ProxyId>,
+    ) {
+        if let Some(id) = changed {
+            self.update_ranks(id);
+        }
+        self.free_exits.clear();
+        let groups: BTreeSet<GroupId> = if target == ALL_TARGETS {
+            self.ranked_groups.values().flatten().copied().collect()
+        } else {
+            self.ranked_groups.get(target).cloned().unwrap_or_default()
+        };
+        let is_affected =
+            |class: &LeaseClass| target == ALL_TARGETS || class.target.as_deref() == Some(target);
+        for group_id in groups {
+            for id in self
+                .limits
+                .exits
+                .proxies(exit)
+                .filter(|id| changed != Some(*id))
+            {
+                let Some(proxy) = self.proxies.get(&id) else {
+                    continue;
+                };
+                let group = self.groups.get_mut(&group_id);
+                if let Some(group) = group.filter(|group| group.members.contains(&id)) {
+                    group.update_class_ranks(id, proxy, is_affected, |class| {
+                        self.limits.may_serve(class, id, proxy)
+                    });
+                }
+            }
+        }
+    }
+
+    /// Updates the ranks of all members of a group, only in this group.
+    pub(super) fn update_group(&mut self, id: GroupId) {
+        let Some(mut group) = self.groups.remove(&id) else {
+            return;
+        };
+        self.sorted += group.members.len();
+        for member in group.members.clone() {
+            if let Some(proxy) = self.proxies.get(&member) {
+                group.update_rank(member, proxy, |class| {
+                    self.limits.may_serve(class, member, proxy)
+                });
+            }
+        }
+        self.groups.insert(id, group);
+    }
+
+    /// Creates the group if there is none.
+    pub(super) fn group_id(&mut self, candidates: &Candidates) -> GroupId {
+        self.group_lookups += 1;
+        if let Some(id) = self.group_ids.get(candidates).copied() {
+            if let Candidates::Labels { namespace, .. } = candidates
+                && let Some(groups) = self.label_groups.get_mut(namespace)
+                && let Some(group) = groups.iter_mut().find(|group| group.id == id)
+            {
+                group.last_used = self.group_lookups;
+            }
+            return id;
+        }
+        self.last_id += 1;
+        let id = self.last_id;
+        let pool = match candidates {
+            Candidates::Pool(pool) => self.limits.pools.get(pool),
+            Candidates::Namespace(_) | Candidates::Labels { .. } => None,
+        };
+        let policy = pool.unwrap_or(&PoolInfo::DEFAULT).lease_policy;
+        self.groups.insert(id, CandidateGroup::new(policy));
+        self.group_ids.insert(candidates.clone(), id);
+        if let Candidates::Labels { namespace, .. } = candidates {
+            self.add_label_group(id, namespace, candidates);
+        }
+        id
+    }
+
+    fn add_label_group(&mut self, id: GroupId, namespace: &Arc<str>, candidates: &Candidates) {
+        let members = self.candidates(&Candidates::Namespace(Arc::clone(namespace)));
+        let limit = if members.is_empty() {
+            1
+        } else {
+            MAX_LABEL_GROUPS
+        };
+        self.remove_label_groups(namespace, limit - 1);
+        let label_group = LabelGroup {
+            id,
+            selector: candidates.selector(),
+            candidates: candidates.clone(),
+            last_used: self.group_lookups,
+        };
+        self.sorted += members.len();
+        for member in members {
+            let Some(proxy) = self.proxies.get_mut(&member) else {
+                continue;
+            };
+            let info = proxy.info.as_ref();
+            if info.is_some_and(|info| label_group.matches(info)) {
+                proxy.groups.push(id);
+                if let Some(group) = self.groups.get_mut(&id) {
+                    group.add(member, proxy);
+                }
+            }
+        }
+        let groups = self.label_groups.entry(Arc::clone(namespace)).or_default();
+        groups.push(label_group);
+        self.update_group(id);
+    }
+
+    /// Removes the least recently used groups of a namespace until `left` are left.
+    fn remove_label_groups(&mut self, namespace: &str, left: usize) {
+        let Some(groups) = self.label_groups.get_mut(namespace) else {
+            return;
+        };
+        while groups.len() > left {
+            let by_use = groups.iter().enumerate();
+            let Some((oldest, _)) = by_use.min_by_key(|(_, group)| group.last_used) else {
+                return;
+            };
+            let removed = groups.swap_remove(oldest);
+            self.group_ids.remove(&removed.candidates);
+            let members = self.groups.remove(&removed.id).map(|group| group.members);
+            for member in members.into_iter().flatten() {
+                if let Some(proxy) = self.proxies.get_mut(&member) {
+                    proxy.groups.retain(|group| *group != removed.id);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Applies the pacing to groups of proxies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ProxyIndex;
+use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown};
+use crate::allocator::limits::pacing::{PacingKey, RestingExits};
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::request::LeaseRequest;
+
+impl ProxyIndex {
+    /// When the next lease with this request may be granted, if its target is paced.
+    pub(crate) fn next_paced_grant(&self, request: &LeaseRequest) -> Option<Duration> {
+        let key = key(request)?;
+        self.pacing.next_grant(&key, || self.resting_exits(&key))
+    }
+
+    /// A lease gets a slot.
+    pub(crate) fn count_paced_grant(&mut self, request: &LeaseRequest, now: Duration) {
+        if let Some(key) = key(request) {
+            let exits = self.resting_exits(&key);
+            self.pacing.count_grant(key, exits, now);
+        }
+    }
+
+    /// A lease did not use the slot that it got, so the next one may be granted at once.
+    pub(crate) fn cancel_paced_grant(&mut self, request: &LeaseRequest) {
+        if let Some(key) = key(request) {
+            self.pacing.cancel_grant(&key);
+        }
+    }
+
+    /// Makes the paced pools of an exit half-open. Must be called before the ended cooldown is removed.
+    pub(crate) fn start_half_open(&mut self, ended: &Cooldown) {
+        if !ended.shared || &*ended.target == ALL_TARGETS {
+            return;
+        }
+        for key in self.pool_keys(&ended.exit, &ended.target, |owner| {
+            ended.is_shared_in(owner)
+        }) {
+            let exits = self.resting_exits(&key);
+            self.pacing.start_half_open(key, exits, ended.ends_at);
+        }
+    }
+
+    /// The target accepts an exit again that it had refused.
+    pub(crate) fn end_half_open(&mut self, exit: &str, target: &Arc<str>) {
+        for key in self.pool_keys(exit, target, |_| true) {
+            self.capacity_freed |= self.pacing.end_half_open(&key);
+        }
+    }
+
+    fn resting_exits(&self, (candidates, target): &PacingKey) -> RestingExits {
+        let exits = self.group(candidates).map(|group| {
+            let resting = group.resting.get(Some(ALL_TARGETS)) + group.resting.get(Some(target));
+            RestingExits {
+                resting,
+                others: group.members.len().saturating_sub(resting),
+            }
+        });
+        exits.unwrap_or_default()
+    }
+
+    /// The keys of the pools that have a proxy with this exit, in certain namespaces.
+    fn pool_keys(
+        &self,
+        exit: &str,
+        target: &Arc<str>,
+        is_owner: impl Fn(&str) -> bool,
+    ) -> Vec<PacingKey> {
+        self.infos_with_exit(exit)
+            .filter(|info| is_owner(&info.namespace))
+            .filter_map(|info| info.pool.clone())
+            .map(|pool| (Candidates::Pool(pool), Arc::clone(target)))
+            .collect()
+    }
+}
+
+fn key(request: &LeaseRequest) -> Option<PacingKey> {
+    let target = request.target.clone()?;
+    Some((request.candidates.clone(), target))
+}

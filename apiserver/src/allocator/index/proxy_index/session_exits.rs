@@ -1,0 +1,102 @@
+//! Finds the exit of a session, and other exits for it.
+
+use std::sync::Arc;
+
+use super::ProxyIndex;
+use crate::allocator::index::candidate_group::CandidateGroup;
+use crate::allocator::limits::sessions::SessionExit;
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::counts::Change;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo, UNKNOWN_EXIT};
+use crate::allocator::rules::LeaseFacts;
+
+/// How many free proxies are searched for one in the same country.
+const MAX_SEARCHED: usize = 256;
+
+impl ProxyIndex {
+    /// The least loaded of these proxies that the rules allow.
+    pub(crate) fn choose_among(
+        &self,
+        lease: &LeaseFacts<'_>,
+        proxies: &[ProxyId],
+    ) -> Option<ProxyId> {
+        let free = proxies.iter().filter_map(|id| {
+            let proxy = self.get(*id).filter(|proxy| !proxy.needs_resync())?;
+            self.check(lease, *id).ok()?;
+            Some((proxy.usage.used_slots(), *id))
+        });
+        free.min().map(|(_, id)| id)
+    }
+
+    /// All proxies that a lease accepts and that have this exit.
+    pub(crate) fn candidates_with_exit(
+        &mut self,
+        exit: &SessionExit,
+        candidates: &Candidates,
+    ) -> Vec<ProxyId> {
+        let group = self.group_id(candidates);
+        let same_proxy = self.id(&exit.proxy_uid).filter(|id| {
+            // The exit IP was unknown, or is unknown now.
+            let now = self.get(*id).map(|proxy| &proxy.exit);
+            exit.exit.starts_with(UNKNOWN_EXIT)
+                || now.is_some_and(|now| now.starts_with(UNKNOWN_EXIT))
+        });
+        let mut proxies: Vec<_> = self
+            .limits
+            .exits
+            .proxies(&exit.exit)
+            .chain(same_proxy)
+            .collect();
+        proxies.sort_unstable();
+        proxies.dedup();
+        proxies.retain(|id| {
+            self.get(*id)
+                .is_some_and(|proxy| proxy.groups.contains(&group))
+        });
+        proxies
+    }
+
+    /// One of the best free proxies whose exit is in a country, and which no session remembers for the target.
+    pub(crate) fn choose_in_country(
+        &mut self,
+        lease: &LeaseFacts<'_>,
+        country: &str,
+    ) -> Option<ProxyId> {
+        let request = lease.request;
+        let (group, class) = self.prepare_choice(request);
+        self.add_class_ranking(group, &class);
+        let group: &CandidateGroup = self.groups.get(&group)?;
+        let target = class.target.as_deref();
+        let ranking = group.ranking(&class);
+        let free = ranking.unwrap_or(&group.free).iter(request.schemes);
+        let mut proxies = free.take(MAX_SEARCHED).filter_map(|rank| {
+            let proxy = self.proxies.get(&rank.proxy)?;
+            Some((rank.proxy, proxy))
+        });
+        let found = proxies.find(|(id, proxy)| {
+            let info = proxy.info.as_ref();
+            info.and_then(ProxyInfo::country) == Some(country)
+                && proxy.sessions_for(target) == 0
+                && self.check(lease, *id).is_ok()
+        });
+        found.map(|(id, _)| id)
+    }
+
+    /// Changes the number of sessions that remember an exit for a target.
+    pub(crate) fn count_session(&mut self, exit: &Arc<str>, target: &Arc<str>, change: Change) {
+        self.session_targets
+            .change(exit, |targets| change(targets, target, 1));
+        for id in self.limits.exits.proxies(exit) {
+            let Some(proxy) = self.proxies.get_mut(&id) else {
+                continue;
+            };
+            change(&mut proxy.sessions, target, 1);
+            for group in &proxy.groups {
+                if let Some(group) = self.groups.get_mut(group) {
+                    change(&mut group.sessions, target, 1);
+                }
+            }
+        }
+        self.update_ranks_of_exit(exit, target, None);
+    }
+}

@@ -1,0 +1,165 @@
+//! Counts the leases, reservations and releases of each proxy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ProxyIndex;
+use crate::allocator::model::counts::{Change, Counts};
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::request::LeaseRequest;
+
+impl ProxyIndex {
+    pub(crate) fn add_lease(
+        &mut self,
+        id: ProxyId,
+        target: Option<&Arc<str>>,
+        namespace: &Arc<str>,
+    ) {
+        if let Some(proxy) = self.proxies.get_mut(&id) {
+            proxy.usage.add_lease();
+        }
+        self.count_namespace(id, namespace, Counts::add);
+        self.count_target(id, target, namespace, Counts::add);
+    }
+
+    /// Frees the slot of a lease. Its target stays in use until [`Self::finish_release`].
+    pub(crate) fn start_release(
+        &mut self,
+        id: ProxyId,
+        target: Option<&Arc<str>>,
+        namespace: &Arc<str>,
+    ) {
+        let Some(proxy) = self.proxies.get_mut(&id) else {
+            return;
+        };
+        self.releases += 1;
+        proxy.remember_release(target, self.releases);
+        proxy.usage.start_release();
+        self.count_namespace(id, namespace, Counts::subtract);
+        self.update_ranks(id);
+        self.slot_released = true;
+    }
+
+    /// The release was not stored. The lease still holds its slot.
+    pub(crate) fn cancel_release(&mut self, id: ProxyId, namespace: &Arc<str>) {
+        if let Some(proxy) = self.proxies.get_mut(&id) {
+            proxy.usage.finish_release();
+            proxy.usage.add_lease();
+        }
+        self.count_namespace(id, namespace, Counts::add);
+        self.update_ranks(id);
+    }
+
+    /// The release is stored.
+    pub(crate) fn finish_release(
+        &mut self,
+        id: ProxyId,
+        target: Option<&Arc<str>>,
+        namespace: &Arc<str>,
+    ) {
+        if let Some(proxy) = self.proxies.get_mut(&id) {
+            proxy.usage.finish_release();
+        }
+        self.count_target(id, target, namespace, Counts::subtract);
+        self.capacity_freed = true;
+    }
+
+    /// Reserves a slot for a waiting lease.
+    pub(crate) fn reserve_slot(&mut self, id: ProxyId, lease: &LeaseRequest) {
+        if let Some(proxy) = self.proxies.get_mut(&id) {
+            proxy.usage.reserve();
+        }
+        self.count_namespace(id, &lease.namespace, Counts::add);
+        self.count_target(id, lease.target.as_ref(), &lease.namespace, Counts::add);
+    }
+
+    pub(crate) fn unreserve_slot(&mut self, id: ProxyId, lease: &LeaseRequest) {
+        if let Some(proxy) = self.proxies.get_mut(&id) {
+            proxy.usage.unreserve();
+        }
+        self.count_namespace(id, &lease.namespace, Counts::subtract);
+        self.count_target(
+            id,
+            lease.target.as_ref(),
+            &lease.namespace,
+            Counts::subtract,
+        );
+        self.capacity_freed = true;
+    }
+
+    /// Changes the number of used slots of a namespace.
+    fn count_namespace(&mut self, id: ProxyId, namespace: &Arc<str>, change: Change) {
+        let Some(proxy) = self.proxies.get_mut(&id) else {
+            return;
+        };
+        proxy.usage.count_namespace(namespace, change);
+        for group in &proxy.groups {
+            if let Some(group) = self.groups.get_mut(group) {
+                group
+                    .slots
+                    .count_namespaces(|counts| change(counts, namespace, 1));
+            }
+        }
+    }
+
+    /// Changes the number of leases for a target.
+    fn count_target(
+        &mut self,
+        id: ProxyId,
+        target: Option<&Arc<str>>,
+        namespace: &Arc<str>,
+        change: Change,
+    ) {
+        let Some(target) = target else {
+            return self.update_ranks(id);
+        };
+        let Some(proxy) = self.proxies.get_mut(&id) else {
+            return;
+        };
+        proxy.usage.count_target(target, namespace, change);
+        for group in &proxy.groups {
+            if let Some(group) = self.groups.get_mut(group) {
+                change(&mut group.targets, target, 1);
+            }
+        }
+        if let Some(counts) = self.limits.exits.targets_mut(&proxy.exit) {
+            change(counts, target, 1);
+        }
+        self.leased_exits
+            .change(proxy.pool(), &proxy.exit, target, namespace, 1, change);
+        let exit = Arc::clone(&proxy.exit);
+        self.update_ranks_of_exit(&exit, target, Some(id));
+    }
+}
+
+impl ProxyIndex {
+    pub(crate) fn count_release(&mut self, id: ProxyId, target: Option<&Arc<str>>, now: Duration) {
+        let Some(proxy) = self.proxies.get(&id) else {
+            return;
+        };
+        for group in &proxy.groups {
+            if let Some(group) = self.groups.get_mut(group) {
+                group.releases.count_release(None, now);
+                if let Some(target) = target {
+                    let target = Some(Arc::clone(target));
+                    group.releases.count_release(target, now);
+                }
+            }
+        }
+    }
+
+    /// When the client of a lease should try again, which needs a slot, or the end of a lease for a `target`. `earlier`
+    /// slots go to others.
+    pub(crate) fn plan_retry(
+        &mut self,
+        lease: &LeaseRequest,
+        target: Option<&Arc<str>>,
+        earlier: usize,
+        now: Duration,
+    ) -> Option<Duration> {
+        let group = self.group_ids.get(&lease.candidates)?;
+        let group = self.groups.get_mut(group)?;
+        let releases = &mut group.releases;
+        releases.plan_retry(target, &lease.namespace, earlier, now)
+    }
+}

@@ -1,0 +1,114 @@
+//! The order in which free proxies are leased.
+
+use std::collections::{BTreeSet, HashMap};
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::pool::LeasePolicy;
+
+use crate::allocator::model::constraints::SchemeSet;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+
+/// Sort key of a free proxy: the smallest is leased first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// Flapping proxies come last, whatever their load.
+    pub(super) flapping: bool,
+    /// Number of sessions that remember the exit for the target.
+    pub(super) sessions: usize,
+    /// The fewer used slots the smaller (`LeastLoaded`), or the larger (`Pack`).
+    pub(super) load: usize,
+    /// Latency bucket; unknown comes last.
+    pub(super) latency: u32,
+    /// Sequence number of the last release; 0 if there is none.
+    pub(super) last_release: u64,
+    pub(super) proxy: ProxyId,
+}
+
+/// Free proxies by scheme, sorted by rank.
+#[derive(Debug, Default)]
+pub(super) struct RankedProxies {
+    by_scheme: [BTreeSet<Rank>; SchemeSet::SIZE],
+    ranks: HashMap<ProxyId, (Scheme, Rank)>,
+    /// Number of choices up to the last one that used it.
+    pub(super) last_used: u64,
+}
+
+impl Rank {
+    pub(super) fn new(
+        policy: LeasePolicy,
+        used_slots: usize,
+        info: &ProxyInfo,
+        last_release: u64,
+        proxy: ProxyId,
+    ) -> Self {
+        let load = match policy {
+            LeasePolicy::LeastLoaded => used_slots,
+            LeasePolicy::Pack => usize::MAX - used_slots,
+        };
+        let latency = match info.latency_bucket {
+            0 => u32::MAX,
+            known => known,
+        };
+        Self {
+            flapping: info.flapping,
+            sessions: 0,
+            load,
+            latency,
+            last_release,
+            proxy,
+        }
+    }
+
+    /// Whether it comes first, whatever the last releases of both proxies are.
+    pub(super) fn precedes(&self, other: &Self) -> bool {
+        let key = |rank: &Self| (rank.flapping, rank.sessions, rank.load, rank.latency);
+        key(self) < key(other)
+    }
+}
+
+impl RankedProxies {
+    /// Sets the rank of a proxy; `None` removes it.
+    pub(super) fn set(&mut self, proxy: ProxyId, rank: Option<(Scheme, Rank)>) {
+        if self.ranks.get(&proxy).copied() == rank {
+            return;
+        }
+        if let Some((scheme, rank)) = self.ranks.remove(&proxy)
+            && let Some(ranks) = self.by_scheme.get_mut(SchemeSet::index(scheme))
+        {
+            ranks.remove(&rank);
+        }
+        if let Some((scheme, rank)) = rank
+            && let Some(ranks) = self.by_scheme.get_mut(SchemeSet::index(scheme))
+        {
+            ranks.insert(rank);
+            self.ranks.insert(proxy, (scheme, rank));
+        }
+    }
+
+    /// Whether a proxy with one of `schemes` is free.
+    pub(super) fn has_any(&self, schemes: SchemeSet) -> bool {
+        let mut sorted = self.by_scheme.iter().zip(schemes.flags());
+        sorted.any(|(ranks, is_included)| is_included && !ranks.is_empty())
+    }
+
+    /// Free proxies with one of `schemes`, best first.
+    pub(super) fn iter(&self, schemes: SchemeSet) -> impl Iterator<Item = Rank> + '_ {
+        let mut sorted: Vec<_> = self
+            .by_scheme
+            .iter()
+            .zip(schemes.flags())
+            .filter(|(ranks, is_included)| *is_included && !ranks.is_empty())
+            .map(|(ranks, _)| ranks.iter().copied().peekable())
+            .collect();
+        std::iter::from_fn(move || {
+            if let [only] = &mut *sorted {
+                return only.next();
+            }
+            sorted
+                .iter_mut()
+                .filter_map(|ranks| ranks.peek().copied().map(|rank| (rank, ranks)))
+                .min_by_key(|(rank, _)| *rank)
+                .and_then(|(_, ranks)| ranks.next())
+        })
+    }
+}

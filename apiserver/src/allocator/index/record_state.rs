@@ -1,0 +1,121 @@
+//! The grants record of a proxy in memory, and its writes that are pending or have failed.
+
+use std::sync::Arc;
+
+use super::record_write::Effect;
+use crate::allocator::model::grants_record::GrantsRecord;
+use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::proxy_info::ProxyInfo;
+
+#[derive(Debug, Default)]
+pub(crate) struct RecordState {
+    /// The record as it will be stored once all pending writes have committed.
+    record: GrantsRecord,
+    /// Version of the record's key once all pending writes have committed; 0 if it is not stored.
+    version: u64,
+    pending_writes: usize,
+    /// Writes that failed or may have failed. Until the store was read again, `record` and the leases may be wrong,
+    /// and the proxy gets no leases.
+    failed_writes: Vec<Effect>,
+    /// Leases whose failed write may still be committed, because etcd can execute a call long after its timeout. That
+    /// is impossible once the record has the given version.
+    may_still_commit: Vec<(LeaseKey, u64)>,
+}
+
+/// What must be corrected after the record was read again.
+pub(crate) struct FailedWrites {
+    pub(crate) effects: Vec<Effect>,
+    /// Leases whose writes had failed before the last read.
+    pub(crate) earlier: Vec<LeaseKey>,
+}
+
+impl RecordState {
+    pub(crate) fn latest(&self) -> &GrantsRecord {
+        &self.record
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.pending_writes > 0
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        !self.failed_writes.is_empty()
+    }
+
+    /// A write has failed, and all others have finished.
+    pub(crate) fn is_resync_due(&self) -> bool {
+        self.has_failed() && !self.is_writing()
+    }
+
+    /// The leases that must be read again with the record.
+    pub(crate) fn uncertain_leases(&self) -> Vec<LeaseKey> {
+        let failed = self.failed_writes.iter().filter_map(Effect::lease);
+        let failed_earlier = self.may_still_commit.iter().map(|(key, _)| key);
+        failed.chain(failed_earlier).cloned().collect()
+    }
+
+    /// Copies the limits of the object into the record. Returns whether the record must be written for it.
+    pub(super) fn update(&mut self, info: Option<&ProxyInfo>) -> bool {
+        let (accepting, max_leases, revision) = match info {
+            Some(info) => (
+                info.accepting.is_ok(),
+                info.max_leases,
+                info.resource_version,
+            ),
+            None => (false, 0, self.record.observed_proxy_rv),
+        };
+        let record = &mut self.record;
+        let changed =
+            self.version == 0 || (record.accepting, record.max_leases) != (accepting, max_leases);
+        if let Some(info) = info {
+            record.namespace = Arc::clone(&info.namespace);
+            record.name = Arc::clone(&info.name);
+        }
+        record.accepting = accepting;
+        record.max_leases = max_leases;
+        record.observed_proxy_rv = revision;
+        changed
+    }
+
+    pub(super) fn next_token(&mut self) -> i64 {
+        self.record.last_token += 1;
+        self.record.last_token
+    }
+
+    /// Returns the version that the write must find.
+    pub(super) fn start_write(&mut self) -> u64 {
+        self.pending_writes += 1;
+        self.version += 1;
+        self.version - 1
+    }
+
+    pub(super) fn finish_write(&mut self, failed: Option<Effect>) {
+        self.pending_writes = self.pending_writes.saturating_sub(1);
+        self.failed_writes.extend(failed);
+    }
+
+    /// Replaces the record with the stored one.
+    pub(super) fn set_stored(&mut self, record: GrantsRecord, version: u64) -> FailedWrites {
+        let effects = std::mem::take(&mut self.failed_writes);
+        let earlier = self
+            .may_still_commit
+            .iter()
+            .map(|(key, _)| key.clone())
+            .collect();
+        let failed = effects.iter().filter_map(Effect::lease);
+        self.may_still_commit
+            .extend(failed.map(|key| (key.clone(), self.version)));
+        self.may_still_commit
+            .retain(|(_, impossible_from)| version < *impossible_from);
+        (self.record, self.version) = (record, version);
+        FailedWrites { effects, earlier }
+    }
+
+    pub(super) fn confirm_removal(&mut self) {
+        self.version = 0;
+    }
+}

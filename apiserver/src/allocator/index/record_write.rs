@@ -1,0 +1,58 @@
+//! A write of a proxy's grants record, which is part of a transaction.
+
+use std::sync::Arc;
+
+use super::wait_queue::{Position, Waiter};
+use crate::allocator::model::constraints::SessionKey;
+use crate::allocator::model::lease::{LeaseKey, TrackedLease};
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::record_op::RecordOp;
+
+#[derive(Debug)]
+pub(crate) struct RecordWrite {
+    pub(crate) proxy: ProxyId,
+    pub(crate) effect: Effect,
+    /// The key of the record, and the version that it must have.
+    pub(crate) compare: (Arc<str>, u64),
+    pub(crate) op: RecordOp,
+    /// If the lease has a session whose record has changed.
+    pub(crate) session: Option<SessionWrite>,
+}
+
+/// A write of the record of a session.
+#[derive(Debug)]
+pub(crate) struct SessionWrite {
+    pub(crate) key: Arc<SessionKey>,
+    pub(crate) op: RecordOp,
+}
+
+/// What the transaction does besides.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// A new lease takes a slot.
+    Grant(LeaseKey),
+    /// A waiting lease takes the slot that was reserved for it.
+    Bind(Box<Binding>),
+    /// The slot of a lease becomes free.
+    Release(LeaseKey),
+    /// The record gets the limits of the `Proxy`.
+    Limits,
+}
+
+/// What is needed to put a lease back into the queue if the transaction fails.
+#[derive(Debug)]
+pub(crate) struct Binding {
+    pub(crate) position: Position,
+    pub(crate) waiter: Waiter,
+    pub(crate) lease: TrackedLease,
+}
+
+impl Effect {
+    pub(crate) fn lease(&self) -> Option<&LeaseKey> {
+        match self {
+            Self::Grant(key) | Self::Release(key) => Some(key),
+            Self::Bind(binding) => Some(&binding.lease.key),
+            Self::Limits => None,
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! A proxy in memory: the latest state of the object, its grants record and its used slots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+
+use super::record_state::RecordState;
+use super::record_write::{Effect, RecordWrite};
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
+use crate::allocator::limits::proxy_usage::ProxyUsage;
+use crate::allocator::model::counts::Counts;
+use crate::allocator::model::disposition::LeaseDisposition;
+use crate::allocator::model::grants_record;
+use crate::allocator::model::pool_info::PoolKey;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo, exit_id};
+use crate::allocator::model::record_op::RecordOp;
+
+/// Number of targets for which a proxy keeps the last release.
+const MAX_REMEMBERED_RELEASES: usize = 64;
+
+pub(super) type GroupId = u32;
+
+#[derive(Debug)]
+pub(crate) struct TrackedProxy {
+    pub(super) uid: Arc<str>,
+    /// `None` before the watch has delivered the object, and after it was deleted.
+    pub(super) info: Option<ProxyInfo>,
+    /// Kept when the object is deleted, until its leases have ended.
+    disposition: LeaseDisposition,
+    pub(super) record: RecordState,
+    pub(super) usage: ProxyUsage,
+    /// Whether the controller of `ProxyEndpoint` will read this proxy again without a notification.
+    endpoint_polled: bool,
+    /// When a holder last reported a successful request, in steps of [`REPORT_STEP`].
+    ///
+    /// [`REPORT_STEP`]: crawl_api::proxy_endpoint::REPORT_STEP
+    last_success: Option<Timestamp>,
+    pub(super) groups: Vec<GroupId>,
+    /// As [`exit_id`] returns it.
+    pub(super) exit: Arc<str>,
+    /// Number of cooldowns of the exit, by target.
+    pub(super) cooldowns: Counts,
+    /// Those that concern everybody. See [`Self::rested_targets`].
+    pub(super) resting: Counts,
+    /// Number of sessions that remember the exit, by target.
+    pub(super) sessions: Counts,
+    /// Sequence numbers of the last releases, by target.
+    releases: BTreeMap<Arc<str>, u64>,
+    last_release: u64,
+}
+
+impl TrackedProxy {
+    pub(super) fn new(uid: Arc<str>) -> Self {
+        Self {
+            exit: exit_id(None, &uid),
+            cooldowns: Counts::default(),
+            resting: Counts::default(),
+            sessions: Counts::default(),
+            uid,
+            info: None,
+            disposition: LeaseDisposition::Keep,
+            record: RecordState::default(),
+            usage: ProxyUsage::default(),
+            endpoint_polled: false,
+            last_success: None,
+            groups: Vec::new(),
+            releases: BTreeMap::new(),
+            last_release: 0,
+        }
+    }
+
+    pub(crate) fn namespace_and_name(&self) -> (&Arc<str>, &Arc<str>) {
+        match &self.info {
+            Some(info) => (&info.namespace, &info.name),
+            None => (&self.record.latest().namespace, &self.record.latest().name),
+        }
+    }
+
+    pub(crate) fn uid(&self) -> &Arc<str> {
+        &self.uid
+    }
+
+    pub(crate) fn info(&self) -> Option<&ProxyInfo> {
+        self.info.as_ref()
+    }
+
+    pub(super) fn pool(&self) -> Option<&PoolKey> {
+        self.info()?.pool.as_ref()
+    }
+
+    pub(crate) fn exit(&self) -> &Arc<str> {
+        &self.exit
+    }
+
+    pub(crate) fn usage(&self) -> &ProxyUsage {
+        &self.usage
+    }
+
+    pub(crate) fn record(&self) -> &RecordState {
+        &self.record
+    }
+
+    pub(crate) fn disposition(&self) -> &LeaseDisposition {
+        &self.disposition
+    }
+
+    pub(crate) fn is_endpoint_polled(&self) -> bool {
+        self.endpoint_polled
+    }
+
+    pub(crate) fn last_success(&self) -> Option<Timestamp> {
+        self.last_success
+    }
+
+    /// The targets for which its exit has cooldowns.
+    pub(crate) fn cooldown_targets(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.cooldowns.iter().map(|(target, _)| target)
+    }
+
+    /// After a start, the watch has not delivered it yet.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.info.is_none() && self.disposition == LeaseDisposition::Keep
+    }
+
+    /// Its object was deleted, it has no leases, and no write is pending.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.info.is_none() && self.usage.active_leases() == 0 && !self.record.is_writing()
+    }
+
+    /// Whether the store must be read before anything is granted.
+    pub(crate) fn needs_resync(&self) -> bool {
+        self.record.has_failed()
+    }
+
+    pub(crate) fn is_accepting(&self) -> bool {
+        self.info
+            .as_ref()
+            .is_some_and(|info| info.accepting.is_ok())
+    }
+
+    pub(crate) fn has_free_slot(&self) -> bool {
+        self.free_slots() > 0
+    }
+
+    pub(crate) fn free_slots(&self) -> usize {
+        let info = self.info.as_ref();
+        let info = info.filter(|info| info.accepting.is_ok() && !self.needs_resync());
+        info.map_or(0, |info| {
+            info.max_leases.saturating_sub(self.usage.used_slots())
+        })
+    }
+
+    /// Number of sessions that remember the exit for a target.
+    pub(super) fn sessions_for(&self, target: Option<&str>) -> usize {
+        self.sessions.get(Some(ALL_TARGETS)) + self.sessions.get(target)
+    }
+
+    /// The targets for which it rests for everybody; only [`ALL_TARGETS`] if it rests for all.
+    pub(super) fn rested_targets(&self) -> Counts {
+        if self.resting.get(Some(ALL_TARGETS)) == 0 {
+            return self.resting.clone();
+        }
+        let mut all = Counts::default();
+        all.add(&ALL_TARGETS.into(), 1);
+        all
+    }
+
+    pub(super) fn update_exit(&mut self) {
+        let exit_ip = self.info.as_ref().and_then(|info| info.exit_ip.as_deref());
+        self.exit = exit_id(exit_ip, &self.uid);
+    }
+
+    /// Sequence number of the last release for a target, or of any release without one; 0 if there is none.
+    pub(super) fn last_release(&self, target: Option<&str>) -> u64 {
+        match target {
+            Some(target) => self.releases.get(target).copied().unwrap_or(0),
+            None => self.last_release,
+        }
+    }
+
+    pub(super) fn remember_release(&mut self, target: Option<&Arc<str>>, sequence: u64) {
+        self.last_release = sequence;
+        let Some(target) = target else { return };
+        self.releases.insert(Arc::clone(target), sequence);
+        if self.releases.len() > MAX_REMEMBERED_RELEASES {
+            let oldest = self.releases.iter().min_by_key(|(_, sequence)| **sequence);
+            if let Some(oldest) = oldest.map(|(target, _)| Arc::clone(target)) {
+                self.releases.remove(&oldest);
+            }
+        }
+    }
+}
+
+/// Changes that do not affect its rank.
+impl TrackedProxy {
+    pub(crate) fn set_disposition(&mut self, disposition: LeaseDisposition) {
+        self.disposition = disposition;
+    }
+
+    pub(crate) fn set_endpoint_polled(&mut self, is_polled: bool) {
+        self.endpoint_polled = is_polled;
+    }
+
+    pub(crate) fn set_last_success(&mut self, at: Timestamp) {
+        self.last_success = Some(at);
+    }
+
+    /// Takes the resourceVersion of a state that differs in nothing else. Returns whether it did.
+    pub(crate) fn update_version(&mut self, info: &ProxyInfo) -> bool {
+        let known = self.info.as_mut();
+        let Some(known) = known.filter(|known| known.is_same_except_version(info)) else {
+            return false;
+        };
+        known.resource_version = info.resource_version;
+        true
+    }
+
+    /// Copies the limits of the object into the record. Returns whether the record must be written for it.
+    pub(crate) fn update_record(&mut self) -> bool {
+        self.record.update(self.info.as_ref())
+    }
+
+    pub(crate) fn next_token(&mut self) -> i64 {
+        self.record.next_token()
+    }
+
+    pub(crate) fn start_write(&mut self, id: ProxyId, effect: Effect) -> RecordWrite {
+        self.update_record();
+        let key = grants_record::key(&self.uid);
+        RecordWrite {
+            proxy: id,
+            effect,
+            compare: (Arc::clone(&key), self.record.start_write()),
+            op: RecordOp::Put(key, self.record.latest().encode()),
+            session: None,
+        }
+    }
+
+    pub(crate) fn confirm_record_removal(&mut self) {
+        self.record.confirm_removal();
+    }
+}

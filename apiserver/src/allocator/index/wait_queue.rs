@@ -1,0 +1,278 @@
+//! Leases that wait for a proxy, oldest first.
+//!
+//! When a slot becomes free, it is reserved for the oldest lease that accepts the proxy, so that new leases cannot take
+//! it. A controller then binds the lease to the slot. Leases that choose from the same proxies share a [`Queue`], which
+//! is skipped while none of these proxies has a free slot.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::allocator::model::constraints::{Candidates, SchemeSet, SessionKey};
+use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::request::LeaseRequest;
+
+/// Grows with each lease, over all queues.
+pub(crate) type Position = u64;
+
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(crate) lease: LeaseKey,
+    pub(crate) request: Arc<LeaseRequest>,
+    pub(crate) reserved: Option<Reservation>,
+}
+
+/// A slot that is kept for a waiting lease.
+#[derive(Clone, Debug)]
+pub(crate) struct Reservation {
+    pub(crate) proxy: ProxyId,
+    /// The exit that the proxy had.
+    pub(crate) exit: Arc<str>,
+    /// The leases on this exit that counted against `maxLeasesPerTarget`.
+    pub(crate) earlier_leases: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WaitQueue {
+    waiters: BTreeMap<Position, Waiter>,
+    /// Waiters without a reserved slot.
+    queues: HashMap<QueueKey, Queue>,
+    /// By uid of the lease.
+    positions: HashMap<Arc<str>, Position>,
+    last_position: Position,
+    /// Number of reserved slots of each session.
+    sessions: HashMap<SessionSlot, usize>,
+}
+
+/// The waiters of a queue have the same namespace, and choose from the same proxies.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct QueueKey {
+    pub(crate) candidates: Candidates,
+    pub(crate) schemes: SchemeSet,
+    /// Namespace of the leases.
+    pub(crate) namespace: Arc<str>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    by_request: HashMap<Arc<LeaseRequest>, BTreeSet<Position>>,
+    /// The oldest waiter for each set of constraints. If no proxy is free for it, none is free for the others.
+    first: BTreeMap<Position, Arc<LeaseRequest>>,
+}
+
+impl QueueKey {
+    fn of(request: &LeaseRequest) -> Self {
+        Self {
+            candidates: request.candidates.clone(),
+            schemes: request.schemes,
+            namespace: Arc::clone(&request.namespace),
+        }
+    }
+}
+
+impl Queue {
+    /// Changes the positions of waiters with these constraints, and updates the first one.
+    fn update(
+        &mut self,
+        request: &Arc<LeaseRequest>,
+        change: impl FnOnce(&mut BTreeSet<Position>),
+    ) {
+        let positions = self.by_request.entry(Arc::clone(request)).or_default();
+        if let Some(first) = positions.first() {
+            self.first.remove(first);
+        }
+        change(positions);
+        if let Some(first) = positions.first() {
+            self.first.insert(*first, Arc::clone(request));
+        } else {
+            self.by_request.remove(request);
+        }
+    }
+}
+
+/// Session, proxy and target.
+type SessionSlot = (Arc<SessionKey>, ProxyId, Option<Arc<str>>);
+
+fn session_slot(request: &LeaseRequest, proxy: ProxyId) -> Option<SessionSlot> {
+    let session = request.session_key()?;
+    Some((session, proxy, request.target.clone()))
+}
+
+impl WaitQueue {
+    /// Adds a lease at the end and returns its position. Returns `None` if it waits already; it keeps its position.
+    pub(crate) fn push(&mut self, lease: LeaseKey, request: LeaseRequest) -> Option<Position> {
+        if self.positions.contains_key(&lease.uid) {
+            return None;
+        }
+        self.last_position += 1;
+        let waiter = Waiter {
+            lease,
+            request: Arc::new(request),
+            reserved: None,
+        };
+        self.restore(self.last_position, waiter);
+        Some(self.last_position)
+    }
+
+    /// Puts a waiter back that was removed by [`WaitQueue::take`], without a reserved slot.
+    pub(crate) fn restore(&mut self, position: Position, waiter: Waiter) {
+        self.positions
+            .insert(Arc::clone(&waiter.lease.uid), position);
+        self.add_to_queue(&waiter.request, position);
+        let waiter = Waiter {
+            reserved: None,
+            ..waiter
+        };
+        self.waiters.insert(position, waiter);
+    }
+
+    pub(crate) fn remove(&mut self, uid: &str) -> Option<Waiter> {
+        self.take(uid).map(|(_, waiter)| waiter)
+    }
+
+    /// Removes a waiter and returns its position, for [`WaitQueue::restore`].
+    pub(crate) fn take(&mut self, uid: &str) -> Option<(Position, Waiter)> {
+        let position = self.positions.remove(uid)?;
+        let waiter = self.waiters.remove(&position)?;
+        self.remove_from_queue(&waiter.request, position);
+        if let Some(Reservation { proxy, .. }) = waiter.reserved {
+            self.forget_session_slot(&waiter.request, proxy);
+        }
+        Some((position, waiter))
+    }
+
+    pub(crate) fn get(&self, uid: &str) -> Option<&Waiter> {
+        self.waiters.get(self.positions.get(uid)?)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// The leases that have a reserved slot, with its proxy.
+    pub(crate) fn reserved(&self) -> impl Iterator<Item = (&LeaseRequest, ProxyId)> {
+        let waiters = self.waiters.values();
+        waiters.filter_map(|waiter| Some((&*waiter.request, waiter.reserved.as_ref()?.proxy)))
+    }
+
+    /// Whether any lease waits without a reserved slot.
+    pub(crate) fn has_unserved(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    /// Numbers of leases that wait for these proxies without a reserved slot, by request.
+    pub(crate) fn unserved<'a>(
+        &'a self,
+        candidates: &'a Candidates,
+    ) -> impl Iterator<Item = (&'a LeaseRequest, usize)> {
+        let queues = self.queues.iter();
+        queues
+            .filter(move |(key, _)| key.candidates == *candidates)
+            .flat_map(|(_, queue)| &queue.by_request)
+            .map(|(request, positions)| (&**request, positions.len()))
+    }
+
+    /// Whether a lease of this session waits without a reserved slot.
+    pub(crate) fn has_unserved_session(&self, key: &SessionKey) -> bool {
+        let mut sessions = self
+            .unserved(&key.candidates)
+            .filter_map(|(request, _)| request.session.as_ref());
+        sessions.any(|session| *session.key == *key)
+    }
+
+    /// The different selectors with which leases of a namespace wait.
+    pub(crate) fn selectors(&self, namespace: &str) -> HashSet<&Candidates> {
+        let queues = self.queues.keys();
+        queues
+            .filter(|key| *key.namespace == *namespace)
+            .map(|key| &key.candidates)
+            .filter(|candidates| matches!(candidates, Candidates::Labels { .. }))
+            .collect()
+    }
+
+    /// All queues, with the position of the first waiter.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = (&QueueKey, Position)> {
+        let queues = self.queues.iter();
+        queues.filter_map(|(key, queue)| Some((key, *queue.first.first_key_value()?.0)))
+    }
+
+    /// The next waiter of a queue whose request differs from those of all waiters before it.
+    pub(crate) fn next_after(&self, queue: &QueueKey, position: Position) -> Option<Position> {
+        let first = &self.queues.get(queue)?.first;
+        let after = (Bound::Excluded(position), Bound::Unbounded);
+        first.range(after).next().map(|(position, _)| *position)
+    }
+
+    /// The request of a waiter, if it has no reserved slot.
+    pub(crate) fn unserved_at(&self, position: Position) -> Option<Arc<LeaseRequest>> {
+        let waiter = self.waiters.get(&position);
+        let waiter = waiter.filter(|waiter| waiter.reserved.is_none())?;
+        Some(Arc::clone(&waiter.request))
+    }
+
+    /// Reserves a slot of a proxy for a waiter.
+    pub(crate) fn reserve(
+        &mut self,
+        position: Position,
+        reservation: Reservation,
+    ) -> Option<LeaseKey> {
+        let waiter = self.waiters.get_mut(&position)?;
+        let proxy = reservation.proxy;
+        waiter.reserved = Some(reservation);
+        let lease = waiter.lease.clone();
+        let request = Arc::clone(&waiter.request);
+        self.remove_from_queue(&request, position);
+        if let Some(slot) = session_slot(&request, proxy) {
+            *self.sessions.entry(slot).or_default() += 1;
+        }
+        Some(lease)
+    }
+
+    /// Cancels the reservation of a waiter, which keeps its position.
+    pub(crate) fn unreserve(&mut self, uid: &str) -> Option<(ProxyId, Arc<LeaseRequest>)> {
+        let position = *self.positions.get(uid)?;
+        let waiter = self.waiters.get_mut(&position)?;
+        let proxy = waiter.reserved.take()?.proxy;
+        let request = Arc::clone(&waiter.request);
+        self.add_to_queue(&request, position);
+        self.forget_session_slot(&request, proxy);
+        Some((proxy, request))
+    }
+
+    /// Whether a slot of a proxy is reserved for another lease of the same session and target.
+    pub(crate) fn has_session_slot(&self, request: &LeaseRequest, proxy: ProxyId) -> bool {
+        session_slot(request, proxy).is_some_and(|slot| self.sessions.contains_key(&slot))
+    }
+
+    fn forget_session_slot(&mut self, request: &LeaseRequest, proxy: ProxyId) {
+        let Some(slot) = session_slot(request, proxy) else {
+            return;
+        };
+        if let Some(count) = self.sessions.get_mut(&slot) {
+            *count -= 1;
+            if *count == 0 {
+                self.sessions.remove(&slot);
+            }
+        }
+    }
+
+    fn add_to_queue(&mut self, request: &Arc<LeaseRequest>, position: Position) {
+        let queue = self.queues.entry(QueueKey::of(request)).or_default();
+        queue.update(request, |positions| {
+            positions.insert(position);
+        });
+    }
+
+    fn remove_from_queue(&mut self, request: &Arc<LeaseRequest>, position: Position) {
+        let key = QueueKey::of(request);
+        if let Some(queue) = self.queues.get_mut(&key) {
+            queue.update(request, |positions| {
+                positions.remove(&position);
+            });
+            if queue.first.is_empty() {
+                self.queues.remove(&key);
+            }
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! How long an exit rests after a ban, by the bans before it.
+//!
+//! Each ban in a row doubles the time, and each success after the rest undoes one. Many requests are in flight
+//! when a site bans an exit, and all of them may be reported. They count as one ban: a report counts only if its
+//! lease could still use the exit when the last rest had ended.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// How long the bans of an exit are remembered after its rest.
+const MEMORY: Duration = Duration::from_hours(24);
+/// Beyond this number, those whose rest ended first are forgotten.
+const MAX_EXITS: usize = 100_000;
+
+/// How a site refuses an exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    RateLimited,
+    Banned,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct HistoryKey {
+    pub(crate) exit: Arc<str>,
+    pub(crate) target: Arc<str>,
+    /// That of the proxy if the bans count for everybody, otherwise that of the leases.
+    pub(crate) namespace: Arc<str>,
+    pub(crate) shared: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BanHistory {
+    exits: HashMap<HistoryKey, Refusals>,
+    /// By the time at which they are forgotten.
+    by_end: BTreeSet<(Duration, HistoryKey)>,
+    /// Those whose stored record is outdated.
+    changed: BTreeSet<HistoryKey>,
+}
+
+/// Refusals in a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct BanLevels {
+    rate_limits: u32,
+    bans: u32,
+}
+
+/// What is known of one exit and target.
+#[derive(Clone, Copy, Debug, Default)]
+struct Refusals {
+    rate_limits: Streak,
+    bans: Streak,
+    forgotten_at: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    /// Refusals in a row; 0 if there was none.
+    level: u32,
+    rest_end: Duration,
+}
+
+impl Refusal {
+    /// Shortest and longest rest.
+    fn limits(self) -> (Duration, Duration) {
+        match self {
+            Self::RateLimited => (Duration::from_mins(1), Duration::from_mins(15)),
+            Self::Banned => (Duration::from_mins(10), Duration::from_hours(24)),
+        }
+    }
+
+    /// How long an exit rests after this many refusals in a row: half of the time is fixed, and half random, so
+    /// that exits that were banned together do not return together. `random` is between 0 and 1.
+    fn rest(self, level: u32, random: f64) -> Duration {
+        let (min, max) = self.limits();
+        let longest = min.saturating_mul(2_u32.saturating_pow(level)).min(max);
+        let half = longest / 2;
+        half + half.mul_f64(random.clamp(0.0, 1.0))
+    }
+}
+
+impl Refusals {
+    fn streak(&mut self, refusal: Refusal) -> &mut Streak {
+        match refusal {
+            Refusal::RateLimited => &mut self.rate_limits,
+            Refusal::Banned => &mut self.bans,
+        }
+    }
+
+    fn rest_end(&self) -> Duration {
+        self.rate_limits.rest_end.max(self.bans.rest_end)
+    }
+}
+
+impl BanHistory {
+    /// Whether a refusal was counted already. `used_until` is when its lease gave the exit up, or now.
+    pub(crate) fn is_repeated(
+        &self,
+        key: &HistoryKey,
+        refusal: Refusal,
+        used_until: Duration,
+    ) -> bool {
+        let refusals = self.get(key);
+        // A ban counts although a rate limit was reported just before it.
+        let rest_end = match refusal {
+            Refusal::RateLimited => refusals.rest_end(),
+            Refusal::Banned => refusals.bans.rest_end,
+        };
+        used_until < rest_end
+    }
+
+    /// Counts a refusal. Returns its level and when the rest ends.
+    pub(crate) fn add(
+        &mut self,
+        key: HistoryKey,
+        refusal: Refusal,
+        retry_after: Duration,
+        now: Duration,
+        random: f64,
+    ) -> (u32, Duration) {
+        self.forget_old(now);
+        let level = self.get(&key).streak(refusal).level + 1;
+        let rest_end = now + refusal.rest(level, random).max(retry_after);
+        self.set(key, refusal, level, rest_end);
+        (level, rest_end)
+    }
+
+    /// Extends a rest without counting another refusal. Returns its level.
+    pub(crate) fn extend(&mut self, key: HistoryKey, refusal: Refusal, rest_end: Duration) -> u32 {
+        let level = self.get(&key).streak(refusal).level.max(1);
+        self.set(key, refusal, level, rest_end);
+        level
+    }
+
+    /// When the last rest ends; zero if there was none.
+    pub(crate) fn rest_end(&self, key: &HistoryKey) -> Duration {
+        self.get(key).rest_end()
+    }
+
+    fn get(&self, key: &HistoryKey) -> Refusals {
+        self.exits.get(key).copied().unwrap_or_default()
+    }
+
+    fn set(&mut self, key: HistoryKey, refusal: Refusal, level: u32, rest_end: Duration) {
+        self.changed.insert(key.clone());
+        self.restore_rest(key, refusal, level, rest_end);
+    }
+
+    /// Adds what a cooldown says.
+    pub(crate) fn restore_rest(
+        &mut self,
+        key: HistoryKey,
+        refusal: Refusal,
+        level: u32,
+        rest_end: Duration,
+    ) {
+        let mut refusals = self.remove(&key).unwrap_or_default();
+        if refusals.streak(refusal).level != level {
+            self.changed.insert(key.clone());
+        }
+        *refusals.streak(refusal) = Streak { level, rest_end };
+        refusals.forgotten_at = refusals.rest_end() + MEMORY;
+        self.insert(key, refusals);
+    }
+
+    /// Adds what a stored record says. Its cooldown, if there still is one, must follow.
+    pub(crate) fn restore_levels(
+        &mut self,
+        key: HistoryKey,
+        levels: BanLevels,
+        forgotten_at: Duration,
+    ) {
+        let mut refusals = self.remove(&key).unwrap_or_default();
+        refusals.rate_limits.level = levels.rate_limits;
+        refusals.bans.level = levels.bans;
+        refusals.forgotten_at = forgotten_at;
+        self.insert(key, refusals);
+    }
+
+    /// What must be stored, and until when.
+    pub(crate) fn levels(&self, key: &HistoryKey) -> Option<(BanLevels, Duration)> {
+        let refusals = self.exits.get(key)?;
+        let levels = BanLevels {
+            rate_limits: refusals.rate_limits.level,
+            bans: refusals.bans.level,
+        };
+        Some((levels, refusals.forgotten_at))
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    pub(crate) fn take_changed(&mut self, now: Duration) -> BTreeSet<HistoryKey> {
+        self.forget_old(now);
+        std::mem::take(&mut self.changed)
+    }
+
+    fn insert(&mut self, key: HistoryKey, refusals: Refusals) {
+        self.by_end.insert((refusals.forgotten_at, key.clone()));
+        self.exits.insert(key, refusals);
+    }
+
+    /// A request succeeded. Returns whether that undoes a refusal, which it cannot before the rest has ended.
+    pub(crate) fn add_success(&mut self, key: &HistoryKey, now: Duration) -> bool {
+        let mut is_undone = false;
+        if let Some(refusals) = self.exits.get_mut(key)
+            && refusals.rest_end() <= now
+        {
+            for streak in [&mut refusals.rate_limits, &mut refusals.bans] {
+                is_undone |= streak.level > 0;
+                streak.level = streak.level.saturating_sub(1);
+            }
+        }
+        if is_undone {
+            self.changed.insert(key.clone());
+        }
+        is_undone
+    }
+
+    pub(crate) fn forget(&mut self, key: &HistoryKey) {
+        if self.remove(key).is_some() {
+            self.changed.insert(key.clone());
+        }
+    }
+
+    fn remove(&mut self, key: &HistoryKey) -> Option<Refusals> {
+        let refusals = self.exits.remove(key)?;
+        self.by_end.remove(&(refusals.forgotten_at, key.clone()));
+        Some(refusals)
+    }
+
+    fn forget_old(&mut self, now: Duration) {
+        while let Some((forgotten_at, key)) = self.by_end.first().cloned()
+            && (forgotten_at <= now || self.exits.len() > MAX_EXITS)
+        {
+            self.forget(&key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_mins(1);
+
+    fn key() -> HistoryKey {
+        HistoryKey {
+            exit: "203.0.113.7".into(),
+            target: "shop.example".into(),
+            namespace: "fleet".into(),
+            shared: true,
+        }
+    }
+
+    fn minutes(refusal: Refusal, random: f64) -> Vec<u64> {
+        let rests = (1..10).map(|level| refusal.rest(level, random));
+        rests.map(|rest| rest.as_secs() / 60).collect()
+    }
+
+    #[test]
+    fn rests_double_within_their_limits_and_half_of_each_is_random() {
+        assert_eq!(
+            minutes(Refusal::RateLimited, 0.0),
+            [1, 2, 4, 7, 7, 7, 7, 7, 7]
+        );
+        assert_eq!(
+            minutes(Refusal::RateLimited, 1.0),
+            [2, 4, 8, 15, 15, 15, 15, 15, 15]
+        );
+        assert_eq!(
+            minutes(Refusal::Banned, 0.0),
+            [10, 20, 40, 80, 160, 320, 640, 720, 720]
+        );
+        assert_eq!(
+            minutes(Refusal::Banned, 1.0),
+            [20, 40, 80, 160, 320, 640, 1280, 1440, 1440]
+        );
+        assert_eq!(Refusal::Banned.rest(u32::MAX, 1.0), MINUTE * 1440);
+    }
+
+    #[test]
+    fn a_ban_counts_again_only_for_a_lease_that_had_the_exit_after_the_rest() {
+        let mut history = BanHistory::default();
+        assert!(!history.is_repeated(&key(), Refusal::Banned, MINUTE));
+        let add = |history: &mut BanHistory, refusal, now| {
+            history.add(key(), refusal, Duration::ZERO, now, 0.0)
+        };
+        let limited = add(&mut history, Refusal::RateLimited, MINUTE);
+        assert_eq!(limited, (1, MINUTE * 2));
+        assert!(history.is_repeated(&key(), Refusal::RateLimited, MINUTE));
+        assert!(!history.is_repeated(&key(), Refusal::Banned, MINUTE));
+        assert_eq!(add(&mut history, Refusal::Banned, MINUTE), (1, MINUTE * 11));
+        for refusal in [Refusal::RateLimited, Refusal::Banned] {
+            assert!(history.is_repeated(&key(), refusal, MINUTE * 10));
+            assert!(!history.is_repeated(&key(), refusal, MINUTE * 11));
+        }
+        let again = add(&mut history, Refusal::Banned, MINUTE * 11);
+        assert_eq!(again, (2, MINUTE * 31));
+    }
+
+    #[test]
+    fn a_success_after_the_rest_undoes_one_ban() {
+        let mut history = BanHistory::default();
+        let mut ban = |successes: usize, now: Duration| {
+            for _ in 0..successes {
+                history.add_success(&key(), now);
+            }
+            history
+                .add(key(), Refusal::Banned, Duration::ZERO, now, 0.0)
+                .0
+        };
+        let hour = Duration::from_hours(1);
+        assert_eq!(ban(0, hour), 1);
+        assert_eq!(ban(1, hour), 2, "it rests");
+        assert_eq!(ban(0, hour * 2), 3);
+        assert_eq!(ban(2, hour * 4), 2);
+        assert_eq!(ban(9, hour * 6), 1);
+        assert_eq!(ban(0, hour * 7), 2);
+        assert_eq!(ban(0, hour * 48), 1, "old bans are forgotten");
+    }
+
+    #[test]
+    fn a_rest_is_never_shorter_than_the_site_demands() {
+        let mut history = BanHistory::default();
+        let retry_after = Duration::from_hours(3);
+        let (_, end) = history.add(key(), Refusal::RateLimited, retry_after, MINUTE, 0.5);
+        assert_eq!(end, MINUTE + retry_after);
+    }
+}

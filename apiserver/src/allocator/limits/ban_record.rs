@@ -1,0 +1,79 @@
+//! What is stored of a ban beyond the end of its cooldown: its level, and that it counts for its reporter.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::ban_history::{BanLevels, HistoryKey};
+use super::report_limit::ReportedExit;
+use crate::allocator::model::record_op::RecordOp;
+
+pub(crate) const KEY_PREFIX: &str = "/internal/bans/";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum BanKey {
+    Levels(HistoryKey),
+    Reported(ReportedExit),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum BanFact {
+    Levels(HistoryKey, BanLevels),
+    Reported(ReportedExit),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BanRecord {
+    pub(crate) fact: BanFact,
+    /// When it is forgotten.
+    pub(crate) until: Timestamp,
+}
+
+impl BanRecord {
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice(value)
+    }
+}
+
+impl BanKey {
+    /// Writes the record of this key, or deletes it.
+    pub(crate) fn write(&self, record: Option<&BanRecord>) -> RecordOp {
+        let digest = Sha256::digest(json(self));
+        let hash = digest.iter().map(|byte| format!("{byte:02x}"));
+        let hash: String = hash.collect();
+        let key = format!("{KEY_PREFIX}{hash}").into();
+        match record {
+            Some(record) => RecordOp::Put(key, json(record).into()),
+            None => RecordOp::Delete(key),
+        }
+    }
+}
+
+#[expect(
+    clippy::expect_used,
+    reason = "strings and numbers always have a JSON form"
+)]
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("a ban has a JSON form")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_records_can_be_decoded() {
+        for fact in [
+            r#"{"levels":[{"exit":"e","target":"t","namespace":"n","shared":true},{"rateLimits":0,"bans":2}]}"#,
+            r#"{"reported":{"reporter":"r","pool":{"pool":{"namespace":"n","name":"eu"}},"exit":"e"}}"#,
+        ] {
+            let stored = format!(r#"{{"fact":{fact},"until":"2030-01-01T00:00:00Z"}}"#);
+            assert_eq!(
+                json(&BanRecord::decode(stored.as_bytes()).unwrap()),
+                stored.as_bytes()
+            );
+        }
+    }
+}

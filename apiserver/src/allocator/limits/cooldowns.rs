@@ -1,0 +1,256 @@
+//! Exits that rest for a target: no proxy behind them is leased for it.
+//!
+//! Each `ProxyCooldown` object is one [`Cooldown`]. They are kept by exit, not by proxy, so they outlive a proxy
+//! and concern the next proxy that gets its exit IP.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+
+use super::ban_history::Refusal;
+use crate::allocator::model::counts::{Counts, NestedCounts};
+
+/// [`Cooldown::target`] of an exit that rests for all targets.
+pub const ALL_TARGETS: &str = "";
+
+/// Namespace and name of a `ProxyCooldown`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct CooldownKey {
+    pub namespace: Arc<str>,
+    pub name: Arc<str>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cooldown {
+    pub key: CooldownKey,
+    /// The exit IP, or the uid of a proxy without a known one, as [`exit_id`] returns it.
+    ///
+    /// [`exit_id`]: crate::allocator::model::proxy_info::exit_id
+    pub exit: Arc<str>,
+    /// Registrable domain, or [`ALL_TARGETS`].
+    pub target: Arc<str>,
+    /// Monotonic time.
+    pub ends_at: Duration,
+    /// Whether it was reported for everybody who leases the proxies of its namespace. Otherwise it concerns these proxies
+    /// and also the leases of its namespace.
+    pub shared: bool,
+    /// The reported refusal that caused it, with its level; `None` if a user created it.
+    pub cause: Option<(Refusal, u32)>,
+    /// Namespace of the lease whose holder reported it.
+    pub reporter: Option<Arc<str>>,
+}
+
+/// The namespaces of a proxy and of a lease that may get it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Parties<'a> {
+    pub(crate) proxy: &'a str,
+    pub(crate) lease: &'a str,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Cooldowns {
+    by_key: HashMap<CooldownKey, Cooldown>,
+    /// By exit and target.
+    by_exit: HashMap<Arc<str>, HashMap<Arc<str>, Vec<Cooldown>>>,
+    by_end: BTreeSet<(Duration, CooldownKey)>,
+    /// Targets of the cooldowns that are not shared, by namespace.
+    unshared: NestedCounts,
+}
+
+impl CooldownKey {
+    /// The key for an exit and a target. Its name is always the same, so an exit has one cooldown for a target.
+    pub fn for_exit(namespace: &Arc<str>, exit: &str, target: &str, shared: bool) -> Self {
+        let digest = Sha256::digest(format!("{exit} {target} {shared}"));
+        let hash = digest.iter().take(10).map(|byte| format!("{byte:02x}"));
+        let hash: String = hash.collect();
+        let exit = exit.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        Self {
+            namespace: Arc::clone(namespace),
+            name: format!("exit-{}-{hash}", exit.to_ascii_lowercase()).into(),
+        }
+    }
+}
+
+impl Cooldown {
+    /// The owner of the proxy or the holder of the lease has the object, so one of them can see and delete it.
+    fn concerns(&self, parties: Parties<'_>) -> bool {
+        let namespace = &*self.key.namespace;
+        namespace == parties.proxy || (!self.shared && namespace == parties.lease)
+    }
+
+    /// Whether it is a reported ban for everybody who leases the proxies of this namespace.
+    pub(crate) fn is_shared_in(&self, proxy_namespace: &str) -> bool {
+        self.shared && *self.key.namespace == *proxy_namespace
+    }
+}
+
+impl Cooldowns {
+    pub(crate) fn get(&self, key: &CooldownKey) -> Option<&Cooldown> {
+        self.by_key.get(key)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    /// The caller removes an earlier cooldown with the same key first.
+    pub(crate) fn insert(&mut self, cooldown: Cooldown) {
+        let Cooldown {
+            key, exit, target, ..
+        } = &cooldown;
+        if !cooldown.shared {
+            self.unshared
+                .change(&key.namespace, |targets| targets.add(target, 1));
+        }
+        self.by_end.insert((cooldown.ends_at, key.clone()));
+        self.by_exit
+            .entry(Arc::clone(exit))
+            .or_default()
+            .entry(Arc::clone(target))
+            .or_default()
+            .push(cooldown.clone());
+        self.by_key.insert(key.clone(), cooldown);
+    }
+
+    pub(crate) fn remove(&mut self, key: &CooldownKey) -> Option<Cooldown> {
+        let cooldown = self.by_key.remove(key)?;
+        self.by_end.remove(&(cooldown.ends_at, key.clone()));
+        if !cooldown.shared {
+            self.unshared.change(&key.namespace, |targets| {
+                targets.subtract(&cooldown.target, 1);
+            });
+        }
+        if let Some(targets) = self.by_exit.get_mut(&cooldown.exit) {
+            if let Some(cooldowns) = targets.get_mut(&cooldown.target) {
+                cooldowns.retain(|other| other.key != *key);
+                if cooldowns.is_empty() {
+                    targets.remove(&cooldown.target);
+                }
+            }
+            if targets.is_empty() {
+                self.by_exit.remove(&cooldown.exit);
+            }
+        }
+        Some(cooldown)
+    }
+
+    /// When an exit can be leased for a target again; `None` if it does not rest.
+    pub(crate) fn end(
+        &self,
+        exit: &str,
+        target: Option<&str>,
+        parties: Parties<'_>,
+    ) -> Option<Duration> {
+        let targets = self.by_exit.get(exit)?;
+        let cooldowns = [Some(ALL_TARGETS), target].into_iter().flatten();
+        cooldowns
+            .filter_map(|target| targets.get(target))
+            .flatten()
+            .filter(|cooldown| cooldown.concerns(parties))
+            .map(|cooldown| cooldown.ends_at)
+            .max()
+    }
+
+    /// Whether an exit is in cooldown for any target.
+    pub(crate) fn has_any(&self, exit: &str, parties: Parties<'_>) -> bool {
+        let targets = self.by_exit.get(exit).into_iter().flat_map(HashMap::values);
+        targets.flatten().any(|cooldown| cooldown.concerns(parties))
+    }
+
+    /// Number of cooldowns of an exit that `is_counted`, by target.
+    pub(crate) fn of_exit(&self, exit: &str, is_counted: impl Fn(&Cooldown) -> bool) -> Counts {
+        let mut counts = Counts::default();
+        for cooldown in self
+            .by_exit
+            .get(exit)
+            .into_iter()
+            .flat_map(HashMap::values)
+            .flatten()
+        {
+            if is_counted(cooldown) {
+                counts.add(&cooldown.target, 1);
+            }
+        }
+        counts
+    }
+
+    /// For how many targets an exit rests because of reports from a namespace.
+    pub(crate) fn reported_targets(&self, exit: &str, reporter: &str) -> usize {
+        let targets = self.by_exit.get(exit).into_iter().flat_map(HashMap::values);
+        let is_reported = |cooldown: &Cooldown| cooldown.reporter.as_deref() == Some(reporter);
+        targets
+            .filter(|cooldowns| cooldowns.iter().any(is_reported))
+            .count()
+    }
+
+    /// Whether exits may rest for leases of this namespace that do not rest for others.
+    pub(crate) fn differ_for(&self, lease_namespace: &str, target: Option<&str>) -> bool {
+        let targets = self.unshared.get(lease_namespace);
+        targets.is_some_and(|targets| targets.get(Some(ALL_TARGETS)) > 0 || targets.get(target) > 0)
+    }
+
+    pub(crate) fn next_end(&self) -> Option<Duration> {
+        self.by_end.first().map(|(end, _)| *end)
+    }
+
+    /// The first cooldown that has ended.
+    pub(crate) fn first_ended(&self, now: Duration) -> Option<&Cooldown> {
+        let (end, key) = self.by_end.first()?;
+        (*end <= now).then(|| self.get(key))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cooldown(namespace: &str, target: &str, ends_at: u64, shared: bool) -> Cooldown {
+        Cooldown {
+            key: CooldownKey {
+                namespace: namespace.into(),
+                name: format!("{target}-{shared}").into(),
+            },
+            exit: "203.0.113.7".into(),
+            target: target.into(),
+            ends_at: Duration::from_secs(ends_at),
+            shared,
+            cause: None,
+            reporter: None,
+        }
+    }
+
+    #[test]
+    fn an_exit_rests_until_the_last_cooldown_that_concerns_the_lease_ends() {
+        let mut cooldowns = Cooldowns::default();
+        cooldowns.insert(cooldown("fleet", "shop.example", 10, true));
+        cooldowns.insert(cooldown("crawlers", "shop.example", 20, false));
+        cooldowns.insert(cooldown("fleet", ALL_TARGETS, 5, true));
+        let end = |cooldowns: &Cooldowns, exit: &str, target: Option<&str>, lease: &str| {
+            let proxy = "fleet";
+            let end = cooldowns.end(exit, target, Parties { proxy, lease });
+            end.map(|end| end.as_secs())
+        };
+        let (exit, shop) = ("203.0.113.7", Some("shop.example"));
+        assert_eq!(end(&cooldowns, exit, shop, "crawlers"), Some(20));
+        assert_eq!(end(&cooldowns, exit, shop, "others"), Some(10));
+        assert_eq!(end(&cooldowns, exit, Some("b.example"), "others"), Some(5));
+        assert_eq!(end(&cooldowns, exit, None, "others"), Some(5));
+        assert_eq!(end(&cooldowns, "203.0.113.8", shop, "others"), None);
+        assert!(cooldowns.differ_for("crawlers", shop));
+        assert!(!cooldowns.differ_for("crawlers", Some("b.example")));
+
+        let now = Duration::from_secs(10);
+        let mut ended = Vec::new();
+        while let Some(Cooldown { key, .. }) = cooldowns.first_ended(now).cloned() {
+            ended.extend(cooldowns.remove(&key));
+        }
+        assert_eq!(ended.len(), 2);
+        assert_eq!(cooldowns.next_end(), Some(Duration::from_secs(20)));
+        assert_eq!(end(&cooldowns, exit, shop, "others"), None);
+        let last = cooldown("crawlers", "shop.example", 20, false);
+        assert_eq!(cooldowns.remove(&last.key), Some(last));
+        assert!(cooldowns.by_exit.is_empty() && cooldowns.unshared.is_empty());
+    }
+}

@@ -1,0 +1,12 @@
+//! The data and arithmetic of each limit. None of them knows the proxies or leases in memory.
+
+pub mod ban_history;
+pub(crate) mod ban_record;
+pub mod cooldowns;
+pub(super) mod fair_share;
+pub(super) mod pacing;
+pub(super) mod proxy_usage;
+pub mod quotas;
+pub(super) mod report_limit;
+pub mod sessions;
+pub(super) mod target_capacity;

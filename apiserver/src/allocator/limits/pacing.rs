@@ -1,0 +1,100 @@
+//! Paces the leases for a site that has banned most exits.
+//!
+//! If all its leases went to the few exits that are left, the site would soon ban these, too. So when more than half of
+//! the candidates rest for a target, each of the others gets one lease for it in each [`INTERVAL`], on average.
+//!
+//! When the exits of a pool return, the site may still refuse them. So the pool is half-open, like a circuit breaker: its
+//! leases stay paced until a request through one of these exits succeeds, or for one more [`INTERVAL`].
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::allocator::model::constraints::Candidates;
+
+const INTERVAL: Duration = Duration::from_mins(1);
+
+/// Candidates and target.
+pub(crate) type PacingKey = (Candidates, Arc<str>);
+
+/// Has only targets that were paced.
+#[derive(Debug, Default)]
+pub(crate) struct Pacing {
+    next_grant: HashMap<PacingKey, Duration>,
+    half_open_until: HashMap<PacingKey, Duration>,
+}
+
+/// Numbers of the candidates that are in cooldown for a target, and of those that are not.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RestingExits {
+    pub(crate) resting: usize,
+    pub(crate) others: usize,
+}
+
+impl RestingExits {
+    fn are_most(self) -> bool {
+        self.resting > self.others
+    }
+}
+
+impl Pacing {
+    /// When the next lease may be granted, if its target is paced.
+    pub(crate) fn next_grant(
+        &self,
+        key: &PacingKey,
+        exits: impl FnOnce() -> RestingExits,
+    ) -> Option<Duration> {
+        let next = *self.next_grant.get(key)?;
+        Some(next.min(self.end(key, exits())?))
+    }
+
+    pub(crate) fn count_grant(&mut self, key: PacingKey, exits: RestingExits, now: Duration) {
+        if self.end(&key, exits).is_some_and(|end| end > now) {
+            self.next_grant.retain(|_, next| *next > now);
+            self.next_grant.insert(key, now + pace(exits.others));
+        }
+    }
+
+    pub(crate) fn cancel_grant(&mut self, key: &PacingKey) {
+        self.next_grant.remove(key);
+    }
+
+    /// One of the resting `exits` returns at this time.
+    pub(crate) fn start_half_open(&mut self, key: PacingKey, exits: RestingExits, at: Duration) {
+        if exits.are_most() && self.half_open_until.insert(key, at + INTERVAL).is_none() {
+            self.half_open_until.retain(|_, until| *until > at);
+        }
+    }
+
+    /// Returns whether the pool was half-open.
+    pub(crate) fn end_half_open(&mut self, key: &PacingKey) -> bool {
+        self.half_open_until.remove(key).is_some()
+    }
+
+    /// [`Duration::MAX`] while most exits rest.
+    fn end(&self, key: &PacingKey, exits: RestingExits) -> Option<Duration> {
+        if exits.are_most() {
+            return Some(Duration::MAX);
+        }
+        self.half_open_until.get(key).copied()
+    }
+}
+
+/// Time between two paced leases, if this many exits do not rest.
+fn pace(exits: usize) -> Duration {
+    INTERVAL / u32::try_from(exits).unwrap_or(u32::MAX).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_exit_that_does_not_rest_gets_one_lease_a_minute() {
+        let seconds = Duration::from_secs;
+        assert_eq!(pace(0), seconds(60));
+        assert_eq!(pace(1), seconds(60));
+        assert_eq!(pace(2), seconds(30));
+        assert_eq!(pace(300), Duration::from_millis(200));
+    }
+}

@@ -1,0 +1,168 @@
+//! Limits on the number of active leases: those of each namespace, and those of each pod.
+//!
+//! A grant compares them with the leases in memory, under the lock of the allocator. So concurrent creates
+//! cannot exceed them.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt;
+use std::sync::Arc;
+
+use runtime_kit::watch::CompleteList;
+
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::lease::NewLease;
+use crate::allocator::model::request::LeaseRequest;
+
+/// Name of the number of leases in a `ResourceQuota`.
+pub const QUOTA_RESOURCE: &str = "count/proxyleases.leases.crawl.example.com";
+/// How many different selectors the waiting leases of a namespace can have. The free proxies are sorted for each of them,
+/// while all other leases wait.
+pub const MAX_WAITING_SELECTORS: usize = 64;
+
+/// Limits for every namespace and every pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseLimits {
+    pub per_namespace: usize,
+    pub per_pod: usize,
+}
+
+impl Default for LeaseLimits {
+    fn default() -> Self {
+        Self {
+            per_namespace: 1000,
+            per_pod: 64,
+        }
+    }
+}
+
+/// Namespace and name of a `ResourceQuota`.
+pub type QuotaKey = (Arc<str>, Arc<str>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Quotas {
+    limits: LeaseLimits,
+    /// Limits of `ResourceQuota` objects, by namespace and name.
+    by_namespace: HashMap<Arc<str>, BTreeMap<Arc<str>, usize>>,
+}
+
+/// Why a create was refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExceededQuota {
+    /// There would be too many leases.
+    Leases {
+        /// Name of the `ResourceQuota`, or the flag that sets the limit.
+        name: Arc<str>,
+        used: usize,
+        limit: usize,
+    },
+    /// Finalizers keep too many deleted leases, which hold no slots but use memory.
+    Finalizers { namespace: Arc<str>, kept: usize },
+    /// Leases would wait with more than [`MAX_WAITING_SELECTORS`] selectors.
+    Selectors,
+}
+
+impl fmt::Display for ExceededQuota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            // The words of kube-apiserver.
+            Self::Leases { name, used, limit } => write!(
+                f,
+                "exceeded quota: {name}, requested: {QUOTA_RESOURCE}=1, used: {QUOTA_RESOURCE}={used}, \
+                 limited: {QUOTA_RESOURCE}={limit}"
+            ),
+            Self::Finalizers { namespace, kept } => write!(
+                f,
+                "finalizers keep {kept} deleted leases in namespace {namespace:?} (ended ones count as deleted): \
+                 remove them from metadata.finalizers"
+            ),
+            Self::Selectors => write!(
+                f,
+                "leases of this namespace wait with {MAX_WAITING_SELECTORS} different selectors: use one of these, or \
+                 create the lease without waitSeconds"
+            ),
+        }
+    }
+}
+
+/// Whether leases of the namespace would wait with too many selectors if this one waited, too. Concurrent creates may exceed
+/// the limit.
+pub(crate) fn exceeds_selectors<'a>(
+    request: &LeaseRequest,
+    waiting: impl FnOnce() -> HashSet<&'a Candidates>,
+) -> bool {
+    let Candidates::Labels { .. } = request.candidates else {
+        return false;
+    };
+    let selectors = waiting();
+    selectors.len() >= MAX_WAITING_SELECTORS && !selectors.contains(&request.candidates)
+}
+
+impl Quotas {
+    pub(crate) fn new(limits: LeaseLimits) -> Self {
+        Self {
+            limits,
+            by_namespace: HashMap::new(),
+        }
+    }
+
+    /// The first limit that another lease would exceed. Its namespace has `used` leases, and its pod `of_pod`.
+    pub(crate) fn exceeded(
+        &self,
+        new: &NewLease,
+        used: usize,
+        of_pod: Option<usize>,
+    ) -> Option<ExceededQuota> {
+        let namespace = &new.key.namespace;
+        if new.terminating >= self.limits.per_namespace {
+            return Some(ExceededQuota::Finalizers {
+                namespace: Arc::clone(namespace),
+                kept: new.terminating,
+            });
+        }
+        let quotas = self.by_namespace.get(namespace).into_iter().flatten();
+        let mut limits = quotas.map(|(name, limit)| (&**name, *limit)).chain([(
+            "--max-leases-per-namespace of lease-apiserver",
+            self.limits.per_namespace,
+        )]);
+        let exceeded = limits.find(|(_, limit)| used >= *limit);
+        exceeded
+            .map(|(name, limit)| ExceededQuota::Leases {
+                name: name.into(),
+                used,
+                limit,
+            })
+            .or_else(|| self.exceeded_by_pod(of_pod?))
+    }
+
+    pub(crate) fn exceeded_by_pod(&self, used: usize) -> Option<ExceededQuota> {
+        let limit = self.limits.per_pod;
+        (used >= limit).then(|| ExceededQuota::Leases {
+            name: "--max-leases-per-pod of lease-apiserver".into(),
+            used,
+            limit,
+        })
+    }
+
+    pub(crate) fn set(&mut self, (namespace, name): QuotaKey, limit: Option<usize>) {
+        let quotas = self.by_namespace.entry(Arc::clone(&namespace)).or_default();
+        match limit {
+            Some(limit) => drop(quotas.insert(name, limit)),
+            None => drop(quotas.remove(&name)),
+        }
+        if quotas.is_empty() {
+            self.by_namespace.remove(&namespace);
+        }
+    }
+
+    pub(crate) fn retain(&mut self, existing: &CompleteList<QuotaKey>) {
+        self.by_namespace.retain(|namespace, quotas| {
+            if existing.scope.contains(namespace) {
+                quotas.retain(|name, _| {
+                    let key = (Arc::clone(namespace), Arc::clone(name));
+                    existing.objects.contains(&key)
+                });
+            }
+            !quotas.is_empty()
+        });
+    }
+}

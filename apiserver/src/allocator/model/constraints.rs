@@ -1,0 +1,196 @@
+//! Which proxies a lease accepts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::names;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use kube::core::Selector;
+use serde::{Deserialize, Serialize};
+
+use super::pool_info::PoolKey;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct LeaseConstraints {
+    pub candidates: Candidates,
+    /// Host name or IP address, in canonical form.
+    pub target: Option<Arc<str>>,
+    pub schemes: SchemeSet,
+    /// Namespace of the lease.
+    pub namespace: Arc<str>,
+    pub session: Option<SessionConstraint>,
+}
+
+impl LeaseConstraints {
+    pub fn session_key(&self) -> Option<Arc<SessionKey>> {
+        let session = self.session.as_ref()?;
+        Some(Arc::clone(&session.key))
+    }
+}
+
+/// The lease gets the exit that earlier leases of its session had.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SessionConstraint {
+    pub key: Arc<SessionKey>,
+    /// How long the session keeps its exit after its last lease.
+    pub ttl: Duration,
+    /// Whether the lease accepts no other exit.
+    pub required: bool,
+}
+
+/// Identifies a session.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SessionKey {
+    /// Namespace of the leases.
+    pub namespace: Arc<str>,
+    pub candidates: Candidates,
+    /// `spec.session` of the leases.
+    pub name: Arc<str>,
+}
+
+/// The proxies that a lease chooses from.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Candidates {
+    Pool(PoolKey),
+    Namespace(Arc<str>),
+    Labels {
+        namespace: Arc<str>,
+        /// A LabelSelector as JSON, which can be hashed.
+        selector: Arc<str>,
+    },
+}
+
+/// Schemes that the client supports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct SchemeSet([bool; Self::SIZE]);
+
+impl SchemeSet {
+    pub(crate) const SIZE: usize = 3;
+    pub(crate) const ALL: Self = Self([true; Self::SIZE]);
+
+    pub(crate) fn index(scheme: Scheme) -> usize {
+        match scheme {
+            Scheme::Http => 0,
+            Scheme::Https => 1,
+            Scheme::Socks5 => 2,
+        }
+    }
+
+    pub fn contains(self, scheme: Scheme) -> bool {
+        self.0.get(Self::index(scheme)).copied().unwrap_or(false)
+    }
+
+    /// Whether each scheme is in the set, by [`Self::index`].
+    pub(crate) fn flags(self) -> [bool; Self::SIZE] {
+        self.0
+    }
+}
+
+impl<'a> FromIterator<&'a Scheme> for SchemeSet {
+    fn from_iter<I: IntoIterator<Item = &'a Scheme>>(schemes: I) -> Self {
+        let mut set = [false; Self::SIZE];
+        for scheme in schemes {
+            if let Some(flag) = set.get_mut(Self::index(*scheme)) {
+                *flag = true;
+            }
+        }
+        Self(set)
+    }
+}
+
+impl Candidates {
+    /// Proxies of a namespace by their labels; an empty selector selects all.
+    ///
+    /// # Errors
+    /// The selector has an unknown operator.
+    pub fn labels(namespace: &str, selector: &LabelSelector) -> Result<Self, String> {
+        let parsed = Selector::try_from(selector.clone()).map_err(|error| error.to_string())?;
+        if parsed.selects_all() {
+            return Ok(Self::Namespace(namespace.into()));
+        }
+        let selector = serde_json::to_string(selector).map_err(|error| error.to_string())?;
+        Ok(Self::Labels {
+            namespace: namespace.into(),
+            selector: selector.into(),
+        })
+    }
+
+    pub(crate) fn selector(&self) -> Option<Selector> {
+        match self {
+            Self::Pool(_) | Self::Namespace(_) => None,
+            Self::Labels { selector, .. } => {
+                let mut selector: LabelSelector = serde_json::from_str(selector).ok()?;
+                exclude_unknown_exits(&mut selector);
+                Selector::try_from(selector).ok()
+            },
+        }
+    }
+}
+
+/// Changes `NotIn` so that it does not match proxies whose exit country or ASN is unknown. In Kubernetes a missing
+/// label matches `NotIn`, but such a proxy may be in the excluded country.
+fn exclude_unknown_exits(selector: &mut LabelSelector) {
+    let Some(expressions) = &mut selector.match_expressions else {
+        return;
+    };
+    let exists: Vec<_> = expressions
+        .iter()
+        .filter(|expression| {
+            expression.operator == "NotIn" && expression.key.starts_with(names::LABELS_EXIT)
+        })
+        .map(|expression| LabelSelectorRequirement {
+            key: expression.key.clone(),
+            operator: "Exists".into(),
+            values: None,
+        })
+        .collect();
+    expressions.extend(exists);
+}
+
+impl std::fmt::Display for Candidates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Pool(PoolKey { namespace, name }) => write!(f, "of pool {namespace}/{name}"),
+            Self::Namespace(namespace) => write!(f, "in namespace {namespace}"),
+            Self::Labels { namespace, .. } => {
+                write!(f, "in namespace {namespace} that match the selector")
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use kube::core::SelectorExt;
+
+    use super::*;
+
+    #[test]
+    fn not_in_a_country_excludes_proxies_of_unknown_country() {
+        let selector = |key: &str| LabelSelector {
+            match_expressions: Some(vec![LabelSelectorRequirement {
+                key: key.into(),
+                operator: "NotIn".into(),
+                values: Some(vec!["DE".into()]),
+            }]),
+            match_labels: None,
+        };
+        let matches = |key: &str, value: Option<&str>| {
+            let candidates = Candidates::labels("ns", &selector(key)).unwrap();
+            let labels: BTreeMap<_, _> = value
+                .map(|value| (key.to_owned(), value.to_owned()))
+                .into_iter()
+                .collect();
+            candidates.selector().unwrap().matches(&labels)
+        };
+        assert!(matches(names::LABEL_EXIT_COUNTRY, Some("FR")));
+        assert!(!matches(names::LABEL_EXIT_COUNTRY, Some("DE")));
+        assert!(!matches(names::LABEL_EXIT_COUNTRY, None));
+        assert!(matches("tier", None), "other labels match as in Kubernetes");
+    }
+}

@@ -1,0 +1,60 @@
+//! Why a lease gets no proxy, as clients are told. Reasons appear by their names in the API.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Seconds until the next attempt if it is unknown when a slot becomes free.
+const DEFAULT_RETRY_SECONDS: u32 = 5;
+/// Stands for the reason if there is no proxy to exclude.
+pub(crate) const NO_CANDIDATES: &str = "NoCandidates";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Denial {
+    pub candidates: usize,
+    /// Candidates by the reason that excludes them; adds up to `candidates`.
+    pub counts: BTreeMap<&'static str, usize>,
+    /// Monotonic time at which a slot becomes free if no lease is renewed, if known.
+    pub free_at: Option<Duration>,
+    /// Monotonic time at which a slot is likely to be free, because others release theirs earlier.
+    pub expected_at: Option<Duration>,
+    /// Why the credentials of a candidate cannot be read, and what to do.
+    pub credentials_problem: Option<Arc<str>>,
+}
+
+/// Why one proxy cannot be leased.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exclusion {
+    /// One of [`crawl_api::lease::denial`].
+    pub reason: &'static str,
+    /// Monotonic time at which the reason ends if no lease is renewed, if known.
+    pub ends_at: Option<Duration>,
+}
+
+/// The verdict for one proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    pub namespace: Arc<str>,
+    pub name: Arc<str>,
+    pub uid: Arc<str>,
+    /// `None` if a lease could get the proxy.
+    pub excluded: Option<Exclusion>,
+}
+
+impl Denial {
+    /// At least 1.
+    pub fn retry_seconds(&self, now: Duration) -> u32 {
+        let Some(retry_at) = self.free_at.into_iter().chain(self.expected_at).min() else {
+            return DEFAULT_RETRY_SECONDS;
+        };
+        let left = retry_at.saturating_sub(now);
+        let rounded_up = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+        u32::try_from(rounded_up).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// The reason that excludes most candidates.
+    pub fn main_reason(&self) -> &'static str {
+        let most = self.counts.iter().max_by_key(|(_, count)| **count);
+        most.map_or(NO_CANDIDATES, |(reason, _)| reason)
+    }
+}

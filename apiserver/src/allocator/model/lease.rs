@@ -1,0 +1,127 @@
+//! Leases in the allocator: new ones, stored ones, and those in memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::constraints::{LeaseConstraints, SessionKey};
+use super::disposition::LeaseDisposition;
+use super::proxy_info::ProxyId;
+use super::request::LeaseRequest;
+
+/// Identifies one `ProxyLease` object.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct LeaseKey {
+    pub namespace: Arc<str>,
+    pub name: Arc<str>,
+    pub uid: Arc<str>,
+}
+
+/// Idempotency key of a create with `generateName` and `spec.requestID`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct RequestKey {
+    pub namespace: Arc<str>,
+    pub user: Arc<str>,
+    pub id: Arc<str>,
+}
+
+/// A lease that is being created.
+#[derive(Clone, Debug)]
+pub struct NewLease {
+    pub key: LeaseKey,
+    pub ttl: Duration,
+    /// The lease ends with this pod.
+    pub pod_uid: Option<Arc<str>>,
+    pub request: Option<RequestKey>,
+    /// Number of ended or deleted leases of its namespace that finalizers keep.
+    pub terminating: usize,
+    /// How long the lease may wait for a slot. If it is zero and no slot is free, the create is denied.
+    pub wait: Duration,
+}
+
+/// A lease as it was read from the store.
+#[derive(Clone, Debug)]
+pub struct StoredLease {
+    pub key: LeaseKey,
+    pub state: StoredState,
+    /// Registrable domain.
+    pub target: Option<Arc<str>>,
+    pub ttl: Duration,
+    pub renewed_at: Option<Timestamp>,
+    pub pod_uid: Option<Arc<str>>,
+    pub request: Option<RequestKey>,
+    pub session: Option<Arc<SessionKey>>,
+    /// The disposition that its conditions were written for.
+    pub shown_disposition: LeaseDisposition,
+}
+
+#[derive(Clone, Debug)]
+pub enum StoredState {
+    /// Holds a slot of the proxy with this uid.
+    Bound(Arc<str>),
+    /// Waits for a slot, at most this long.
+    Pending(LeaseConstraints, Duration),
+    /// Expired, revoked or being deleted.
+    Ended,
+}
+
+/// A lease in memory, which has not ended. Its times are those of the monotonic clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrackedLease {
+    pub key: LeaseKey,
+    /// The proxy whose slot it holds; `None` while it waits for one.
+    pub proxy: Option<ProxyId>,
+    /// Whether the store has the lease. Otherwise it does not expire.
+    pub committed: bool,
+    /// Whether the write that ends the lease is pending or may have failed.
+    pub releasing: bool,
+    /// Registrable domain.
+    pub target: Option<Arc<str>>,
+    /// When the lease ends unless it is renewed, or when it has waited for too long.
+    pub expires_at: Duration,
+    /// When the lease ends because its proxy is drained.
+    pub drain_deadline: Option<Duration>,
+    pub ttl: Duration,
+    /// `status.renewedAt` of the object from which `expires_at` was computed.
+    pub renewed_at: Option<Timestamp>,
+    pub pod_uid: Option<Arc<str>>,
+    pub request: Option<RequestKey>,
+    pub session: Option<Arc<SessionKey>>,
+    /// The disposition that the conditions of its object were written for.
+    pub shown_disposition: LeaseDisposition,
+}
+
+impl NewLease {
+    /// The lease before it is stored, without a proxy.
+    pub(crate) fn tracked(&self, request: &LeaseRequest, expires_at: Duration) -> TrackedLease {
+        TrackedLease {
+            key: self.key.clone(),
+            proxy: None,
+            committed: false,
+            releasing: false,
+            target: request.target.clone(),
+            expires_at,
+            drain_deadline: None,
+            ttl: self.ttl,
+            renewed_at: None,
+            pod_uid: self.pod_uid.clone(),
+            request: self.request.clone(),
+            session: request.session_key(),
+            shown_disposition: LeaseDisposition::Keep,
+        }
+    }
+}
+
+impl TrackedLease {
+    /// When the lease ends unless it is renewed.
+    pub fn ends_at(&self) -> Duration {
+        self.drain_deadline
+            .map_or(self.expires_at, |deadline| deadline.min(self.expires_at))
+    }
+
+    /// Whether the write that gives it a slot is pending or may have failed.
+    pub(crate) fn is_grant_pending(&self) -> bool {
+        !self.committed && self.proxy.is_some()
+    }
+}

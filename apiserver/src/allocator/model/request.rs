@@ -1,0 +1,46 @@
+//! What a lease asks for, in the form that the rules use.
+
+use std::sync::Arc;
+
+use super::constraints::{Candidates, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey};
+use super::target;
+
+/// [`LeaseConstraints`] whose target is split into host and registrable domain.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct LeaseRequest {
+    pub(crate) candidates: Candidates,
+    /// What target lists match.
+    pub(crate) host: Option<Arc<str>>,
+    /// Registrable domain of the host. All other limits apply to it.
+    pub(crate) target: Option<Arc<str>>,
+    pub(crate) schemes: SchemeSet,
+    /// Namespace of the lease.
+    pub(crate) namespace: Arc<str>,
+    pub(crate) session: Option<SessionConstraint>,
+}
+
+impl LeaseRequest {
+    pub(crate) fn of(constraints: &LeaseConstraints) -> Self {
+        let LeaseConstraints {
+            candidates,
+            target: host,
+            schemes,
+            namespace,
+            session,
+        } = constraints.clone();
+        let target = host.as_deref().map(|host| target::domain_of(host).into());
+        Self {
+            candidates,
+            host,
+            target,
+            schemes,
+            namespace,
+            session,
+        }
+    }
+
+    pub(crate) fn session_key(&self) -> Option<Arc<SessionKey>> {
+        let session = self.session.as_ref()?;
+        Some(Arc::clone(&session.key))
+    }
+}

@@ -1,0 +1,169 @@
+//! Targets as people type them. Target lists match the host; all other limits apply to its registrable domain.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use url::{Host, Url};
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("must be a host name or an http(s) URL, for example shop.example.com")]
+    NoHost,
+    #[error("must not contain credentials")]
+    Credentials,
+}
+
+/// The registrable domain of a host name or URL.
+pub(crate) fn registrable(text: &str) -> Result<String, Error> {
+    host(text).map(|host| domain_of(&host).to_owned())
+}
+
+/// Finds the registrable domain of a [`host`] with the public suffix list, such as `example.co.uk`. IP addresses, single
+/// labels (`intranet`) and public suffixes are returned as they are.
+pub(crate) fn domain_of(host: &str) -> &str {
+    if host.parse::<IpAddr>().is_ok() {
+        return host;
+    }
+    psl::domain_str(host).unwrap_or(host)
+}
+
+/// Whether `host` is `parent` or one of its subdomains.
+pub(crate) fn is_within(host: &str, parent: &str) -> bool {
+    host.strip_suffix(parent)
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// The host of a URL with or without a scheme, in lower case and ASCII. `*.example.com` and `.example.com` mean
+/// `example.com`.
+pub(crate) fn host(text: &str) -> Result<String, Error> {
+    let text = text.trim();
+    if is_canonical_host_name(text) {
+        return Ok(text.to_owned());
+    }
+    if let Ok(ip) = text.parse::<Ipv6Addr>() {
+        return Ok(ip.to_string());
+    }
+    let url = match text.split_once('/') {
+        Some((scheme, rest)) if scheme.ends_with(':') && rest.starts_with('/') => Url::parse(text),
+        Some(("", rest)) if rest.starts_with('/') => Url::parse(&format!("http:{text}")),
+        Some((first, rest)) if !is_host_and_path(first, rest) => return Err(Error::NoHost),
+        _ if text.contains('\\') => return Err(Error::NoHost),
+        Some(_) | None => Url::parse(&format!("http://{text}")),
+    };
+    let url = url.map_err(|_| Error::NoHost)?;
+    if !matches!(url.scheme(), "http" | "https" | "ws" | "wss") {
+        return Err(Error::NoHost);
+    }
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(Error::Credentials);
+    }
+    match url.host() {
+        None => Err(Error::NoHost),
+        Some(Host::Ipv4(ip)) => Ok(ip.to_string()),
+        Some(Host::Ipv6(ip)) => Ok(ip.to_string()),
+        Some(Host::Domain(domain)) => {
+            let domain = domain.strip_suffix('.').unwrap_or(domain);
+            let parent = domain
+                .strip_prefix("*.")
+                .or_else(|| domain.strip_prefix('.'));
+            let domain = parent.unwrap_or(domain);
+            if !is_host_name(domain) {
+                return Err(Error::NoHost);
+            }
+            Ok(domain.to_owned())
+        },
+    }
+}
+
+/// Whether the parser of URLs would return this host name unchanged. That is true for most targets, and faster to check.
+fn is_canonical_host_name(name: &str) -> bool {
+    let last_label = name.rsplit('.').next().unwrap_or_default();
+    // If the last label is a number, the name is an IP address.
+    last_label.starts_with(|c: char| c.is_ascii_lowercase())
+        && !name.contains(|c: char| c.is_ascii_uppercase())
+        && !name.contains("xn--")
+        && is_host_name(name)
+}
+
+fn is_host_name(name: &str) -> bool {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    name.len() <= 253
+        && name.split('.').all(|label| {
+            (1..=63).contains(&label.len())
+                && label.chars().all(allowed)
+                && !label.starts_with('-')
+                && !label.ends_with('-')
+        })
+}
+
+/// Whether the text around a first slash is a host and its path. A path alone, a mistyped scheme, a network such as
+/// `10.0.0.0/8` and a list of URLs are not.
+fn is_host_and_path(first: &str, rest: &str) -> bool {
+    let is_network = first.parse::<IpAddr>().is_ok() && rest.parse::<u8>().is_ok();
+    let is_scheme = first.ends_with(':') || (rest.starts_with('/') && !first.contains('.'));
+    !(first.is_empty() || is_network || is_scheme || rest.contains(char::is_whitespace))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_host_name_has_the_same_domain_as_its_url(name in "(xn--|0x|[aB1_.-]|[.]com){1,8}") {
+            assert_eq!(registrable(&name), registrable(&format!("http://{name}")));
+        }
+    }
+
+    #[test]
+    fn hosts_and_urls_are_reduced_to_their_registrable_domain() {
+        for (given, domain) in [
+            ("shop.example.com", "example.com"),
+            ("EXAMPLE.com.", "example.com"),
+            ("https://www.shop.example.co.uk/a?b=c", "example.co.uk"),
+            ("shop.example.com:8443", "example.com"),
+            ("bücher.example", "xn--bcher-kva.example"),
+            ("user.github.io", "user.github.io"),
+            ("co.uk", "co.uk"),
+            ("//cdn.example.com/a.js", "example.com"),
+            ("example.com:8443/?next=https://b.example", "example.com"),
+            ("example.com?q=1", "example.com"),
+            ("https://*.example.com/*", "example.com"),
+            ("203.0.113.7/a", "203.0.113.7"),
+            ("2001:DB8:0::7", "2001:db8::7"),
+            ("intranet", "intranet"),
+            ("http://203.0.113.7:80/", "203.0.113.7"),
+            ("[2001:db8::7]", "2001:db8::7"),
+        ] {
+            assert_eq!(registrable(given).as_deref(), Ok(domain), "{given}");
+        }
+    }
+
+    #[test]
+    fn a_target_without_host_or_with_credentials_is_refused() {
+        for given in [
+            "",
+            " ",
+            "https://",
+            "a b",
+            "/path",
+            "https:/example.com",
+            "https//example.com",
+            "10.0.0.0/8",
+            "a.example/, b.example/",
+            "*",
+            "a.*.example",
+            "ftp://example.com",
+            "-a.example",
+            "a..example",
+            "javascript://x",
+            "a:b:c",
+        ] {
+            assert_eq!(registrable(given), Err(Error::NoHost), "{given:?}");
+        }
+        assert_eq!(
+            registrable("https://u:p@example.com"),
+            Err(Error::Credentials)
+        );
+        assert_eq!(registrable("u@example.com"), Err(Error::Credentials));
+    }
+}

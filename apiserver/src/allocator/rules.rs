@@ -1,0 +1,312 @@
+//! May this lease use this proxy? [`check`] decides it for the choice, the binding of a waiting lease, the refusal, the
+//! review (`kubectl px why`), the dry run and the demand.
+//!
+//! A new limit is a row in the table of reasons and a line in [`check`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::lease::denial;
+use crawl_api::proxy::{ExitMode, NotAccepting};
+
+use crate::allocator::limits::cooldowns::{Cooldowns, Parties};
+use crate::allocator::limits::proxy_usage::ProxyUsage;
+use crate::allocator::limits::target_capacity::ExitIndex;
+use crate::allocator::model::pool_info::PoolInfo;
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
+use crate::allocator::model::request::LeaseRequest;
+
+/// What a reason means for the demand of a pool. If the candidates of a lease differ, the last of these counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Shortage {
+    /// The proxy cannot serve the lease, whatever other leases do.
+    Unusable,
+    /// The site refuses exits. It would probably refuse more proxies, too.
+    Cooldown,
+    /// Other leases use the proxy.
+    InUse,
+}
+
+macro_rules! reasons {
+    ($($reason:ident: $name:expr, $shortage:ident, $description:literal;)*) => {
+        /// Why a lease may not use a proxy.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Reason {
+            $(#[doc = $description] $reason,)*
+        }
+
+        impl Reason {
+            pub(crate) const ALL: &[Self] = &[$(Self::$reason),*];
+
+            /// The name in the API.
+            pub(crate) fn name(self) -> &'static str {
+                match self { $(Self::$reason => $name,)* }
+            }
+
+            pub(crate) fn shortage(self) -> Shortage {
+                match self { $(Self::$reason => Shortage::$shortage,)* }
+            }
+
+            fn description(self) -> &'static str {
+                match self { $(Self::$reason => $description,)* }
+            }
+        }
+    };
+}
+
+reasons! {
+    SessionExitGone: denial::SESSION_EXIT_GONE, Unusable, "the exit of the session does not exist any more";
+    OtherExit: denial::OTHER_EXIT, Unusable, "not the exit of the session, which sessionPolicy Required wants";
+    RotatingExit: denial::ROTATING_EXIT, Unusable, "another exit for each connection, so no session can keep it";
+    Draining: denial::DRAINING, Unusable, "being drained or deleted";
+    Cordoned: denial::CORDONED, Unusable, "cordoned";
+    Unleasable: denial::UNLEASABLE, Unusable, "maxLeases is 0";
+    Unhealthy: denial::UNHEALTHY, Unusable, "the last probes failed, or none has succeeded yet";
+    CredentialsUnavailable: denial::CREDENTIALS_UNAVAILABLE, Unusable, "the Secret with the credentials cannot be used";
+    SchemeMismatch: denial::SCHEME_MISMATCH, Unusable, "none of the requested schemes";
+    TargetNotAllowed: denial::TARGET_NOT_ALLOWED, Unusable, "not allowed for this target";
+    InCooldown: denial::IN_COOLDOWN, Cooldown, "the exit IP rests for this target, because of a ban or by request";
+    AtCapacity: denial::AT_CAPACITY, InUse, "every slot is taken";
+    ReservedForWaiters: denial::RESERVED_FOR_WAITERS, InUse, "the free slots are reserved for leases that wait";
+    AtTargetCapacity: denial::AT_TARGET_CAPACITY, InUse, "the exit IP has maxLeasesPerTarget leases for this target";
+    AboveFairShare: denial::ABOVE_FAIR_SHARE, InUse,
+        "your namespace has its share of the pool, or of its exits for the target, and the last free ones are kept for others";
+    Paced: denial::PACED, Cooldown, "this target has refused most exits, so exits are leased slowly for it";
+}
+
+/// Whether a lease may use a proxy now, or the first reason against it.
+pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<(), Reason> {
+    let (request, info) = (lease.request, proxy.info);
+    match &lease.exits {
+        AcceptedExits::Any => {},
+        AcceptedExits::Only(own) => refuse_if(!own.contains(&proxy.id), Reason::OtherExit)?,
+        AcceptedExits::Gone => return Err(Reason::SessionExitGone),
+    }
+    refuse_if(
+        request.session.is_some() && proxy.rotates(),
+        Reason::RotatingExit,
+    )?;
+    info.accepting?;
+    refuse_if(
+        !request.schemes.contains(info.scheme()),
+        Reason::SchemeMismatch,
+    )?;
+    refuse_if(
+        !info.allows_target(request.host.as_deref()),
+        Reason::TargetNotAllowed,
+    )?;
+    let cooldown = proxy.cooldown_end(request.target.as_deref(), &request.namespace);
+    refuse_if(cooldown.is_some(), Reason::InCooldown)?;
+    refuse_if(proxy.usage.leases() >= info.max_leases, Reason::AtCapacity)?;
+    refuse_if(proxy.slot_excess() > 0, Reason::ReservedForWaiters)?;
+    refuse_if(lease.target_excess(proxy) > 0, Reason::AtTargetCapacity)?;
+    refuse_if(proxy.missing_slots > 0, Reason::AboveFairShare)?;
+    check_turn(lease, lease.shares_exit_of(proxy.id))
+}
+
+/// The limits that are the same for all candidates.
+fn check_turn(lease: &LeaseFacts<'_>, shares_exit: bool) -> Result<(), Reason> {
+    let Turn {
+        missing_slots,
+        missing_exits,
+        paced_until,
+    } = lease.turn;
+    refuse_if(missing_slots > 0, Reason::AboveFairShare)?;
+    refuse_if(missing_exits > 0 && !shares_exit, Reason::AboveFairShare)?;
+    refuse_if(paced_until.is_some(), Reason::Paced)
+}
+
+fn refuse_if(applies: bool, reason: Reason) -> Result<(), Reason> {
+    if applies { Err(reason) } else { Ok(()) }
+}
+
+/// Narrows a choice: `false` if [`check`] refuses every exit that the session of the lease does not have already.
+pub(crate) fn may_take_new_exit(lease: &LeaseFacts<'_>) -> bool {
+    lease.exits == AcceptedExits::Any && check_turn(lease, false).is_ok()
+}
+
+/// Narrows a choice: `false` if [`check`] refuses the proxy as a new exit for all leases of a class.
+///
+/// Rankings keep the result until the proxy, its pool, or the leases or cooldowns of its exit change. A limit need not
+/// be here; then choices skip the proxies that it excludes one by one.
+pub(crate) fn may_serve(class: &LeaseClass, proxy: &ProxyFacts<'_>) -> bool {
+    let (target, namespace) = (class.target.as_deref(), class.namespace.as_deref());
+    proxy.info.allows_target(class.host.as_deref())
+        && !(class.has_session && proxy.rotates())
+        && proxy.target_excess(proxy.target_leases(target)) == 0
+        && proxy
+            .cooldown_end(target, namespace.unwrap_or_default())
+            .is_none()
+}
+
+/// What is computed once for a lease, before its candidates are checked.
+#[derive(Debug)]
+pub(crate) struct LeaseFacts<'a> {
+    pub(crate) request: &'a LeaseRequest,
+    pub(crate) exits: AcceptedExits,
+    /// Proxies on whose exit its session has a lease for the target. The site sees one identity, so the lease needs no
+    /// further place there.
+    pub(crate) shared: Vec<ProxyId>,
+    /// For a lease with a reserved slot: the leases for its target that were on the exit before it.
+    pub(crate) earlier_leases: Option<usize>,
+    pub(crate) turn: Turn,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum AcceptedExits {
+    Any,
+    /// That of its session, which these proxies have.
+    Only(Vec<ProxyId>),
+    /// That of its session, which no proxy has any more.
+    Gone,
+}
+
+/// What must happen before it is the turn of a lease. By default, nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Turn {
+    /// How many more slots of the pool that it names must become free, so that others get their share.
+    pub(crate) missing_slots: usize,
+    /// The same for the exits for its target.
+    pub(crate) missing_exits: usize,
+    pub(crate) paced_until: Option<Duration>,
+}
+
+/// One candidate.
+#[derive(Debug)]
+pub(crate) struct ProxyFacts<'a> {
+    pub(crate) id: ProxyId,
+    pub(crate) info: &'a ProxyInfo,
+    pub(crate) exit: &'a str,
+    pub(crate) usage: &'a ProxyUsage,
+    pub(crate) pool: &'a PoolInfo,
+    /// [`Turn::missing_slots`] in the pool of this proxy, for a lease that names no pool.
+    pub(crate) missing_slots: usize,
+    pub(crate) exits: &'a ExitIndex,
+    pub(crate) cooldowns: &'a Cooldowns,
+}
+
+/// Leases that the same proxies can serve.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct LeaseClass {
+    /// The host if some members have target lists, otherwise the same as `target`.
+    pub(crate) host: Option<Arc<str>>,
+    /// Registrable domain.
+    pub(crate) target: Option<Arc<str>>,
+    /// Namespace of the leases, if an exit may rest for them that does not rest for others.
+    pub(crate) namespace: Option<Arc<str>>,
+    /// Whether the leases have a session and some members cannot keep its exit.
+    pub(crate) has_session: bool,
+}
+
+impl LeaseClass {
+    pub(crate) fn in_all_namespaces(&self) -> Self {
+        Self {
+            namespace: None,
+            ..self.clone()
+        }
+    }
+}
+
+impl LeaseFacts<'_> {
+    fn shares_exit_of(&self, proxy: ProxyId) -> bool {
+        self.shared.contains(&proxy)
+    }
+
+    /// The leases on the exit of a proxy that count against `maxLeasesPerTarget` for this one.
+    pub(crate) fn competitors(&self, proxy: &ProxyFacts<'_>) -> usize {
+        if self.shares_exit_of(proxy.id) {
+            return 0;
+        }
+        let leases = proxy.target_leases(self.request.target.as_deref());
+        self.earlier_leases
+            .map_or(leases, |earlier| leases.min(earlier))
+    }
+
+    /// How many leases for the target must end before the exit of a proxy has room for this one.
+    pub(crate) fn target_excess(&self, proxy: &ProxyFacts<'_>) -> usize {
+        proxy.target_excess(self.competitors(proxy))
+    }
+}
+
+impl ProxyFacts<'_> {
+    fn rotates(&self) -> bool {
+        self.info.exit_mode == ExitMode::Rotating
+    }
+
+    /// How many leases must end before a slot is free.
+    pub(crate) fn slot_excess(&self) -> usize {
+        (self.usage.used_slots() + 1).saturating_sub(self.info.max_leases)
+    }
+
+    fn target_leases(&self, target: Option<&str>) -> usize {
+        self.exits.leases(self.exit, target)
+    }
+
+    fn target_excess(&self, leases: usize) -> usize {
+        // The leases of a gateway share no exit.
+        if self.info.is_gateway() {
+            return 0;
+        }
+        (leases + 1).saturating_sub(self.pool.max_leases_per_target)
+    }
+
+    /// When the exit can be leased again; `None` if it is not in cooldown.
+    pub(crate) fn cooldown_end(
+        &self,
+        target: Option<&str>,
+        lease_namespace: &str,
+    ) -> Option<Duration> {
+        let parties = Parties {
+            proxy: &self.info.namespace,
+            lease: lease_namespace,
+        };
+        self.cooldowns.end(self.exit, target, parties)
+    }
+}
+
+impl From<NotAccepting> for Reason {
+    fn from(cause: NotAccepting) -> Self {
+        match cause {
+            NotAccepting::Draining => Self::Draining,
+            NotAccepting::Cordoned => Self::Cordoned,
+            NotAccepting::Unleasable => Self::Unleasable,
+            NotAccepting::Unhealthy => Self::Unhealthy,
+            NotAccepting::CredentialsUnavailable => Self::CredentialsUnavailable,
+        }
+    }
+}
+
+impl Reason {
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Self::ALL
+            .iter()
+            .copied()
+            .find(|reason| reason.name() == name)
+    }
+
+    /// What helps against a reason.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most reasons need no advice"
+    )]
+    pub(crate) fn advice(self) -> Option<&'static str> {
+        match self {
+            Self::SessionExitGone => Some(
+                "No proxy has the exit of the session any more: use sessionPolicy Preferred to get another one",
+            ),
+            Self::OtherExit => Some(
+                "The session accepts only its own exit: use waitSeconds to wait for it, or sessionPolicy Preferred to get \
+                 another one meanwhile",
+            ),
+            Self::RotatingExit => Some(
+                "A gateway with exit.mode Rotating cannot keep the exit of a session: use another pool, or no session",
+            ),
+            _ => None,
+        }
+    }
+}
+
+/// What the reason of this name means.
+pub fn describe_reason(reason: &str) -> &'static str {
+    Reason::named(reason).map_or("not available", Reason::description)
+}

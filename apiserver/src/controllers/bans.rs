@@ -1,0 +1,35 @@
+//! Stores what is remembered of bans after their cooldowns, and restores it at start.
+
+use aggregated_api::error::ApiError;
+use aggregated_api::store::Error;
+
+use super::ControllerContext;
+use crate::allocator::ban_record::{BanRecord, KEY_PREFIX};
+
+/// Writes in one transaction. By default, etcd accepts 128.
+const BATCH_SIZE: usize = 64;
+
+impl ControllerContext {
+    /// Tries once, so that ended cooldowns are deleted from a full store, too.
+    pub(super) async fn store_bans(&self) {
+        let writes = self.allocator.take_ban_writes();
+        for (number, batch) in writes.chunks(BATCH_SIZE).enumerate() {
+            let ops = batch.iter().map(|(_, op)| op.clone()).collect();
+            if let Err(error) = self.store.txn(Vec::new(), ops).await {
+                self.back_off("storing bans", &error.into()).await;
+                let left = writes.iter().skip(number * BATCH_SIZE);
+                self.allocator.retry_bans(left.map(|(key, _)| key.clone()));
+                return;
+            }
+        }
+    }
+
+    pub(super) async fn restore_bans(&self) -> Result<(), ApiError> {
+        for stored in self.store.list(KEY_PREFIX, None, None, None).await?.records {
+            let record = BanRecord::decode(&stored.value)
+                .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
+            self.allocator.restore_ban(record);
+        }
+        Ok(())
+    }
+}
