@@ -249,7 +249,8 @@ impl Startup {
             leases,
             events,
             Arc::clone(clock),
-        );
+        )
+        .with_downloader(health_engine.downloader());
         metrics::register_proxy_count(registry, proxies.store())?;
         self.cluster.get_or_init(|| Cluster {
             id: cluster_id,

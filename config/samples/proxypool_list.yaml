@@ -1,5 +1,7 @@
-# A pool of proxies from a vendor. Each line of the list is a member: scheme://user:password@host:port
+# A pool of proxies from a vendor. Each line of the list is a member. docs/vendors.md has the formats.
 #   kubectl create secret generic vendor --from-file=proxies=proxies.txt
+# Or let the operator download it:
+#   kubectl create secret generic vendor --from-literal=list-url=URL
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata:

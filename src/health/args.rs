@@ -42,8 +42,8 @@ pub struct Args {
     #[arg(long, value_name = "FILE,…", value_delimiter = ',')]
     pub geoip_db: Vec<PathBuf>,
     /// Private networks that probes may connect to when a user names a host there (spec.endpoint,
-    /// healthCheck.probes), in CIDR notation, separated by commas. Not needed for --echo-url and
-    /// for addresses that providers report.
+    /// healthCheck.probes, the URL of a list), in CIDR notation, separated by commas. Not needed for
+    /// --echo-url and for addresses that providers report.
     #[arg(long, value_name = "CIDR,…", value_delimiter = ',')]
     pub allow_proxy_cidrs: Vec<IpNet>,
     /// How many probes run at once. Each needs one socket. Proxies that are not healthy get at most

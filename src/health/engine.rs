@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::args::{Args, Error, Settings};
 use super::client_reports::ClientReports;
 use super::direct_probe::DirectProber;
+use super::download::Downloader;
 use super::geo::GeoIp;
 use super::metrics::Metrics;
 use super::monitored_proxies::{MonitoredProxies, VerdictChanges};
@@ -84,6 +85,11 @@ impl Engine {
             geoip,
         };
         Ok((engine, receiver))
+    }
+
+    /// Downloads with the address rules and the CAs of probes.
+    pub(crate) fn downloader(&self) -> Downloader {
+        self.probe_loops.prober.downloader()
     }
 
     /// Adds a proxy or changes how it is probed. An equal proxy changes nothing, so every pass may

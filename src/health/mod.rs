@@ -19,6 +19,7 @@ mod allowed_addresses;
 mod args;
 mod client_reports;
 mod direct_probe;
+mod download;
 mod engine;
 mod geo;
 mod metrics;
@@ -35,6 +36,7 @@ mod types;
 
 pub use self::args::{Args, Error};
 pub use self::client_reports::ClientReports;
+pub(crate) use self::download::Downloader;
 pub use self::engine::Engine;
 pub use self::geo::{ExitLocation, GeoIpError};
 pub use self::monitored_proxies::VerdictChanges;

@@ -43,9 +43,7 @@ impl MonitoredProxy {
         let Some(session) = &self.exit.session else {
             return Some(credentials);
         };
-        let Credentials { username, password } = credentials;
-        let username = session.username(&username, &session.session(&rand::random()));
-        Some(Credentials { username, password })
+        Some(session.credentials(&credentials, &rand::random()))
     }
 }
 

@@ -9,8 +9,10 @@ use runtime_kit::Clock;
 
 use super::expectations::Expectations;
 use super::lease_counts::LeaseCounter;
+use super::list_downloads::ListDownloads;
 use super::placement::ExhaustedPlacements;
 use crate::events::Events;
+use crate::health::Downloader;
 use crate::lease_api_client::LeaseApi;
 use crate::object_state::ObjectStates;
 
@@ -23,6 +25,7 @@ pub struct Context {
     pub(super) states: ObjectStates,
     pub(super) expectations: Expectations,
     pub(super) exhausted: ExhaustedPlacements,
+    pub(super) downloads: ListDownloads,
 }
 
 impl Context {
@@ -42,7 +45,13 @@ impl Context {
             states: ObjectStates::default(),
             expectations: Expectations::default(),
             exhausted: ExhaustedPlacements::default(),
+            downloads: ListDownloads::default(),
         }
+    }
+
+    pub(crate) fn with_downloader(mut self, downloader: Downloader) -> Self {
+        self.downloads.downloader = downloader;
+        self
     }
 
     /// Forgets a pool that was deleted.
@@ -50,5 +59,6 @@ impl Context {
         self.states.forget(uid);
         self.expectations.forget(uid);
         self.exhausted.forget(uid);
+        self.downloads.forget(uid);
     }
 }

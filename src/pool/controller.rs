@@ -1,6 +1,7 @@
 //! Runs the steps of a pass in order, writes the status, and schedules the next pass.
 
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
@@ -17,7 +18,7 @@ use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
 use super::plan::{self, Action};
 use super::state::PoolState;
-use super::{act, read, status};
+use super::{act, list_downloads, read, status};
 use crate::post_params;
 
 /// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
@@ -76,7 +77,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         return Ok(Next::requeue(CACHE_RETRY));
     }
     let (now, elapsed) = (ctx.clock.now(), ctx.clock.elapsed());
-    let list = Box::pin(read::read_list(&ctx.client, pool)).await;
+    let Poll::Ready(list) = Box::pin(read::read_list(ctx, pool)).await else {
+        return Ok(Next::requeue(list_downloads::POLL));
+    };
     let mut observed = read::read(
         pool,
         &ctx.proxies,
@@ -125,6 +128,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         matches!(state.lease_counts, LeaseCounts::Awaited(_)).then_some(lease_counts::RETRY),
         state.next_change,
         list_retry,
+        ctx.downloads
+            .take_next_check(&pool.uid().unwrap_or_default()),
     ];
     Ok(match waits.into_iter().flatten().min() {
         Some(wait) => Next::requeue(wait),

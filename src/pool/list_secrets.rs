@@ -16,7 +16,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{ListParams, ObjectMeta, Patch, PatchParams};
 use kube::{Api, Client, Resource, ResourceExt};
 
+use super::context::Context;
 use super::endpoint_list::{self, ListedEndpoint, UnusedLine};
+use super::list_source::{self, Source};
 use crate::{FIELD_MANAGER, secret_access};
 use crawl_api::proxy_credentials::Credentials;
 
@@ -48,12 +50,12 @@ pub(super) fn secret_name(member: &str) -> String {
     format!("{member}-proxy-auth")
 }
 
-/// Reads the list, and the credentials of the members.
+/// Reads the list, and the credentials of the members. `None` during the first download of the list.
 pub(super) async fn read(
-    client: &Client,
+    ctx: &Context,
     pool: &ProxyPool,
     list: &ListSecretRef,
-) -> Result<ListData, Unreadable> {
+) -> Result<Option<ListData>, Unreadable> {
     let ListSecretRef { name, key } = list;
     let namespace = pool.namespace().unwrap_or_default();
     let refused = |error: kube::Error| {
@@ -64,7 +66,7 @@ pub(super) async fn read(
         reason: c::REASON_SECRET_NOT_FOUND,
         message,
     };
-    let secrets: Api<Secret> = Api::namespaced(client.clone(), &namespace);
+    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
     let secret = secrets.get_opt(name).await.map_err(refused)?;
     let secret = secret.ok_or_else(|| {
         not_found(format!(
@@ -72,20 +74,26 @@ pub(super) async fn read(
              {namespace} --from-file={key}=FILE"
         ))
     })?;
-    let text = secret.data.as_ref().and_then(|data| data.get(key));
-    let text = text.ok_or_else(|| not_found(format!("Secret {name} has no key {key}: add it")))?;
-    let text = std::str::from_utf8(&text.0)
-        .map_err(|_| not_found(format!("key {key} of Secret {name} is not UTF-8 text")))?;
-    let (endpoints, unused) = endpoint_list::parse(text);
+    let uid = pool.uid().unwrap_or_default();
+    let (endpoints, unused) = match list_source::parse(list, &secret.data.unwrap_or_default())? {
+        Source::File(file, scheme) => {
+            ctx.downloads.forget(&uid);
+            endpoint_list::parse(file, scheme)
+        },
+        Source::Remote(remote) => match ctx.downloads.latest(&uid, remote, ctx.clock.elapsed()) {
+            Some(downloaded) => downloaded?,
+            None => return Ok(None),
+        },
+    };
 
     let label = format!("{}={}", names::LABEL_POOL, pool.name_any());
     let members = secrets.list(&ListParams::default().labels(&label)).await;
     let members = members.map_err(refused)?;
-    Ok(ListData {
+    Ok(Some(ListData {
         endpoints,
         unused,
         stored: members.iter().filter_map(stored).collect(),
-    })
+    }))
 }
 
 fn stored(secret: &Secret) -> Option<(String, StoredCredentials)> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::endpoint::Scheme;
 use crawl_api::names;
 use crawl_api::pool::{ExternalMembers, ListSecretRef, ListSource, ProxyPool, ProxyPoolSpec};
 use crawl_api::proxy::{Proxy, ProxyStatus};
@@ -72,7 +73,7 @@ impl Cluster {
             Duration::ZERO,
         );
         data.list = Some(list.map(|text| {
-            let (endpoints, unused) = endpoint_list::parse(text);
+            let (endpoints, unused) = endpoint_list::parse(text.as_bytes(), Scheme::Http);
             ListData {
                 endpoints,
                 unused,
@@ -204,6 +205,25 @@ fn each_line_has_a_member_that_stays_when_other_lines_or_its_password_change() {
     assert_eq!((after.len(), cluster.created), (4, 4));
 }
 
+#[test]
+fn members_keep_their_names_in_any_notation() {
+    let mut cluster = Cluster::default();
+    cluster.run("http://me:a@203.0.113.7:80\nhttp://me:b@203.0.113.7:80");
+    let before = cluster.members();
+    // Clusters have members with these names, so the way to compute them cannot change.
+    assert_eq!(
+        before.values().collect::<Vec<_>>(),
+        ["eu-kpktg", "eu-s7lzq"]
+    );
+    for list in [
+        "203.0.113.7:80:me:b\nme:a@203.0.113.7:80",
+        "ip,port,user,pass\n203.0.113.7,80,me,a\n203.0.113.7,80,me,b",
+    ] {
+        assert_eq!(reason(&cluster.run(list)).0, "ListRead");
+        assert_eq!((&cluster.members(), cluster.created), (&before, 2));
+    }
+}
+
 /// Some vendors put the session into the password.
 #[test]
 fn lines_that_differ_only_in_the_password_are_members_of_their_own() {
@@ -261,7 +281,7 @@ fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
     };
     for (list, expected) in [
         (Ok(""), "ListEmpty"),
-        (Ok("# none\n203.0.113.7:3128"), "ListEmpty"),
+        (Ok("# none\n203.0.113.7"), "ListEmpty"),
         (Err(unreadable), "SecretUnreadable"),
     ] {
         let state = cluster.state(list);
@@ -276,7 +296,7 @@ fn a_condition_names_the_lines_that_are_not_used() {
     let mut cluster = Cluster::default();
     let state = cluster.run("http://a:1@h:1\n\nhttp://a:1@h:1\nhttp://a:hunter2@h\n");
     let message = "2 of 3 lines are not used: line 3: it repeats line 1; line 4: it is not \
-                   scheme://user:password@host:port";
+                   scheme://user:password@host:port or host:port:user:password";
     assert_eq!(reason(&state), ("InvalidLines".into(), message.into()));
     let many = format!("http://h:1\n{}", "x\n".repeat(12));
     let (_, message) = reason(&cluster.run(&many));

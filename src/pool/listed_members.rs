@@ -270,8 +270,11 @@ fn name_members(
 ) -> Vec<(String, ListedEndpoint)> {
     let mut chosen = HashSet::new();
     let mut members = Vec::new();
+    // Thousands of lines may differ only in the password. Each continues where the last one stopped.
+    let mut attempts = HashMap::new();
     for line in lines {
-        let mut names = (0..).map(|attempt| member_name(pool, line, attempt));
+        let attempts = attempts.entry(without_password(line)).or_insert(0..);
+        let mut names = attempts.map(|attempt| member_name(pool, line, attempt));
         let name = names.find(|name| !taken_names.contains(name) && !chosen.contains(name));
         if let Some(name) = name {
             chosen.insert(name.clone());
@@ -307,7 +310,7 @@ fn problem(list: &ListData) -> Option<(&'static str, String)> {
 }
 
 /// The first lines that are not used, and why.
-fn describe(unused: &[UnusedLine]) -> String {
+pub(super) fn describe(unused: &[UnusedLine]) -> String {
     let mut lines: Vec<_> = unused.iter().map(ToString::to_string).collect();
     if lines.len() > MAX_LINES {
         lines.truncate(MAX_LINES);

@@ -2,14 +2,16 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use jiff::Timestamp;
+use kube::ResourceExt;
 use kube::runtime::reflector::Store;
-use kube::{Client, ResourceExt};
 
+use super::context::Context;
 use super::expectations::{Expectations, Expected};
 use super::list_secrets::{self, ListData, Unreadable};
 use super::placement::{ExhaustedPlacements, PlacementState};
@@ -33,11 +35,18 @@ pub(super) struct Observed {
 
 /// Reads the list of endpoints, if the pool has one. Call this before [`read`]: the cache then shows the
 /// members that belong to the list, or later ones.
+///
+/// Pending during the first download of a list.
 pub(super) async fn read_list(
-    client: &Client,
+    ctx: &Context,
     pool: &ProxyPool,
-) -> Option<Result<ListData, Unreadable>> {
-    Some(list_secrets::read(client, pool, pool.list_secret()?).await)
+) -> Poll<Option<Result<ListData, Unreadable>>> {
+    let Some(secret) = pool.list_secret() else {
+        ctx.downloads.forget(&pool.uid().unwrap_or_default());
+        return Poll::Ready(None);
+    };
+    let list = list_secrets::read(ctx, pool, secret).await.transpose();
+    list.map_or(Poll::Pending, |list| Poll::Ready(Some(list)))
 }
 
 /// Reads a pool's members. `elapsed` is monotonic time.

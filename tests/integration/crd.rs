@@ -157,6 +157,10 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
         external(json!({
             "exit": session, "maxLeases": 50, "auth": {"secretRef": {"name": "s"}},
         })),
+        external(json!({
+            "exit": {"mode": "Session", "session": {"passwordTemplate": "{{password}}_{{session}}"}},
+            "maxLeases": 50, "auth": {"secretRef": {"name": "s"}},
+        })),
         external(json!({"exit": {"mode": "Rotating"}, "maxLeases": 50})),
     ] {
         assert_eq!(dry_run(&proxies, "Proxy", &spec).await, Ok(()), "{spec}");
@@ -243,6 +247,22 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
                 json!({"exit": {"mode": "Session", "session": {"usernameTemplate": "customer-x-y"}}}),
             ),
             "must contain {{session}}",
+        ),
+        (
+            external(json!({"exit": {"mode": "Session", "session": {}}})),
+            "unless the session is in passwordTemplate",
+        ),
+        (
+            external(
+                json!({"exit": {"mode": "Session", "session": {"passwordTemplate": "pw_{{session}}"}}}),
+            ),
+            "must contain {{password}} and {{session}}",
+        ),
+        (
+            external(
+                json!({"exit": {"mode": "Session", "session": {"passwordTemplate": "{{password}}{{session}}{{city}}"}}}),
+            ),
+            "no other placeholders",
         ),
         (
             external(json!({"exit": {"mode": "Rotating"}})),

@@ -5,10 +5,13 @@ use crawl_api::lease::{LeasePhase, PoolRef, ProxyLease, ProxyLeaseSpec};
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Auth, CloudInit, Proxy, ProxySpec};
+use http::StatusCode;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use crate::support::{
     Environment, cluster_with_lease_apiserver, create, deleted, kubectl, patch, ready, reason,
@@ -17,8 +20,12 @@ use crate::support::{
 
 /// Creates the Secret `vendor` with this list, and a pool `vendor` with the proxies in it.
 async fn create_pool(env: &Environment, list: &str) -> Api<Secret> {
+    create_pool_with_keys(env, json!({"proxies": list})).await
+}
+
+async fn create_pool_with_keys(env: &Environment, keys: Value) -> Api<Secret> {
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
-    let secret = json!({"metadata": {"name": "vendor"}, "stringData": {"proxies": list}});
+    let secret = json!({"metadata": {"name": "vendor"}, "stringData": keys});
     create(&secrets, &serde_json::from_value(secret).unwrap()).await;
     let pool = json!({
         "apiVersion": "crawl.example.com/v1alpha1",
@@ -221,4 +228,67 @@ async fn passwords_of_a_list_are_used_and_never_shown() {
     assert!(secrets.get_opt(&owned).await.unwrap().is_some());
     pools.delete("vendor", &params).await.unwrap();
     wait_until(&secrets, &owned, "the Secret to be deleted", deleted).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_is_refreshed_from_its_url_and_a_bad_download_removes_nothing() {
+    const KEY: &str = "the-api-key";
+    let mut env = Environment::new("listed-url").await;
+    env.allow_secrets();
+    env.set_flag("--log-level", "trace");
+    let operator = env.operator();
+    let pools = env.pools();
+    let mut lines = Vec::new();
+    for name in ["a", "b"] {
+        let proxy = env
+            .create_ready_proxy(name, ProxySpec::managed("local"))
+            .await;
+        lines.push(proxy.endpoint().unwrap().to_string().replace("http://", ""));
+    }
+    let [a, b] = &lines[..] else { panic!() };
+    let (respond, response) = watch::channel((StatusCode::OK, a.clone()));
+    let vendor =
+        axum::Router::new().fallback(move || std::future::ready(response.borrow().clone()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/{KEY}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, vendor).into_future());
+    let keys = json!({"list-url": url, "authorization": KEY, "refresh-seconds": "5"});
+    create_pool_with_keys(&env, keys).await;
+    wait_until(&pools, "vendor", "the first proxy", has_ready_members(1)).await;
+    let member = member_at(&env, &format!("http://{a}")).await.unwrap();
+
+    for (status, body, cause) in [
+        (StatusCode::BAD_GATEWAY, b.clone(), "502 Bad Gateway"),
+        (StatusCode::OK, String::new(), "is empty"),
+        (
+            StatusCode::OK,
+            format!("{KEY} is unknown at\n{b}"),
+            "line 1",
+        ),
+    ] {
+        respond.send_replace((status, body));
+        wait_until(&pools, "vendor", cause, |pool| {
+            list_valid(c::REASON_DOWNLOAD_FAILED)(pool).filter(|message| message.contains(cause))
+        })
+        .await;
+        let kept = env.proxies().get(&member.name_any()).await.unwrap();
+        assert_eq!((kept.uid(), kept.spec.drain), (member.uid(), false));
+    }
+    let objects = kubectl(
+        env.cluster,
+        &[
+            "get",
+            "events,proxypools",
+            "-n",
+            env.namespace,
+            "-o",
+            "yaml",
+        ],
+    );
+
+    respond.send_replace((StatusCode::OK, format!("{a}\r\n{b}")));
+    wait_until(&pools, "vendor", "both proxies", has_ready_members(2)).await;
+    for text in [objects, operator.process.log()] {
+        assert_eq!(text.lines().find(|line| line.contains(KEY)), None);
+    }
 }

@@ -216,6 +216,10 @@ pub const REASON_LIST_READ: &str = "ListRead";
 pub const REASON_INVALID_LINES: &str = "InvalidLines";
 /// The list has no valid line. The members stay.
 pub const REASON_LIST_EMPTY: &str = "ListEmpty";
+/// A key of the list's Secret, such as `list-url`, is invalid. The members stay.
+pub const REASON_LIST_SOURCE_INVALID: &str = "ListSourceInvalid";
+/// The list cannot be downloaded, or the response is not a list. The members stay.
+pub const REASON_DOWNLOAD_FAILED: &str = "DownloadFailed";
 
 /// Event: lines were removed from the list: their members get no new leases, and are deleted when the
 /// present ones have ended.

@@ -47,6 +47,7 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
                     elements(before)
                         .iter()
                         .any(|old| old["rule"] == rule["rule"])
+                        || relaxes_rule_of_field(old, rule)
                 };
                 elements(Some(value)).iter().all(known)
             },
@@ -64,6 +65,19 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
         }
     }
     breaks
+}
+
+/// Whether a rule of an object is `A || …`, where `A` was a rule of one of its required fields.
+fn relaxes_rule_of_field(old: &Map<String, Value>, rule: &Value) -> bool {
+    let text = |rule: &Value| rule["rule"].as_str().unwrap().to_owned();
+    elements(old.get("required")).iter().any(|name| {
+        let name = name.as_str().unwrap();
+        let rules = elements(old["properties"][name].get("x-kubernetes-validations"));
+        rules.iter().any(|of_field| {
+            let moved = text(of_field).replace("self", &format!("self.{name}"));
+            text(rule).starts_with(&format!("{moved} || "))
+        })
+    })
 }
 
 fn object(value: &Value) -> Map<String, Value> {

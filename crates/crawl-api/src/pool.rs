@@ -166,11 +166,13 @@ pub struct ExternalMembers {
     pub list_from: ListSource,
 }
 
-/// A list of endpoints. Each line is `scheme://user:password@host:port`, and becomes a member.
+/// A list of endpoints. Each becomes a member.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub struct ListSource {
-    /// The Secret with the list, in the namespace of the pool.
+    /// The Secret with the list, in the namespace of the pool: lines such as `host:port:user:password` or
+    /// `scheme://user:password@host:port`, CSV, or JSON. If the Secret has the key `list-url` instead, the
+    /// list is downloaded from there.
     pub secret_ref: ListSecretRef,
 }
 

@@ -23,6 +23,7 @@ use self::connection::{BoxedStream, LimitedStream};
 use self::http_client::{RequestForm, Target, TargetResponse};
 use super::allowed_addresses::AllowedAddresses;
 use super::args::{EchoTargets, TlsSettings};
+use super::download::Downloader;
 use super::geo::GeoIp;
 use super::probe_outcome::{ProbeFailure, ProbeSuccess};
 use super::types::MonitoredProxy;
@@ -68,6 +69,13 @@ impl Prober {
             allowed_addresses,
             assertions: Arc::new(Assertions { echo, geoip }),
             clock,
+        }
+    }
+
+    pub(super) fn downloader(&self) -> Downloader {
+        Downloader {
+            allowed: self.allowed_addresses.clone(),
+            tls: Some(Arc::clone(self.tls_to_targets.config())),
         }
     }
 

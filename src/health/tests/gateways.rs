@@ -71,3 +71,20 @@ async fn the_exit_of_a_rotating_gateway_is_not_published() {
         .await;
     assert_eq!((verdict.healthy, verdict.exit_ip), (Some(true), None));
 }
+
+#[test]
+fn probes_use_the_password_template() {
+    let exit = json!({"mode": "Session", "session": {
+        "passwordTemplate": "{{password}}_s-{{session}}", "length": 4, "alphabet": "77",
+    }});
+    let gateway = MonitoredProxy {
+        credentials: Some(Credentials {
+            username: "me".into(),
+            password: "secret".into(),
+        }),
+        exit: serde_json::from_value(exit).unwrap(),
+        ..proxy("one", http_endpoint("127.0.0.1:1".parse().unwrap()))
+    };
+    let sent = gateway.probe_credentials().unwrap();
+    assert_eq!((&*sent.username, &*sent.password), ("me", "secret_s-7777"));
+}

@@ -4,6 +4,7 @@
 mod allowed_addresses;
 mod client_reports;
 mod correlated_failures;
+mod download;
 mod engine;
 mod failure_reasons;
 mod fake_proxies;

@@ -1,14 +1,24 @@
-//! Parses a list of endpoints. Pure.
+//! Parses a list of endpoints, in the formats that vendors export. Pure.
 //!
 //! An error names the line by its number and never quotes it, because lines contain passwords.
+
+mod fields;
+mod json;
+mod line;
+mod record;
+mod table;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::fmt;
 
 use crawl_api::endpoint::{Endpoint, Scheme};
-use percent_encoding::percent_decode_str;
-
 use crawl_api::proxy_credentials::Credentials;
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE};
+
+pub(super) use self::fields::parse_scheme;
+use self::table::Header;
 
 /// A line of the list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -20,230 +30,160 @@ pub(super) struct ListedEndpoint {
 /// A line that is not used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UnusedLine {
-    /// Counts from 1.
-    pub number: usize,
+    pub position: Position,
     pub reason: Unused,
+}
+
+/// Counts from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    Line(usize),
+    /// In JSON, which often has only one line.
+    Entry(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unused {
-    #[error("it is not scheme://user:password@host:port")]
+    #[error("it is not scheme://user:password@host:port or host:port:user:password")]
     Format,
     #[error("its scheme is not http, https or socks5")]
     Scheme,
     #[error("its host is not a DNS name or an IP address")]
     Host,
+    #[error("its host is not an IP address or a name with a domain: begin the line with a scheme")]
+    ShortHost,
+    #[error("its IPv6 address needs brackets: write [address]:port")]
+    Brackets,
     #[error("its port is not a number from 1 to 65535")]
     Port,
     #[error("its user name is empty, or contains a colon")]
     Username,
     #[error("its user name or password contains control characters, or is not UTF-8")]
     Characters,
-    #[error("it repeats line {0}")]
-    Repeats(usize),
+    #[error("either end of it could be the host: write scheme://user:password@host:port")]
+    AmbiguousHost,
+    #[error("it is unclear where its password ends: write scheme://user:password@host:port")]
+    AmbiguousPassword,
+    #[error(
+        "its login may or may not be percent-encoded: begin the line with a scheme if it is, \
+         otherwise write host:port:user:password"
+    )]
+    AmbiguousPercent,
+    #[error("it seems to have several proxies: write one in each line")]
+    Several,
+    #[error(
+        "it is the URL of a page: to download the list, put it into the key list-url of the Secret"
+    )]
+    PageUrl,
+    #[error("its quotes are not closed")]
+    Quotes,
+    #[error("its columns need a CSV header, such as host,port,username,password")]
+    NoHeader,
+    #[error("it has {found} columns, and the header has {expected}")]
+    ColumnCount { found: usize, expected: usize },
+    #[error("it has no column or field named {0}")]
+    MissingColumn(&'static str),
+    #[error("it has two different values for the {0}")]
+    Conflict(&'static str),
+    #[error("the JSON is invalid or incomplete")]
+    Json,
+    #[error("the JSON is one of several pages: ask the vendor for the whole list")]
+    Paginated,
+    #[error("the file is {0}: export the list as text, CSV or JSON")]
+    FileType(&'static str),
+    #[error("it repeats {0}")]
+    Repeats(Position),
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(number) => write!(f, "line {number}"),
+            Self::Entry(number) => write!(f, "entry {number}"),
+        }
+    }
 }
 
 impl fmt::Display for UnusedLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.number, self.reason)
+        write!(f, "{}: {}", self.position, self.reason)
     }
 }
 
-/// Parses a list. Empty lines, and lines that begin with `#`, are comments.
-pub(super) fn parse(text: &str) -> (Vec<ListedEndpoint>, Vec<UnusedLine>) {
+type Parsed = Result<ListedEndpoint, Unused>;
+
+/// Parses a file. `scheme` is for proxies that have none.
+pub(super) fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLine>) {
+    let text = decode(file);
+    let entries = if let Some(kind) = other_file_type(file, &text) {
+        vec![(Position::Line(1), Err(Unused::FileType(kind)))]
+    } else if let Some(json) = json::extract(&text) {
+        json::parse(&json, scheme)
+    } else {
+        parse_lines(&text, scheme)
+    };
     let mut endpoints = Vec::new();
     let mut unused = Vec::new();
-    let mut numbers = HashMap::new();
-    // Windows' Notepad writes a byte order mark.
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    for (line, number) in lines.zip(1..) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let parsed = parse_line(line).and_then(|listed| match numbers.get(&listed) {
+    let mut positions = HashMap::new();
+    for (position, parsed) in entries {
+        let parsed = parsed.and_then(|listed| match positions.get(&listed) {
             Some(first) => Err(Unused::Repeats(*first)),
             None => Ok(listed),
         });
         match parsed {
             Ok(listed) => {
-                numbers.insert(listed.clone(), number);
+                positions.insert(listed.clone(), position);
                 endpoints.push(listed);
             },
-            Err(reason) => unused.push(UnusedLine { number, reason }),
+            Err(reason) => unused.push(UnusedLine { position, reason }),
         }
     }
     (endpoints, unused)
 }
 
-fn parse_line(line: &str) -> Result<ListedEndpoint, Unused> {
-    let (scheme, rest) = line.split_once("://").ok_or(Unused::Format)?;
-    let scheme = match scheme.to_ascii_lowercase().as_str() {
-        "http" => Scheme::Http,
-        "https" => Scheme::Https,
-        "socks5" => Scheme::Socks5,
-        _ => return Err(Unused::Scheme),
+/// Bytes of other encodings become U+FFFD, which does no harm in comments and is refused in logins.
+pub(super) fn decode(file: &[u8]) -> String {
+    let without_bom = match file {
+        [_, 0, ..] => UTF_16LE,
+        [0, ..] => UTF_16BE,
+        _ => UTF_8,
     };
-    // Passwords may contain any character, also an unescaped @.
-    let (login, address) = match rest.rsplit_once('@') {
-        Some((login, address)) => (Some(login), address),
-        None => (None, rest),
-    };
-    let address = address.strip_suffix('/').unwrap_or(address);
-    let (host, port) = address.rsplit_once(':').ok_or(Unused::Format)?;
-    Ok(ListedEndpoint {
-        endpoint: Endpoint {
-            scheme,
-            host: parse_host(host)?,
-            port: parse_port(port)?,
+    let (text, ..) = without_bom.decode(file);
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+fn other_file_type(file: &[u8], text: &str) -> Option<&'static str> {
+    match file {
+        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, ..] | [0x1f, 0x8b, ..] => {
+            Some("a spreadsheet or an archive")
         },
-        credentials: login.map(parse_login).transpose()?,
-    })
-}
-
-fn parse_host(host: &str) -> Result<String, Unused> {
-    let address = host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'));
-    let is_valid = if let Some(address) = address {
-        address.parse::<std::net::Ipv6Addr>().is_ok()
-    } else {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        (1..=253).contains(&host.len()) && host.chars().all(is_allowed)
-    };
-    is_valid
-        .then(|| address.unwrap_or(host).to_ascii_lowercase())
-        .ok_or(Unused::Host)
-}
-
-fn parse_port(port: &str) -> Result<u16, Unused> {
-    let is_number = port.bytes().all(|byte| byte.is_ascii_digit());
-    let port = port.parse().ok().filter(|port| is_number && *port > 0);
-    port.ok_or(Unused::Port)
-}
-
-fn parse_login(login: &str) -> Result<Credentials, Unused> {
-    let (username, password) = login.split_once(':').unwrap_or((login, ""));
-    let credentials = Credentials {
-        username: decode(username)?,
-        password: decode(password)?,
-    };
-    // A colon ends the user name in HTTP.
-    if credentials.username.is_empty() || credentials.username.contains(':') {
-        return Err(Unused::Username);
+        _ => (text.trim_start().starts_with('<') && text.contains("</")).then_some("HTML or XML"),
     }
-    Ok(credentials)
 }
 
-/// Decodes `%40` and the like.
-fn decode(text: &str) -> Result<String, Unused> {
-    let decoded = percent_decode_str(text).decode_utf8();
-    let decoded = decoded.map_err(|_| Unused::Characters)?;
-    if decoded.chars().any(char::is_control) {
-        return Err(Unused::Characters);
-    }
-    Ok(decoded.into_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn listed(
-        scheme: Scheme,
-        host: &str,
-        port: u16,
-        login: Option<(&str, &str)>,
-    ) -> ListedEndpoint {
-        ListedEndpoint {
-            endpoint: Endpoint {
-                scheme,
-                host: host.into(),
-                port,
-            },
-            credentials: login.map(|(username, password)| Credentials {
-                username: username.into(),
-                password: password.into(),
-            }),
+fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
+    let mut entries: Vec<(Position, Parsed)> = Vec::new();
+    let mut header = None;
+    let mut is_title = true;
+    for (row, position) in text.lines().zip((1..).map(Position::Line)) {
+        let content = fields::trim(row);
+        if let Some(found) = Header::parse(row) {
+            if is_title {
+                entries.clear();
+            }
+            (header, is_title) = (Some(found), false);
+        } else if !is_comment(content) {
+            is_title = is_title && !line::mentions_proxy(content);
+            let cells = header.as_ref().and_then(|header| header.read(row, scheme));
+            let parsed = cells.map_or_else(|| line::parse(content, scheme), |row| vec![row]);
+            is_title = is_title && parsed.iter().all(Result::is_err);
+            entries.extend(parsed.into_iter().map(|parsed| (position, parsed)));
         }
     }
+    entries
+}
 
-    #[test]
-    fn each_line_is_an_endpoint_and_comments_are_skipped() {
-        let text = "\u{feff}# bought in May\r\n\
-                    http://me:secret@203.0.113.7:3128\r\n\
-                    \n  socks5://me:p%40ss@Gate.vendor.example:1080/  \n\
-                    https://key:@[2001:DB8::7]:443\n\
-                    http://a:b:c@/d@h:1\n\
-                    http://203.0.113.9:80\n";
-        let (endpoints, unused) = parse(text);
-        assert_eq!(unused, []);
-        assert_eq!(
-            endpoints,
-            [
-                listed(Scheme::Http, "203.0.113.7", 3128, Some(("me", "secret"))),
-                listed(
-                    Scheme::Socks5,
-                    "gate.vendor.example",
-                    1080,
-                    Some(("me", "p@ss"))
-                ),
-                listed(Scheme::Https, "2001:db8::7", 443, Some(("key", ""))),
-                listed(Scheme::Http, "h", 1, Some(("a", "b:c@/d"))),
-                listed(Scheme::Http, "203.0.113.9", 80, None),
-            ]
-        );
-    }
-
-    #[test]
-    fn errors_name_the_line_and_the_others_are_used() {
-        let text = "# all wrong but two\n\
-                    203.0.113.7:3128:me:hunter2\n\
-                    ftp://me:hunter2@h:1\n\
-                    http://me:hunter2@h\n\
-                    http://me:hunter2@h:0\n\
-                    http://me:hunter2@h:+1\n\
-                    http://me:hunter2@h/x:1\n\
-                    http://:hunter2@h:1\n\
-                    http://m%3Ae:hunter2@h:1\n\
-                    http://me:hunter2%0A@h:1\n\
-                    http://me:hunter2@h:1\n\
-                    HTTP://me:hunter2@H:1\n\
-                    http://me:hunter3@h:1\n";
-        let (endpoints, unused) = parse(text);
-        assert_eq!(endpoints.len(), 2, "{endpoints:?}");
-        let reasons: Vec<_> = unused
-            .iter()
-            .map(|line| (line.number, line.reason))
-            .collect();
-        assert_eq!(
-            reasons,
-            [
-                (2, Unused::Format),
-                (3, Unused::Scheme),
-                (4, Unused::Format),
-                (5, Unused::Port),
-                (6, Unused::Port),
-                (7, Unused::Host),
-                (8, Unused::Username),
-                (9, Unused::Username),
-                (10, Unused::Characters),
-                (12, Unused::Repeats(11)),
-            ]
-        );
-        assert_eq!(unused[9].to_string(), "line 12: it repeats line 11");
-    }
-
-    proptest! {
-        /// Whatever is in a line, neither an error nor the debug format shows it.
-        #[test]
-        fn no_message_quotes_a_line(text in "(http://)?[a-z:/@.%]{0,12}hunter2[a-z0-9:/@.%]{0,12}") {
-            let (endpoints, unused) = parse(&text);
-            let unused: String = unused.iter().map(ToString::to_string).collect();
-            prop_assert!(!unused.contains("hunter2"), "{unused}");
-            let logins: Vec<_> = endpoints.iter().map(|listed| &listed.credentials).collect();
-            prop_assert!(!format!("{logins:?}").contains("hunter2"), "{logins:?}");
-        }
-    }
+/// Also empty lines, empty rows and rulers.
+fn is_comment(line: &str) -> bool {
+    line.starts_with('#') || line.starts_with("// ") || !line.contains(char::is_alphanumeric)
 }

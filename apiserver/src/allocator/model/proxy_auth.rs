@@ -34,7 +34,7 @@ impl ProxyAuth {
         let mut credentials = Credentials::clone(self.credentials.as_ref().map_err(Arc::clone)?);
         if let Some(session) = &self.session {
             let seed: [u8; 64] = Sha512::digest(seed).into();
-            credentials.username = session.username(&credentials.username, &session.session(&seed));
+            credentials = session.credentials(&credentials, &seed);
         }
         Ok(credentials)
     }

@@ -98,6 +98,26 @@ async fn each_lease_on_a_gateway_has_a_session_of_its_own_and_keeps_it() {
 }
 
 #[tokio::test]
+async fn the_session_may_be_in_the_password() {
+    let server = Server::start().await;
+    server.secret("a", "p{{session}}");
+    let session = json!({"passwordTemplate": "{{password}}_session-{{session}}"});
+    let session = serde_json::from_value(session).unwrap();
+    server.gateway("a", 1, Some(session)).await;
+    let mut sessions = BTreeSet::new();
+    for name in ["first", "second"] {
+        let (_, created) = server.create(&CRAWLER, &lease(name, &json!({}))).await;
+        let (_, credentials) = server.credentials(&CRAWLER, name).await;
+        assert_eq!(credentials["status"]["username"], "me");
+        let password = credentials["status"]["password"].as_str().unwrap();
+        let session = password.strip_prefix("p{{session}}_session-").unwrap();
+        assert!(url(&created).contains(&format!("_session-{session}@")));
+        sessions.insert(session.to_owned());
+    }
+    assert_eq!(sessions.len(), 2);
+}
+
+#[tokio::test]
 async fn a_proxy_without_a_password_has_a_url_too() {
     let server = Server::start().await;
     server.proxy("a", 5);

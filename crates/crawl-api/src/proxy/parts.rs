@@ -4,13 +4,15 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::proxy_credentials::Credentials;
+
 /// Whether a proxy has one exit IP or many, and what chooses among them.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum ExitMode {
     /// One exit IP.
     #[default]
     Static,
-    /// A gateway that chooses the exit IP by a session in the user name.
+    /// A gateway that chooses the exit IP by a session in the credentials.
     Session,
     /// A gateway that chooses another exit IP for each connection.
     Rotating,
@@ -21,7 +23,7 @@ pub enum ExitMode {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("self.mode != 'Session' || has(self.session)")
-        .message("session is required when exit.mode is Session: it has the template of the user name")
+        .message("session is required when exit.mode is Session: it has the template of the user name or password")
         .reason(Reason::FieldValueRequired)
         .field_path(".session"),
     validation = Rule::new("self.mode == 'Session' || !has(self.session)")
@@ -30,27 +32,40 @@ pub enum ExitMode {
         .field_path(".session")
 )]
 pub struct Exit {
-    /// Static (one exit IP), Session (a session in the user name chooses it) or Rotating (another one for
+    /// Static (one exit IP), Session (a session in the credentials chooses it) or Rotating (another one for
     /// each connection).
     #[serde(default)]
     pub mode: ExitMode,
-    /// The user names of sessions.
+    /// How a session is written into the user name or password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<ExitSession>,
 }
 
-/// The user names of a gateway's sessions.
+/// How a session is written into the credentials of a gateway.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("self.usernameTemplate.contains('{{session}}') || has(self.passwordTemplate)")
+        .message("usernameTemplate must contain {{session}}, unless the session is in passwordTemplate")
+        .field_path(".usernameTemplate")
+)]
 pub struct ExitSession {
     /// The user name with the placeholder `{{session}}`, such as `customer-x-session-{{session}}`.
     /// `{{username}}` stands for the user name in the Secret of `auth.secretRef`.
-    #[schemars(length(min = 11, max = 253))]
-    #[x_kube(
-        validation = Rule::new("self.contains('{{session}}')")
-            .message("usernameTemplate must contain {{session}}")
-    )]
+    #[serde(default = "default_username_template")]
+    #[schemars(length(min = 1, max = 253))]
     pub username_template: String,
+    /// For vendors that expect the session in the password, such as `{{password}}_session-{{session}}`.
+    /// `{{password}}` stands for the password in the Secret of `auth.secretRef`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    #[x_kube(
+        validation = Rule::new("self.contains('{{password}}') && self.contains('{{session}}')")
+            .message("passwordTemplate must contain {{password}} and {{session}}: the password itself belongs in the Secret"),
+        validation = Rule::new("self.matches('^([^{}]|[{][{](password|session)[}][}])*$')")
+            .message("passwordTemplate has no other placeholders than {{password}} and {{session}}")
+    )]
+    pub password_template: Option<String>,
     /// Number of characters of a session.
     #[serde(default = "default_session_length")]
     #[schemars(range(min = 4, max = 64))]
@@ -93,12 +108,28 @@ impl ExitSession {
             .replace(SESSION, session)
             .replace(USERNAME, username)
     }
+
+    /// The credentials for the session of a seed. `stored` are those in the Secret.
+    pub fn credentials(&self, stored: &Credentials, seed: &[u8; 64]) -> Credentials {
+        let session = self.session(seed);
+        let password = self.password_template.as_deref().unwrap_or(PASSWORD);
+        Credentials {
+            username: self.username(&stored.username, &session),
+            password: password
+                .replace(SESSION, &session)
+                .replace(PASSWORD, &stored.password),
+        }
+    }
 }
 
-/// The placeholders of [`ExitSession::username_template`].
+/// The placeholders of the templates in [`ExitSession`].
 const SESSION: &str = "{{session}}";
 const USERNAME: &str = "{{username}}";
+const PASSWORD: &str = "{{password}}";
 
+fn default_username_template() -> String {
+    USERNAME.into()
+}
 fn default_session_length() -> u8 {
     8
 }

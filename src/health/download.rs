@@ -1,0 +1,127 @@
+//! Downloads a file from a URL that a user chose, with the address rules and the CAs of probes.
+//!
+//! Errors never contain the URL or the response, because both may have passwords.
+
+use std::iter;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{AUTHORIZATION, LOCATION};
+use http::{HeaderValue, StatusCode};
+use rustls::ClientConfig;
+use tokio::net::lookup_host;
+use url::Url;
+
+use super::allowed_addresses::AllowedAddresses;
+
+/// As much as a Secret can hold.
+const MAX_BYTES: usize = 1024 * 1024;
+const MAX_REDIRECTS: usize = 5;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The default connects to public addresses and trusts the system's CAs.
+#[derive(Clone, Default)]
+pub(crate) struct Downloader {
+    pub(super) allowed: AllowedAddresses,
+    pub(super) tls: Option<Arc<ClientConfig>>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DownloadError {
+    #[error(
+        "the server's address is not public: an administrator can allow it with --allow-proxy-cidrs"
+    )]
+    AddressNotAllowed,
+    #[error("{0}")]
+    Connection(String),
+    #[error("the server responded with {0}")]
+    Status(StatusCode),
+    #[error("the server redirects more than {MAX_REDIRECTS} times")]
+    TooManyRedirects,
+    #[error("the server redirects to an invalid URL, or from https to http")]
+    Redirect,
+    #[error("the response is larger than 1 MiB")]
+    TooLarge,
+    #[error("it took more than {TIMEOUT:?}")]
+    Timeout,
+}
+
+impl From<reqwest::Error> for DownloadError {
+    fn from(error: reqwest::Error) -> Self {
+        let error: &dyn std::error::Error = &error.without_url();
+        let cause = iter::successors(Some(error), |error| error.source()).last();
+        Self::Connection(cause.unwrap_or(error).to_string())
+    }
+}
+
+impl Downloader {
+    pub(crate) async fn get(
+        &self,
+        url: &Url,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Vec<u8>, DownloadError> {
+        let download = tokio::time::timeout(TIMEOUT, self.follow_redirects(url, authorization));
+        download.await.unwrap_or(Err(DownloadError::Timeout))
+    }
+
+    async fn follow_redirects(
+        &self,
+        first: &Url,
+        authorization: Option<&HeaderValue>,
+    ) -> Result<Vec<u8>, DownloadError> {
+        let mut url = first.clone();
+        for _ in 0..=MAX_REDIRECTS {
+            let mut request = self.client_for(&url).await?.get(url.clone());
+            if let Some(value) = authorization.filter(|_| url.origin() == first.origin()) {
+                request = request.header(AUTHORIZATION, value);
+            }
+            let response = request.send().await?;
+            let location = response.headers().get(LOCATION);
+            let Some(location) = location.filter(|_| response.status().is_redirection()) else {
+                return read_body(response).await;
+            };
+            let next = location.to_str().ok().and_then(|next| url.join(next).ok());
+            let next = next.filter(|next| ["https", url.scheme()].contains(&next.scheme()));
+            url = next.ok_or(DownloadError::Redirect)?;
+        }
+        Err(DownloadError::TooManyRedirects)
+    }
+
+    /// A client that connects only to the addresses that were checked.
+    async fn client_for(&self, url: &Url) -> Result<reqwest::Client, DownloadError> {
+        let host = url.host_str().unwrap_or_default();
+        let port = url.port_or_known_default().unwrap_or_default();
+        let found = lookup_host(format!("{host}:{port}")).await;
+        let found = found.map_err(|error| DownloadError::Connection(error.to_string()))?;
+        let addresses: Vec<SocketAddr> = found
+            .filter(|address| self.allowed.contains(address.ip()))
+            .collect();
+        if addresses.is_empty() {
+            return Err(DownloadError::AddressNotAllowed);
+        }
+        let mut client = reqwest::Client::builder()
+            .user_agent("proxy-operator")
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .resolve_to_addrs(host, &addresses);
+        if let Some(tls) = &self.tls {
+            client = client.tls_backend_preconfigured(ClientConfig::clone(tls));
+        }
+        Ok(client.build()?)
+    }
+}
+
+async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, DownloadError> {
+    if response.status() != StatusCode::OK {
+        return Err(DownloadError::Status(response.status()));
+    }
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        if body.len() > MAX_BYTES {
+            return Err(DownloadError::TooLarge);
+        }
+    }
+    Ok(body)
+}

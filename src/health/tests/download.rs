@@ -1,0 +1,121 @@
+//! Downloads from URLs that users chose.
+
+use std::net::SocketAddr;
+
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+use super::Harness;
+use crate::health::allowed_addresses::AllowedAddresses;
+use crate::health::download::{DownloadError, Downloader};
+
+const LIST: &str = "200 OK\r\nContent-Length: 4\r\n\r\nlist";
+
+/// Always gives this response. Returns its address and the requests.
+async fn serve(ip: &str, response: &str) -> (SocketAddr, UnboundedReceiver<String>) {
+    let listener = TcpListener::bind((ip, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (record, requests) = unbounded_channel();
+    let response = format!("HTTP/1.1 {response}");
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            record.send(head).ok();
+            stream.write_all(response.as_bytes()).await.ok();
+        }
+    });
+    (address, requests)
+}
+
+fn redirect(location: &str) -> String {
+    format!("302 Found\r\nLocation: {location}\r\n\r\n")
+}
+
+async fn get(downloader: &Downloader, origin: String) -> Result<Vec<u8>, DownloadError> {
+    let url = format!("{origin}/?key=hunter2").parse().unwrap();
+    downloader
+        .get(&url, Some(&"Token hunter2".parse().unwrap()))
+        .await
+}
+
+fn allowing(network: &str) -> Downloader {
+    Downloader {
+        allowed: AllowedAddresses::public_and(vec![network.parse().unwrap()]),
+        tls: None,
+    }
+}
+
+#[tokio::test]
+async fn the_address_rules_hold_for_names_and_redirects() {
+    let (private, mut requests) = serve("127.0.0.1", LIST).await;
+    let downloader = allowing("127.0.0.2/32");
+    for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
+        let direct = format!("http://{host}:{}", private.port());
+        let (vendor, _) = serve("127.0.0.2", &redirect(&direct)).await;
+        for origin in [direct, format!("http://{vendor}")] {
+            assert_eq!(
+                get(&downloader, origin).await,
+                Err(DownloadError::AddressNotAllowed)
+            );
+        }
+    }
+    assert_eq!(requests.try_recv().ok(), None);
+}
+
+#[tokio::test]
+async fn a_redirect_to_another_server_is_followed_without_the_key() {
+    let (storage, mut at_storage) = serve("127.0.0.1", LIST).await;
+    let (vendor, mut at_vendor) = serve("127.0.0.1", &redirect(&format!("http://{storage}"))).await;
+    let file = get(&allowing("127.0.0.1/32"), format!("http://{vendor}")).await;
+    assert_eq!(file.unwrap(), b"list");
+    assert!(
+        at_vendor
+            .recv()
+            .await
+            .unwrap()
+            .contains("authorization: Token hunter2")
+    );
+    assert!(!at_storage.recv().await.unwrap().contains("hunter2"));
+}
+
+#[tokio::test]
+async fn only_a_complete_response_counts() {
+    for (response, cause) in [
+        (
+            "200 OK\r\nContent-Length: 99\r\n\r\nlist".to_owned(),
+            "end of file",
+        ),
+        ("206 hunter2\r\n\r\nlist".to_owned(), "206 Partial Content"),
+        (
+            format!("200 OK\r\n\r\n{}", "x".repeat((1 << 20) + 1)),
+            "1 MiB",
+        ),
+        (redirect("/hunter2"), "more than 5 times"),
+        (redirect("data:,hunter2"), "invalid URL"),
+    ] {
+        let (vendor, _) = serve("127.0.0.1", &response).await;
+        let error = get(&allowing("127.0.0.1/32"), format!("http://{vendor}")).await;
+        let error = error.unwrap_err().to_string();
+        assert!(
+            error.contains(cause) && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_server_needs_a_certificate_that_probes_trust() {
+    let harness = Harness::new().await;
+    let url = format!("https://{}/?nonce=0123456789abcdef", harness.echo);
+    let url = url.parse().unwrap();
+    let body = harness.engine.downloader().get(&url, None).await.unwrap();
+    assert!(
+        String::from_utf8(body)
+            .unwrap()
+            .contains("0123456789abcdef")
+    );
+    let error = allowing("127.0.0.1/32").get(&url, None).await.unwrap_err();
+    assert!(error.to_string().contains("certificate"), "{error}");
+}

@@ -1,0 +1,219 @@
+//! Parses a line that no header describes. All notations are tried, and the host decides between those that fit.
+
+use std::net::Ipv6Addr;
+use std::sync::LazyLock;
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::proxy_credentials::Credentials;
+use percent_encoding::percent_decode_str;
+use regex::Regex;
+
+use super::fields::{self, HostKind};
+use super::{ListedEndpoint, Parsed, Unused, table};
+
+/// The proxies of a line, which may end with a comment.
+pub(super) fn parse(line: &str, scheme: Scheme) -> Vec<Parsed> {
+    let line = without_comment(line, scheme);
+    let parts = line.split(is_separator).filter(|part| !part.is_empty());
+    let parts: Vec<_> = parts.map(|part| parse_proxy(part, scheme)).collect();
+    match parts.iter().filter(|part| is_certain(part)).count() {
+        proxies if proxies > 0 && proxies == parts.len() && !ends_in_password(line, &parts) => {
+            parts
+        },
+        0 | 1 => {
+            let columns = |error| table::read_without_header(line, scheme).unwrap_or(Err(error));
+            vec![parse_proxy(line, scheme).or_else(columns)]
+        },
+        _ => vec![Err(Unused::Several)],
+    }
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || table::DELIMITERS.contains(&c)
+}
+
+/// Whether separators after the only proxy of a line belong to its password.
+fn ends_in_password(line: &str, parts: &[Parsed]) -> bool {
+    parts.len() == 1 && line.ends_with(is_separator) && parse_proxy(line, Scheme::Http).is_ok()
+}
+
+fn is_certain(parsed: &Parsed) -> bool {
+    matches!(parsed, Ok(listed) if host_kind(listed) > HostKind::Word)
+}
+
+fn host_kind(listed: &ListedEndpoint) -> HostKind {
+    HostKind::of(&listed.endpoint.host)
+}
+
+fn without_comment(line: &str, scheme: Scheme) -> &str {
+    let mut splits = line.match_indices(char::is_whitespace);
+    let start = splits.find(|(index, space)| {
+        let rest = &line[index + space.len()..];
+        rest.starts_with('#') || rest.starts_with("//")
+    });
+    let Some((start, _)) = start else { return line };
+    let before = line[..start].trim_end();
+    let is_in_password =
+        parse_proxy(line, scheme).is_ok() && !is_certain(&parse_proxy(before, scheme));
+    if is_in_password { line } else { before }
+}
+
+/// Whether the text contains the start of a proxy's URL, or a host with a port.
+pub(super) fn mentions_proxy(text: &str) -> bool {
+    #[expect(clippy::expect_used, reason = "the pattern is constant")]
+    static PROXY: LazyLock<Regex> = LazyLock::new(|| {
+        let pattern = r"(?i-u)(https?|socks5h?)://|(\d(\.\d+){3}|\w\.[a-z]{2,}|:[\da-f]+\]):\d\d";
+        Regex::new(pattern).expect("a valid pattern")
+    });
+    PROXY.is_match(text)
+}
+
+/// Parses one proxy in any notation.
+pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
+    let text = unquote(text)?;
+    let prefix = text.split_once("://");
+    let (scheme, rest) = match prefix.filter(|(scheme, _)| !scheme.contains(':')) {
+        Some((scheme, rest)) => (Some(fields::parse_scheme(scheme)?), rest),
+        None => (None, text),
+    };
+    let mut fitting = Vec::new();
+    let mut error = None;
+    for Reading { host, port, login } in readings(rest) {
+        match fields::endpoint(scheme.unwrap_or(default), host, port) {
+            Ok(endpoint) => fitting.push((HostKind::of(&endpoint.host), endpoint, login)),
+            // Another reading would take the login for the address, and publish it.
+            Err(reason) if HostKind::of(host) == HostKind::Address && fitting.is_empty() => {
+                error = Some(reason);
+                break;
+            },
+            Err(reason) => error = error.or(Some(reason)),
+        }
+    }
+    let best = fitting.iter().map(|(kind, ..)| *kind).max();
+    // A URL is a URL, unless it has an IP address as its user name and a mere word as its host.
+    let is_url = matches!(fitting.first(), Some((kind, _, Login::BeforeAt(_)))
+        if scheme.is_some() && (*kind, best) != (HostKind::Word, Some(HostKind::Address)));
+    if is_url {
+        fitting.truncate(1);
+    } else {
+        fitting.retain(|(kind, ..)| Some(*kind) == best);
+    }
+    match &fitting[..] {
+        [] | [(HostKind::Word, ..), ..] if !is_url && has_bare_ipv6(rest) => Err(Unused::Brackets),
+        [] if scheme.is_some() && is_page(rest) => Err(Unused::PageUrl),
+        [] => Err(error.unwrap_or(Unused::Format)),
+        [(HostKind::Word, ..), ..] if scheme.is_none() => Err(Unused::ShortHost),
+        [(_, endpoint, login)] => Ok(ListedEndpoint {
+            endpoint: endpoint.clone(),
+            credentials: login.credentials(scheme.is_some())?,
+        }),
+        _ => Err(Unused::AmbiguousHost),
+    }
+}
+
+fn unquote(text: &str) -> Result<&str, Unused> {
+    for (open, close) in [('"', '"'), ('\'', '\''), ('“', '”')] {
+        if let Some(rest) = text.strip_prefix(open) {
+            let inner = rest.strip_suffix(close).ok_or(Unused::Quotes)?;
+            // CSV and programming languages escape quotes in different ways.
+            let is_plain = !inner.contains(close);
+            return is_plain.then_some(inner).ok_or(Unused::AmbiguousPassword);
+        }
+    }
+    Ok(text)
+}
+
+fn after_login(text: &str) -> &str {
+    text.rsplit('@').next().unwrap_or(text)
+}
+
+fn is_page(text: &str) -> bool {
+    let parts = after_login(text).split_once(['/', '?']);
+    parts.is_some_and(|(host, path)| host.contains('.') && !path.is_empty())
+}
+
+fn has_bare_ipv6(text: &str) -> bool {
+    let address = after_login(text);
+    let mut colons = address.match_indices(':').take(8);
+    colons.any(|(end, _)| address[..end].parse::<Ipv6Addr>().is_ok())
+}
+
+/// One way to split a proxy into its parts.
+struct Reading<'a> {
+    host: &'a str,
+    port: &'a str,
+    login: Login<'a>,
+}
+
+/// `user:password`.
+#[derive(Clone, Copy)]
+enum Login<'a> {
+    None,
+    /// As in a URL.
+    BeforeAt(&'a str),
+    Literal(&'a str),
+}
+
+/// The ways to split a proxy without its scheme. That of a URL is the first.
+fn readings(text: &str) -> Vec<Reading<'_>> {
+    let mut readings = Vec::new();
+    let mut add = |host, port, login| readings.push(Reading { host, port, login });
+    let url = text.strip_suffix('/').unwrap_or(text);
+    // user:password@host:port. Passwords may contain any character, also an unescaped @.
+    if let Some((login, address)) = url.rsplit_once('@')
+        && let Some((host, port)) = address.rsplit_once(':')
+    {
+        add(host, port, Login::BeforeAt(login));
+    }
+    // host:port, host:port:user:password and host:port@user:password
+    let bracket = text
+        .find(']')
+        .filter(|_| text.starts_with('['))
+        .unwrap_or(0);
+    if let Some(colon) = text[bracket..].find(':') {
+        let (host, rest) = (&text[..bracket + colon], &text[bracket + colon + 1..]);
+        match rest.split_once([':', '@']) {
+            None => add(host, rest.strip_suffix('/').unwrap_or(rest), Login::None),
+            Some((port, ":")) => add(host, port, Login::None),
+            Some((port, login)) if login.contains(':') => add(host, port, Login::Literal(login)),
+            Some(_) => {},
+        }
+    }
+    // user:password:host:port
+    if let Some((rest, port)) = text.rsplit_once(':')
+        && let Some(colon) = rest.rfind(if rest.ends_with(']') { ":[" } else { ":" })
+        && rest[..colon].contains(':')
+    {
+        add(&rest[colon + 1..], port, Login::Literal(&rest[..colon]));
+    }
+    readings
+}
+
+impl Login<'_> {
+    fn credentials(self, has_scheme: bool) -> Result<Option<Credentials>, Unused> {
+        let (Self::BeforeAt(login) | Self::Literal(login)) = self else {
+            return Ok(None);
+        };
+        let (username, password) = login.split_once(':').unwrap_or((login, ""));
+        if mentions_proxy(password) {
+            return Err(Unused::Several);
+        }
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy();
+        if matches!(self, Self::BeforeAt(_)) {
+            if has_scheme {
+                return fields::credentials(&decode(username), &decode(password)).map(Some);
+            } else if decode(login) != login {
+                return Err(Unused::AmbiguousPercent);
+            }
+        }
+        // Nothing marks the ends of such a login, so it may have taken in a note or another column.
+        if username.contains([' ', '\t', ',', '|']) || fields::is_protocol(username) {
+            return Err(Unused::NoHeader);
+        }
+        let mut columns = password.split(|c| c == ':' || is_separator(c)).skip(1);
+        if password.contains(char::is_whitespace) || columns.any(fields::is_protocol) {
+            return Err(Unused::AmbiguousPassword);
+        }
+        fields::credentials(username, password).map(Some)
+    }
+}

@@ -1,0 +1,168 @@
+//! Makes a proxy of named values: a row of a table, or an object in JSON. Values with other names are ignored.
+
+use std::net::Ipv6Addr;
+
+use crawl_api::endpoint::Scheme;
+
+use super::fields::{self, HostKind};
+use super::{ListedEndpoint, Parsed, Unused, line};
+
+/// The names of a column, as [`normalize`] writes them. If a record has several, the first counts.
+type Names = &'static [&'static str];
+
+/// Next to a host, `ip` is the exit and not the address to connect to.
+const HOST: Names = &[
+    "host",
+    "hostname",
+    "entrypoint",
+    "endpoint",
+    "gateway",
+    "server",
+    "address",
+    "addr",
+    "hostport",
+    "ipport",
+    "proxy",
+    "proxies",
+    "url",
+    "ip",
+    "ipaddress",
+    "ipv4",
+    "ipv6",
+];
+const PORT: Names = &["port", "portnumber"];
+const HTTP_PORT: Names = &["httpport", "porthttp"];
+const SOCKS_PORT: Names = &["socks5port", "portsocks5", "socksport", "portsocks"];
+const USERNAME: Names = &["username", "user", "login"];
+const PASSWORD: Names = &["password", "pass", "passwd", "pwd", "pw"];
+const LOGIN: Names = &["credentials", "auth", "userpass"];
+const SCHEME: Names = &["scheme", "protocol", "protocols", "proto"];
+/// The protocol for some vendors, and "residential" or "IPv4" for others.
+const TYPE: Names = &["type"];
+
+/// `Proxy Address`, `proxy_address` and `address` are the same name.
+pub(super) fn normalize(name: &str) -> String {
+    let name = name.split('(').next().unwrap_or(name).to_lowercase();
+    let name = name.replace(|c: char| !c.is_alphanumeric(), "");
+    let short = name.strip_prefix("proxy").filter(|rest| !rest.is_empty());
+    short.unwrap_or(&name).to_owned()
+}
+
+pub(super) fn is_host(name: &str) -> bool {
+    HOST.contains(&name)
+}
+
+pub(super) fn is_port(name: &str) -> bool {
+    [PORT, HTTP_PORT, SOCKS_PORT]
+        .iter()
+        .any(|names| names.contains(&name))
+}
+
+/// Pairs of a normalized name and a value.
+pub(super) struct Record<'a>(pub(super) Vec<(&'a str, &'a str)>);
+
+impl Record<'_> {
+    pub(super) fn parse(&self, default: Scheme) -> Parsed {
+        if !self.has(HOST) {
+            return Err(Unused::MissingColumn("host"));
+        }
+        let host = self.get(HOST)?.ok_or(Unused::Host)?;
+        let (scheme, port) = self.port(self.scheme(default)?)?;
+        let is_ipv6 = host.parse::<Ipv6Addr>().is_ok();
+        let is_whole_proxy = host.contains(':') && !is_ipv6 && !host.ends_with(']');
+        let mut listed = if is_whole_proxy {
+            line::parse_proxy(host, scheme)?
+        } else {
+            // Spreadsheets take some IP addresses for numbers, and remove their dots.
+            if HostKind::of(host) == HostKind::Word
+                && !host.contains(|c: char| c.is_alphabetic() || c == ':')
+            {
+                return Err(Unused::Host);
+            }
+            let host = if is_ipv6 { &format!("[{host}]") } else { host };
+            let missing = if self.has(PORT) {
+                Unused::Port
+            } else {
+                Unused::MissingColumn("port")
+            };
+            ListedEndpoint {
+                endpoint: fields::endpoint(scheme, host, port.ok_or(missing)?)?,
+                credentials: None,
+            }
+        };
+        if port.is_some_and(|port| fields::parse_port(port) != Ok(listed.endpoint.port)) {
+            return Err(Unused::Conflict("port"));
+        }
+        if let Some((username, password)) = self.login()? {
+            let credentials = fields::credentials(username, password)?;
+            if *listed
+                .credentials
+                .get_or_insert_with(|| credentials.clone())
+                != credentials
+            {
+                return Err(Unused::Conflict("login"));
+            }
+        }
+        Ok(listed)
+    }
+
+    fn has(&self, names: Names) -> bool {
+        self.0.iter().any(|(name, _)| names.contains(name))
+    }
+
+    /// `None` if the value is empty.
+    fn get(&self, names: Names) -> Result<Option<&str>, Unused> {
+        for wanted in names {
+            let mut found = self.0.iter().filter(|(name, _)| name == wanted);
+            if let Some((_, value)) = found.next() {
+                if found.any(|(_, other)| other != value) {
+                    return Err(Unused::Conflict(wanted));
+                }
+                return Ok(Some(*value).filter(|value| !value.is_empty()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Of several, as in `HTTP/SOCKS5`, the default is preferred.
+    fn scheme(&self, default: Scheme) -> Result<Scheme, Unused> {
+        let is_gap = |c: char| !c.is_alphanumeric();
+        let kind = self.get(TYPE)?;
+        let kind = kind.filter(|kind| kind.split(is_gap).any(fields::is_protocol));
+        let Some(text) = self.get(SCHEME)?.or(kind) else {
+            return Ok(default);
+        };
+        let schemes = text.split(is_gap).flat_map(fields::parse_scheme);
+        schemes
+            .min_by_key(|scheme| *scheme != default)
+            .ok_or(Unused::Scheme)
+    }
+
+    /// Some vendors have a port for each protocol.
+    fn port(&self, wanted: Scheme) -> Result<(Scheme, Option<&str>), Unused> {
+        let ports = [
+            (Scheme::Http, self.get(HTTP_PORT)?),
+            (Scheme::Socks5, self.get(SOCKS_PORT)?),
+            (wanted, self.get(PORT)?),
+        ];
+        let ports = ports.into_iter().filter(|(_, port)| port.is_some());
+        let (scheme, port) = ports
+            .min_by_key(|(scheme, _)| *scheme != wanted)
+            .unwrap_or((wanted, None));
+        // pandas writes 8080.0 if the column has a gap.
+        Ok((
+            scheme,
+            port.map(|port| port.strip_suffix(".0").unwrap_or(port)),
+        ))
+    }
+
+    fn login(&self) -> Result<Option<(&str, &str)>, Unused> {
+        match (self.get(USERNAME)?, self.get(PASSWORD)?) {
+            (None, None) => Ok(self.get(LOGIN)?.and_then(|login| login.split_once(':'))),
+            _ if !self.has(USERNAME) => Err(Unused::MissingColumn("username")),
+            _ if !self.has(PASSWORD) => Err(Unused::MissingColumn("password")),
+            (_, Some(password)) if password.contains(" #") => Err(Unused::AmbiguousPassword),
+            (username, password) => Ok(Some((username.unwrap_or(""), password.unwrap_or("")))),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Splits the rows of CSV and similar tables. A row is one line, so that a stray quote costs one proxy and not
+//! all that follow.
+
+use crawl_api::endpoint::Scheme;
+
+use super::fields::{self, HostKind};
+use super::record::{self, Record};
+use super::{Parsed, Unused, line};
+
+pub(super) const DELIMITERS: [char; 4] = ['\t', ',', ';', '|'];
+
+/// The line with the names of the columns.
+pub(super) struct Header {
+    /// `None` if the header is only a heading, such as `Proxy`.
+    delimiter: Option<char>,
+    names: Vec<String>,
+}
+
+impl Header {
+    /// `None` if the line is not a header.
+    pub(super) fn parse(row: &str) -> Option<Self> {
+        let content = fields::trim(row);
+        // `#` may also be the name of a column with row numbers.
+        let comment = content.strip_prefix(['#', '/']);
+        if comment.is_some_and(|rest| !rest.starts_with(DELIMITERS))
+            || content.contains('@')
+            || line::mentions_proxy(content)
+        {
+            return None;
+        }
+        let mut delimiters = DELIMITERS.into_iter().chain([':', ' ']);
+        let table = delimiters.find_map(|delimiter| {
+            let cells = row
+                .contains(delimiter)
+                .then(|| split(row, delimiter))?
+                .ok()?;
+            let names: Vec<_> = cells.iter().map(|cell| record::normalize(cell)).collect();
+            let has = |test: fn(&str) -> bool| names.iter().any(|name| test(name));
+            // In a row, the user may be called "proxy". In a sentence, any word may occur.
+            let is_header = has(record::is_host)
+                && !has(|name| name.parse::<u64>().is_ok())
+                && (has(record::is_port) || DELIMITERS.contains(&delimiter));
+            is_header.then_some(Self {
+                delimiter: Some(delimiter),
+                names,
+            })
+        });
+        table.or_else(|| {
+            let heading = Self {
+                delimiter: None,
+                names: Vec::new(),
+            };
+            record::is_host(&record::normalize(content)).then_some(heading)
+        })
+    }
+
+    /// `None` if the line is not a row of this table.
+    pub(super) fn read(&self, row: &str, scheme: Scheme) -> Option<Parsed> {
+        let delimiter = self
+            .delimiter
+            .filter(|delimiter| row.contains(*delimiter))?;
+        let parsed = split(row, delimiter).and_then(|cells| {
+            let (found, expected) = (cells.len(), self.names.len());
+            // A delimiter may end each row, or only the header.
+            let mut unpaired = cells
+                .iter()
+                .skip(expected)
+                .chain(self.names.iter().skip(found));
+            if !unpaired.all(String::is_empty) {
+                return Err(Unused::ColumnCount { found, expected });
+            }
+            read_cells(self.names.iter().map(String::as_str), &cells, scheme)
+        });
+        // A URL is valid anywhere in a list, and the colons of an IPv6 address are not delimiters.
+        let is_line = || {
+            (row.contains("://") || row.starts_with('['))
+                && line::parse_proxy(fields::trim(row), scheme).is_ok()
+        };
+        (parsed.is_ok() || !is_line()).then_some(parsed)
+    }
+}
+
+/// Reads the columns host and port, or host, port, user and password. `None` if no column has a host.
+pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
+    let is_host = |cell: &String| {
+        HostKind::of(cell) == HostKind::Address
+            || (HostKind::of(cell) == HostKind::Domain
+                && fields::endpoint(scheme, cell, "1").is_ok())
+    };
+    let is_address = |cell: &String| {
+        line::parse_proxy(cell, scheme).is_ok_and(|listed| listed.credentials.is_none())
+    };
+    let delimiters = DELIMITERS.into_iter().chain([' ']);
+    let mut splits = delimiters.flat_map(|delimiter| split(row, delimiter));
+    let cells = splits.find(|cells| {
+        cells.len() > 1 && cells.iter().any(|cell| is_host(cell) || is_address(cell))
+    })?;
+    let is_usual = matches!(cells.len(), 2 | 4)
+        && is_host(&cells[0])
+        && !cells[1..]
+            .iter()
+            .any(|cell| fields::is_protocol(cell) || HostKind::of(cell) == HostKind::Address);
+    Some(if is_usual {
+        read_cells(["host", "port", "username", "password"], &cells, scheme)
+    } else {
+        Err(Unused::NoHeader)
+    })
+}
+
+fn read_cells<'a>(
+    names: impl IntoIterator<Item = &'a str>,
+    cells: &'a [String],
+    scheme: Scheme,
+) -> Parsed {
+    let values = cells.iter().map(String::as_str);
+    Record(names.into_iter().zip(values).collect()).parse(scheme)
+}
+
+/// Quotes are those of RFC 4180. Spaces around a cell are removed.
+fn split(row: &str, delimiter: char) -> Result<Vec<String>, Unused> {
+    let mut cells = Vec::new();
+    let mut next = Some(row.trim_matches([' ', '\u{feff}']));
+    while let Some(text) = next {
+        let opened = text.trim_start_matches(' ').strip_prefix('"');
+        let quoted = opened.map(split_at_closing_quote).transpose()?;
+        let text = quoted.map_or_else(|| text.trim_start_matches(' '), |(_, rest)| rest);
+        let mut parts = text.splitn(2, delimiter);
+        cells.push(match (quoted, fields::trim(parts.next().unwrap_or(""))) {
+            (None, plain) => plain.to_owned(),
+            (Some((inner, _)), "") => inner.replace("\"\"", "\""),
+            (Some(_), _) => return Err(Unused::Quotes),
+        });
+        next = parts.next();
+    }
+    Ok(cells)
+}
+
+fn split_at_closing_quote(text: &str) -> Result<(&str, &str), Unused> {
+    let mut quotes = text.match_indices('"');
+    while let Some((index, _)) = quotes.next() {
+        let rest = &text[index + 1..];
+        if !rest.starts_with('"') {
+            return Ok((&text[..index], rest));
+        }
+        quotes.next();
+    }
+    Err(Unused::Quotes)
+}

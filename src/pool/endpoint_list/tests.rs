@@ -1,0 +1,239 @@
+use std::path::Path;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+/// The proxies as `URL user password`, then the errors.
+fn read_as(file: impl AsRef<[u8]>, scheme: Scheme) -> Vec<String> {
+    let (endpoints, unused) = parse(file.as_ref(), scheme);
+    let proxies = endpoints.iter().map(|listed| match &listed.credentials {
+        Some(login) => format!("{} {} {}", listed.endpoint, login.username, login.password),
+        None => listed.endpoint.to_string(),
+    });
+    proxies
+        .chain(unused.iter().map(ToString::to_string))
+        .collect()
+}
+
+fn read(file: impl AsRef<[u8]>) -> Vec<String> {
+    read_as(file, Scheme::Http)
+}
+
+#[test]
+fn each_sample_file_has_its_two_proxies() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/pool/endpoint_list/samples");
+    let files = folder.read_dir().unwrap().map(|file| file.unwrap().path());
+    let files: Vec<_> = files.filter(|file| file.extension().is_some()).collect();
+    assert_eq!(files.len(), 15);
+    for file in files {
+        let (scheme, login) = match file.file_stem().unwrap().to_str().unwrap() {
+            "host-port" => ("http", ""),
+            "host-port-user-pass" => ("http", " me p%41ss"),
+            "socks5h" => ("socks5", " me secret"),
+            _ => ("http", " me secret"),
+        };
+        let expected = [1, 2].map(|host| format!("{scheme}://127.8.0.{host}:18128{login}"));
+        assert_eq!(read(std::fs::read(&file).unwrap()), expected, "{file:?}");
+    }
+}
+
+#[test]
+fn all_notations_mean_the_same_proxy() {
+    for host in ["203.0.113.7", "gate.vendor.example", "[2001:db8::7]"] {
+        for file in [
+            "\u{feff}# bought in May\r\n\r\n  HTTP://me:secret@§:80/  \r\n",
+            "me:secret:§:80",
+            "§:80@me:secret",
+            "http://§:80@me:secret",
+            "'§:80:me:secret',",
+            "http://me:secret@§:80;",
+            "§:80:me:secret\t// Berlin",
+            "http://me:secret@§:80 # was me:old@203.0.113.9:80",
+            "Proxy\n§:80:me:secret",
+            "ip:port:login:password\n§:80:me:secret",
+            "ip:port\nhttp://me:secret@§:80",
+            "# host,port\n§:80:me:secret",
+            "sep=;\nOrder 17\n\nPassword;Login;Port;IP Address;\nsecret;me;80;§;\n;;;;",
+            "#\tproxy_address\tport\tuser\tpass\tnote\n1\t§\t80.0\tme\tsecret\t",
+            "IP, Host, Port, User, Pass, Type\n198.51.100.1, §, 80, \"me\", secret, ISP",
+            "Proxy,City\n§:80:me:secret,\"Paris, TX\"",
+            "IP:Port,User:Pass,Protocol\n§:80,me:secret,SOCKS5/HTTP(S)",
+            "| host | port | user | pass |\n|---|---|---|---|\n| § | 80 | me | secret |",
+            "HOST   PORT  USER  PASS\n§  80    me    secret",
+            "// May\n[\n\"§:80:me:secret\"\n]",
+            r#"["§:80:me:secret"]"#,
+            r#"{"ip": "§", "port": "80", "auth": {"user": "me", "pass": "secret"}}"#,
+            r#"{"next": null, "results": [{"proxy_address": "§", "port": 80, "username": "me", "password": "secret"}]}"#,
+        ] {
+            let file = file.replace('§', host);
+            assert_eq!(
+                read(&file),
+                [format!("http://{host}:80 me secret")],
+                "{file}"
+            );
+        }
+    }
+}
+
+#[test]
+fn unusual_logins_and_hosts_are_kept() {
+    for (file, expected) in [
+        (
+            "socks5://me:p%40ss@Gate.example:1080/",
+            "socks5://gate.example:1080 me p@ss",
+        ),
+        (
+            "https://key:@[2001:DB8::7]:443",
+            "https://[2001:db8::7]:443 key ",
+        ),
+        ("http://a:b:c@/d@h:1", "http://h:1 a b:c@/d"),
+        ("http://me:12 #3@h:1", "http://h:1 me 12 #3"),
+        (
+            "http://j.doe:1234@squid:3128",
+            "http://squid:3128 j.doe 1234",
+        ),
+        (
+            "a.example:80:me:wifi;us;;",
+            "http://a.example:80 me wifi;us;;",
+        ),
+        (
+            "a.example:80:me@b.example:p#:@/",
+            "http://a.example:80 me@b.example p#:@/",
+        ),
+        (
+            "203.0.113.7:80:j.doe:1234",
+            "http://203.0.113.7:80 j.doe 1234",
+        ),
+        ("me:1234:a.example:80", "http://a.example:80 me 1234"),
+        ("a.example:80::", "http://a.example:80"),
+        ("a.example 80", "http://a.example:80"),
+        (
+            "a.example,80,proxy,\"a,\"\"b\"",
+            "http://a.example:80 proxy a,\"b",
+        ),
+        ("2001:db8::7\t80\tme\t007", "http://[2001:db8::7]:80 me 007"),
+    ] {
+        assert_eq!(read(file), [expected], "{file}");
+    }
+}
+
+#[test]
+fn the_default_scheme_is_for_proxies_without_one() {
+    let file = "a.example:1\nhttp://a.example:2\nip,http_port,socks5_port\na.example,3,4";
+    let expected = [
+        "socks5://a.example:1",
+        "http://a.example:2",
+        "socks5://a.example:4",
+    ];
+    assert_eq!(read_as(file, Scheme::Socks5), expected);
+}
+
+#[test]
+fn an_invalid_or_ambiguous_line_is_refused_with_its_number_and_cause() {
+    for (file, reason) in [
+        ("ftp://me:pw@h:1", Unused::Scheme),
+        ("http://me:pw@h", Unused::Format),
+        ("http://me:pw@h:0", Unused::Port),
+        ("http://me:pw@h:+1", Unused::Port),
+        ("http://me:pw@h/x:1", Unused::Host),
+        ("http://:pw@h:1", Unused::Username),
+        ("http://m%3Ae:pw@h:1", Unused::Username),
+        ("http://me:pw%0A@h:1", Unused::Characters),
+        ("http://me:pw%E4@h:1", Unused::Characters),
+        ("a.example:80:me", Unused::Format),
+        ("a.example:80-90:me:pw", Unused::Port),
+        ("203.0.113.7:99999:j.doe:1234", Unused::Port),
+        ("http://203.0.113.7:99999:me:1234", Unused::Port),
+        ("Error:403", Unused::ShortHost),
+        ("2001:db8::7:80", Unused::Brackets),
+        ("http://2001:470::7:80", Unused::Brackets),
+        ("a.example:80:j.doe:1234", Unused::AmbiguousHost),
+        ("a.example:80:me:pw Berlin", Unused::AmbiguousPassword),
+        ("a.example:80:me:pw:socks5", Unused::AmbiguousPassword),
+        ("me:p%41ss@a.example:80", Unused::AmbiguousPercent),
+        ("http://me:pw@h:1http://me:pw@h:2", Unused::Several),
+        ("203.0.113.7:80:me:pw203.0.113.8:80:me:pw", Unused::Several),
+        ("a.example:80 or b.example:80", Unused::Several),
+        ("https://a.example/list?key=pw", Unused::PageUrl),
+        ("\"a.example:80", Unused::Quotes),
+        ("a.example,80,socks5,US", Unused::NoHeader),
+        ("a.example:80 US elite", Unused::NoHeader),
+        ("1. me:pw@a.example:80", Unused::NoHeader),
+        (
+            "host,port,user,pass\nh,1,me,p,w",
+            Unused::ColumnCount {
+                found: 5,
+                expected: 4,
+            },
+        ),
+        (
+            "host,port,user,key\nh,1,me,pw",
+            Unused::MissingColumn("password"),
+        ),
+        (
+            "ip,port,user,pass\nh,1,me,pw # Berlin",
+            Unused::AmbiguousPassword,
+        ),
+        ("host,port,port\nh,1,2", Unused::Conflict("port")),
+        ("host,port,type\nh,1,SOCKS4", Unused::Scheme),
+        ("host;port\n203100113107;1", Unused::Host),
+        ("[\n\"a.example:80\",", Unused::Json),
+        (
+            r#"{"next": "?page=2", "results": ["a.example:80"]}"#,
+            Unused::Paginated,
+        ),
+        ("<p>a.example:80</p>", Unused::FileType("HTML or XML")),
+    ] {
+        let number = file.lines().count();
+        assert_eq!(read(file), [format!("line {number}: {reason}")], "{file}");
+    }
+}
+
+#[test]
+fn the_other_lines_are_used() {
+    assert_eq!(
+        read(b"a.example:1:me:M\xe4rz\n\na.example:1\nHTTP://A.example:1"),
+        [
+            "http://a.example:1",
+            &format!("line 1: {}", Unused::Characters),
+            "line 4: it repeats line 3"
+        ]
+    );
+    assert_eq!(
+        read(r#"["a.example:1", {"ip": "a.example"}]"#),
+        [
+            "http://a.example:1",
+            "entry 2: it has no column or field named port"
+        ]
+    );
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn any_password_survives_each_notation(password in "[!-~]{1,16}") {
+        // `me://` is refused as a scheme.
+        prop_assume!(!password.starts_with("//"));
+        for file in [
+            format!("http://me:{}@203.0.113.7:80", password.replace('%', "%25")),
+            format!("203.0.113.7:80:me:{password}"),
+            format!("me:{password}:203.0.113.7:80"),
+            format!("ip,port,user,pass\n203.0.113.7,80,me,\"{}\"", password.replace('"', "\"\"")),
+        ] {
+            prop_assert_eq!(read(&file), [format!("http://203.0.113.7:80 me {password}")], "{}", file);
+        }
+    }
+
+    /// Whatever is in a line, neither an error nor the debug format shows it.
+    #[test]
+    fn no_message_quotes_a_line(text in "(http://)?[a-zä:/@.%,\"\\[ ]{0,12}hunter2[a-z0-9:/@.%,\"\\] #]{0,12}") {
+        let (endpoints, unused) = parse(text.as_bytes(), Scheme::Http);
+        let unused: String = unused.iter().map(ToString::to_string).collect();
+        prop_assert!(!unused.contains("hunter2"), "{unused}");
+        let logins: Vec<_> = endpoints.iter().map(|listed| &listed.credentials).collect();
+        prop_assert!(!format!("{logins:?}").contains("hunter2"), "{logins:?}");
+    }
+}

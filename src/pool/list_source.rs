@@ -1,0 +1,127 @@
+//! What the keys of a pool's Secret mean: the list itself, or where to download it. Pure.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::endpoint::Scheme;
+use crawl_api::pool::ListSecretRef;
+use http::HeaderValue;
+use k8s_openapi::ByteString;
+use url::Url;
+
+use super::endpoint_list;
+use super::list_secrets::Unreadable;
+
+const URL: &str = "list-url";
+const AUTHORIZATION: &str = "authorization";
+const REFRESH: &str = "refresh-seconds";
+const SCHEME: &str = "default-scheme";
+
+const DEFAULT_REFRESH_SECONDS: u64 = 600;
+const REFRESH_SECONDS: RangeInclusive<u64> = 5..=86_400;
+
+pub(super) enum Source<'a> {
+    File(&'a [u8], Scheme),
+    Remote(RemoteList),
+}
+
+/// It has no debug format, because vendors put API keys into the URL.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct RemoteList {
+    pub url: Url,
+    pub authorization: Option<HeaderValue>,
+    pub refresh: Duration,
+    pub scheme: Scheme,
+}
+
+pub(super) fn parse<'a>(
+    ListSecretRef { name, key }: &ListSecretRef,
+    data: &'a BTreeMap<String, ByteString>,
+) -> Result<Source<'a>, Unreadable> {
+    let invalid = |key: &str, problem: &str| Unreadable {
+        reason: c::REASON_LIST_SOURCE_INVALID,
+        message: format!("key {key} of Secret {name} {problem}"),
+    };
+    let text = |key: &str| Some(endpoint_list::decode(&data.get(key)?.0).trim().to_owned());
+    let scheme = text(SCHEME).map_or(Ok(Scheme::Http), |text| endpoint_list::parse_scheme(&text));
+    let scheme = scheme.map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?;
+    let Some(url) = text(URL) else {
+        let file = data.get(key).ok_or_else(|| Unreadable {
+            reason: c::REASON_SECRET_NOT_FOUND,
+            message: format!(
+                "Secret {name} has no key {key}: add it, or {URL} to download the list"
+            ),
+        })?;
+        return Ok(Source::File(&file.0, scheme));
+    };
+    let known = [URL, AUTHORIZATION, REFRESH, SCHEME];
+    if let Some(other) = data.keys().find(|key| !known.contains(&key.as_str())) {
+        let problem =
+            format!("cannot be used with {URL}: only {AUTHORIZATION}, {REFRESH} and {SCHEME} can");
+        return Err(invalid(other, &problem));
+    }
+    let url = Url::parse(&url)
+        .ok()
+        .filter(|parsed| matches!(parsed.scheme(), "http" | "https") && !url.contains('\n'))
+        .ok_or_else(|| invalid(URL, "must be one http:// or https:// URL"))?;
+    let authorization = text(AUTHORIZATION).map(HeaderValue::try_from).transpose();
+    let mut authorization = authorization
+        .map_err(|_| invalid(AUTHORIZATION, "must be one line, such as: Bearer TOKEN"))?;
+    if let Some(value) = &mut authorization {
+        if !url.username().is_empty() {
+            return Err(invalid(
+                AUTHORIZATION,
+                "cannot be used with a URL that has a user name",
+            ));
+        }
+        value.set_sensitive(true);
+    }
+    let seconds = text(REFRESH).map_or(Some(DEFAULT_REFRESH_SECONDS), |text| text.parse().ok());
+    let seconds = seconds
+        .filter(|seconds| REFRESH_SECONDS.contains(seconds))
+        .ok_or_else(|| {
+            let (min, max) = REFRESH_SECONDS.into_inner();
+            invalid(REFRESH, &format!("must be a number from {min} to {max}"))
+        })?;
+    Ok(Source::Remote(RemoteList {
+        url,
+        authorization,
+        refresh: Duration::from_secs(seconds),
+        scheme,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_key_is_named_and_not_quoted() {
+        let secret = ListSecretRef {
+            name: "vendor".into(),
+            key: "proxies".into(),
+        };
+        for (key, value) in [
+            (URL, "vendor.example/hunter2"),
+            (URL, "ftp://vendor.example/hunter2"),
+            (
+                URL,
+                "https://vendor.example/1\nhttps://vendor.example/hunter2",
+            ),
+            (AUTHORIZATION, "Token\nhunter2"),
+            (REFRESH, "10m"),
+            (REFRESH, "0"),
+            (SCHEME, "hunter2"),
+            ("refreshSeconds", "60"),
+            ("proxies", "vendor.example:80:me:hunter2"),
+        ] {
+            let data = [(URL, "https://vendor.example/hunter2\n"), (key, value)];
+            let data = data.map(|(key, value)| (key.to_owned(), ByteString(value.into())));
+            let message = parse(&secret, &data.into()).err().unwrap().message;
+            assert!(message.starts_with(&format!("key {key} of")), "{message}");
+            assert!(!message.contains("hunter2"), "{message}");
+        }
+    }
+}
