@@ -5,33 +5,30 @@
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use runtime_kit::clock::SystemClock;
+use runtime_kit::reloading_file::{RELOAD_INTERVAL, ReloadingFile};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::client::Grpc;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::Options;
+use super::members::{self, Member};
 use super::wire::{
     CompactionRequest, CompactionResponse, RangeRequest, RangeResponse, ResponseHeader,
     StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
-use super::{Options, Tls};
 use crate::store::Error;
 
-/// A connection is closed if a ping gets no response for this long.
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often an open connection is pinged; etcd allows one ping in five seconds.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// HTTP/2 flow control windows of a stream and of a connection, in bytes. The latter is much larger, so that watches
-/// that are not read do not block their connection.
-const WINDOWS: (u32, u32) = (1 << 20, 256 << 20);
 /// Commands that can be queued on a watch.
 const WATCH_COMMANDS: usize = 16;
 
@@ -98,23 +95,18 @@ calls! {
 
 /// Connections to the members of one etcd cluster. They are opened when they are first used.
 pub(super) struct Client {
-    members: Vec<Member>,
+    /// Replaced when the TLS files change. Calls and watches that have begun keep their connections.
+    members: Arc<ReloadingFile<Vec<Member>, Error>>,
+    _reloading: Option<AbortOnDropHandle<()>>,
     /// The member that gets the calls, until it does not respond.
     current: AtomicUsize,
     timeout: Duration,
 }
 
-struct Member {
-    url: String,
-    calls: Channel,
-    /// A separate connection, so that large events do not delay the responses of calls.
-    watches: Channel,
-}
-
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list()
-            .entries(self.members.iter().map(|member| &member.url))
+            .entries(self.members.current().iter().map(|member| &member.url))
             .finish()
     }
 }
@@ -128,47 +120,16 @@ pub(super) struct WatchStream {
 impl Client {
     /// Reads the TLS files and checks the endpoints, without connecting.
     pub(super) fn new(options: &Options) -> Result<Self, Error> {
-        if options.endpoints.is_empty() {
-            return Err(unavailable(
-                "no etcd endpoint is configured; name at least one",
-            ));
-        }
-        let tls = options.tls.as_ref().map(tls_config).transpose()?;
-        let member = |url: &String| {
-            let refused = |source: tonic::transport::Error| Error::Unavailable {
-                message: format!("the etcd endpoint {url:?} is not usable"),
-                source: Some(source.into()),
-            };
-            let scheme = if tls.is_some() { "https" } else { "http" };
-            if url.split_once("://").is_none_or(|(had, _)| had != scheme) {
-                return Err(unavailable(format!(
-                    "the etcd endpoint {url:?} must begin with {scheme}://, since TLS is {}configured",
-                    if tls.is_some() { "" } else { "not " }
-                )));
-            }
-            let mut endpoint = Endpoint::from_shared(url.clone())
-                .map_err(refused)?
-                .connect_timeout(options.timeout)
-                .http2_keep_alive_interval(PING_INTERVAL)
-                .keep_alive_timeout(PING_TIMEOUT)
-                .keep_alive_while_idle(true)
-                .initial_stream_window_size(WINDOWS.0)
-                .initial_connection_window_size(WINDOWS.1);
-            if let Some(tls) = &tls {
-                endpoint = endpoint.tls_config(tls.clone()).map_err(refused)?;
-            }
-            Ok(Member {
-                url: url.clone(),
-                calls: endpoint.connect_lazy(),
-                watches: endpoint.connect_lazy(),
-            })
-        };
+        let files: Vec<_> = options.tls.iter().flat_map(members::tls_files).collect();
+        let owned = options.clone();
+        let members = ReloadingFile::open(files, move || members::connect(&owned))?;
+        let reloading = options.tls.is_some().then(|| {
+            let watch = Arc::clone(&members).watch(RELOAD_INTERVAL, SystemClock::shared());
+            AbortOnDropHandle::new(tokio::spawn(watch))
+        });
         Ok(Self {
-            members: options
-                .endpoints
-                .iter()
-                .map(member)
-                .collect::<Result<_, _>>()?,
+            members,
+            _reloading: reloading,
             current: AtomicUsize::new(0),
             timeout: options.timeout,
         })
@@ -179,9 +140,9 @@ impl Client {
         self.timeout
     }
 
-    fn member(&self) -> (usize, Option<&Member>) {
+    fn member<'a>(&self, members: &'a [Member]) -> (usize, Option<&'a Member>) {
         let index = self.current.load(Ordering::Relaxed);
-        (index, self.members.get(index % self.members.len()))
+        (index, members.get(index % members.len()))
     }
 
     /// Uses the next member from now on, unless another call has already switched to it.
@@ -191,7 +152,8 @@ impl Client {
 
     /// Sends a request and waits for the response.
     pub(super) async fn call<C: Call>(&self, request: C) -> Result<C::Response, Failure> {
-        let tries = self.members.len();
+        let members = self.members.current();
+        let tries = members.len();
         let timeout = if C::IDEMPOTENT {
             self.timeout / u32::try_from(tries).unwrap_or(1)
         } else {
@@ -199,7 +161,7 @@ impl Client {
         };
         let mut last = None;
         for _ in 0..tries {
-            let (index, member) = self.member();
+            let (index, member) = self.member(&members);
             let Some(member) = member else { break };
             let sent = unary(member.calls.clone(), request.clone());
             let status = match tokio::time::timeout(timeout, sent).await {
@@ -225,7 +187,8 @@ impl Client {
 
     /// Opens a stream for one watch and sends its first command. After an error, the next call uses another member.
     pub(super) async fn watch(&self, first: WatchRequest) -> Result<WatchStream, Error> {
-        let (index, member) = self.member();
+        let members = self.members.current();
+        let (index, member) = self.member(&members);
         let Some(member) = member else {
             return Err(unavailable("no etcd endpoint is configured"));
         };
@@ -322,6 +285,15 @@ fn classified(status: Status, url: &str) -> Classified {
     if code == Code::DataLoss {
         return Classified::Permanent(Failure::Other(Error::Corrupt(text.to_owned())));
     }
+    if matches!(code, Code::PermissionDenied | Code::Unauthenticated)
+        || is(Code::InvalidArgument, "user name is empty")
+        || is(Code::FailedPrecondition, "user name not found")
+    {
+        return Classified::Permanent(Failure::Other(unavailable(format!(
+            "etcd at {url} denied access ({text}). The common name of the client certificate must be a user of etcd \
+             with the role root: etcdctl user grant-role NAME root"
+        ))));
+    }
     let unsent = connect_error(&status);
     let message = if unsent {
         format!("no connection to etcd at {url}")
@@ -347,23 +319,4 @@ fn connect_error(status: &Status) -> bool {
         cause = error.source();
     }
     false
-}
-
-fn tls_config(tls: &Tls) -> Result<ClientTlsConfig, Error> {
-    let mut config =
-        ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(&tls.ca_file)?));
-    if let Some((certificate, key)) = &tls.client {
-        config = config.identity(Identity::from_pem(read(certificate)?, read(key)?));
-    }
-    Ok(config)
-}
-
-fn read(path: &PathBuf) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|source| Error::Unavailable {
-        message: format!(
-            "the file {} for TLS to etcd cannot be read",
-            Path::display(path)
-        ),
-        source: Some(source.into()),
-    })
 }

@@ -28,7 +28,7 @@ const MAX_COUNTED: u64 = 200_000;
 /// Number of concurrent puts that raise the revision.
 const COUNTING: usize = 64;
 /// The first version of etcd with reliable progress notifications.
-const OLDEST_ETCD: (u32, u32, u32) = (3, 5, 8);
+const OLDEST_ETCD: (u32, u32, u32) = (3, 5, 13);
 
 impl Shared {
     /// See [`Store::compact`](crate::store::Store::compact).
@@ -149,7 +149,7 @@ impl Shared {
         if version(&status.version).is_some_and(|version| version < OLDEST_ETCD) {
             let (major, minor, patch) = OLDEST_ETCD;
             return Err(unavailable(format!(
-                "etcd is version {}, which may report progress to a watch before it sends the changes; use \
+                "etcd is version {}, whose watches can miss changes or report no progress; use \
                  {major}.{minor}.{patch} or newer",
                 status.version
             )));
@@ -296,7 +296,8 @@ mod tests {
         assert_eq!(version("3.6.8"), Some((3, 6, 8)));
         assert_eq!(version("3.6.0-rc.1"), Some((3, 6, 0)));
         assert_eq!(version("3.6"), None);
-        assert!(version("3.5.10") > Some(OLDEST_ETCD));
+        assert!(version("3.5.13") >= Some(OLDEST_ETCD));
+        assert!(version("3.5.12") < Some(OLDEST_ETCD));
         assert!(version("3.5.7") < Some(OLDEST_ETCD));
     }
 }

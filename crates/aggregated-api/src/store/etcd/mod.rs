@@ -5,7 +5,8 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `client` | connections and calls |
+//! | `members` | connections |
+//! | `client` | calls, with failover |
 //! | `keys` | names of the keys in etcd |
 //! | `key_order` | keeps concurrent transactions on one key in order |
 //! | `watch` | watches |
@@ -16,6 +17,7 @@ mod client;
 mod compaction;
 mod key_order;
 mod keys;
+mod members;
 mod restore_detection;
 mod revision_times;
 mod watch;
@@ -76,7 +78,7 @@ impl Options {
     }
 }
 
-/// PEM files for connections to etcd. Only [`EtcdStore::connect`] reads them.
+/// PEM files for connections to etcd. They are read again when they change.
 #[derive(Clone, Debug)]
 pub struct Tls {
     /// Authorities that sign etcd's certificates.
@@ -85,7 +87,7 @@ pub struct Tls {
     pub client: Option<(PathBuf, PathBuf)>,
 }
 
-/// A [`Store`] in etcd 3.5.8 or newer. Several processes can use the same prefix.
+/// A [`Store`] in etcd 3.5.13 or newer. Several processes can use the same prefix.
 ///
 /// While etcd cannot be reached, calls fail with [`Error::Unavailable`] within twice [`Options::timeout`], and
 /// watches wait. A transaction that fails with this error may still be committed.
@@ -313,7 +315,7 @@ impl EtcdStore {
     /// # Errors
     /// [`Error::Unavailable`] when an endpoint, the prefix or a file is not usable.
     pub fn check(options: &Options) -> Result<(), Error> {
-        Client::new(options)?;
+        members::connect(options)?;
         Keys::new(&options.prefix)?;
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Tests of this backend on a real etcd: the contract, and what is true of etcd only.
 
+mod access;
 mod faults;
 mod large;
 mod network;
