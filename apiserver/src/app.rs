@@ -27,7 +27,7 @@ use crate::controllers::ControllerContext;
 use crate::leader_election::Candidate;
 use crate::lease_api::{LeaseApi, LeaseApiConfig, check};
 use crate::serving_certificate::ManagedCertificate;
-use crate::{replication, storage, watches};
+use crate::{data_format, replication, storage, watches};
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
 const MAX_LIST_WAIT: Duration = Duration::from_secs(3);
@@ -263,7 +263,8 @@ struct Leader {
 impl Leader {
     /// Restores the leases, and starts watches and controllers. `health` gets the readiness checks of the watches.
     async fn start(&self, health: &Health) -> anyhow::Result<()> {
-        // First, because the allocator compares the versions of its keys later.
+        data_format::check_and_record(&*self.store).await?;
+        // Before the restore, because the allocator compares the versions of its keys later.
         let encrypted = self.store.rewrite_stale().await;
         let encrypted = encrypted.context("values cannot be encrypted as configured")?;
         if encrypted > 0 {
@@ -272,7 +273,7 @@ impl Leader {
         let cached = self.cache.wait_until_fresh().await;
         cached.context("the store cannot be read")?;
         let restored = self.context.restore().await;
-        restored.context("leases cannot be restored")?;
+        restored.context("leases cannot be restored (for unreadable data, run the version that wrote it, or restore a backup: see docs/store.md)")?;
         watches::start(&self.tasks, health, &self.client, &self.context);
         self.context.spawn(&self.tasks);
         Ok(())

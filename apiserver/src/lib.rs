@@ -8,6 +8,7 @@ pub mod app;
 pub mod args;
 pub mod cluster;
 pub mod controllers;
+pub mod data_format;
 pub mod demand_metrics;
 pub mod ended_leases;
 pub mod leader_election;

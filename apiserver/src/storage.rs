@@ -89,7 +89,7 @@ async fn connect_etcd(
         match EtcdStore::connect(options.clone()).await {
             Err(error @ Error::Unavailable { .. }) => {
                 let error = runtime_kit::chain(&error).to_string();
-                tracing::warn!(error, "etcd does not answer, trying again");
+                tracing::warn!(error, "etcd cannot be used, trying again");
                 ready.set_unready(error);
                 clock.sleep(ETCD_RETRY_DELAY).await;
             },
@@ -119,10 +119,8 @@ fn open_file(path: &Path, options: Options, ready: &ReadyFlag) -> anyhow::Result
             ));
         },
         OpenProgress::Checking => {
-            tracing::info!(file, megabytes, "checking the store, which was not closed");
-            ready.set_unready(format!(
-                "the store is being checked ({megabytes} MB), since it was not closed"
-            ));
+            tracing::info!(file, megabytes, "checking the store");
+            ready.set_unready(format!("the store is being checked ({megabytes} MB)"));
         },
     };
     let store = RedbStore::open_reporting(path, options, report).with_context(context)?;

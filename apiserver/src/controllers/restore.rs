@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aggregated_api::error::ApiError;
-use aggregated_api::store::Error;
+use aggregated_api::store::{Error, REVISION_SKIP};
 
 use super::ControllerContext;
 use super::resync::{decode_record, is_kept_by_finalizers};
@@ -20,6 +20,13 @@ impl ControllerContext {
     pub async fn restore(&self) -> Result<(), ApiError> {
         self.allocator.start_restore();
         self.restore_bans().await?;
+        // Such a store may have lost grants. Each took a revision, so their tokens are below the present one.
+        if self.store.revision() >= REVISION_SKIP {
+            let floor = self.store.revision().cast_signed();
+            self.allocator.set_token_floor(floor);
+        }
+        // An unreadable endpoint could never be updated, and the drain of its proxy would not end.
+        self.collections.endpoints.try_list()?;
         let records = self.store.list(KEY_PREFIX, None, None, None).await?.records;
         for stored in records {
             let uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
@@ -27,7 +34,7 @@ impl ControllerContext {
             let record = decode_record(&uid, &stored.value)?;
             self.allocator.restore_record(&uid, record, stored.version);
         }
-        let cooldowns = self.collections.cooldowns.list();
+        let cooldowns = self.collections.cooldowns.try_list()?;
         for object in &cooldowns {
             let cooldown = proxycooldowns::fields::cooldown(object, &*self.clock);
             self.allocator.restore_cooldown(cooldown);
@@ -39,7 +46,7 @@ impl ControllerContext {
                 record.map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
             self.allocator.restore_session(record);
         }
-        let mut leases = self.collections.leases.list();
+        let mut leases = self.collections.leases.try_list()?;
         // Waiting leases keep their order.
         leases.sort_by_cached_key(|lease| {
             let metadata = &lease.metadata;

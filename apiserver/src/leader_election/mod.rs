@@ -193,7 +193,11 @@ impl Candidate {
                 // The keys were not read in one transaction, so they may belong to different leaders.
                 leader: epoch
                     .filter(|epoch| epoch.value == heartbeat.value)
-                    .and_then(|epoch| serde_json::from_slice(&epoch.value).ok()),
+                    .and_then(|epoch| {
+                        serde_json::from_slice(&epoch.value)
+                            .inspect_err(|error| tracing::warn!(%error, "{EPOCH} cannot be read"))
+                            .ok()
+                    }),
             }));
         }
         let [epoch_key, heartbeat_key] = [EPOCH, HEARTBEAT].map(Arc::<str>::from);

@@ -125,7 +125,7 @@ impl State {
     ) -> Option<(Slot, RecordWrite)> {
         let proxy = self.proxies.get_mut(id)?;
         let info = proxy.info()?.clone();
-        let token = proxy.next_token();
+        let token = proxy.next_token(self.token_floor);
         self.proxies
             .add_lease(id, lease.target.as_ref(), &lease.key.namespace);
         let session = lease.session.clone();

@@ -59,6 +59,8 @@ pub(crate) struct State {
     now: Duration,
     /// After a start, until all proxies and pools were observed.
     is_restoring: bool,
+    /// All new fencing tokens are higher.
+    token_floor: i64,
     work: ControllerWork,
 }
 

@@ -25,6 +25,10 @@ impl State {
         self.is_restoring = true;
     }
 
+    pub(crate) fn set_token_floor(&mut self, floor: i64) {
+        self.token_floor = floor;
+    }
+
     pub(crate) fn finish_restore(&mut self) {
         self.is_restoring = false;
         self.proxies.set_capacity_freed();

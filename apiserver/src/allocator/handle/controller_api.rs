@@ -118,6 +118,11 @@ impl Allocator {
         self.0.update(State::finish_restore);
     }
 
+    /// Makes all later fencing tokens higher than `floor`, also of proxies whose grants record is lost.
+    pub fn set_token_floor(&self, floor: i64) {
+        self.0.update(|state| state.set_token_floor(floor));
+    }
+
     /// Adds a grants record that was read at start.
     pub fn restore_record(&self, proxy_uid: &Arc<str>, record: GrantsRecord, version: u64) {
         self.0

@@ -81,8 +81,8 @@ impl RecordState {
         changed
     }
 
-    pub(super) fn next_token(&mut self) -> i64 {
-        self.record.last_token += 1;
+    pub(super) fn next_token(&mut self, floor: i64) -> i64 {
+        self.record.last_token = self.record.last_token.max(floor) + 1;
         self.record.last_token
     }
 

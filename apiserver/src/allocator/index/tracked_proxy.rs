@@ -221,8 +221,8 @@ impl TrackedProxy {
         self.record.update(self.info.as_ref())
     }
 
-    pub(crate) fn next_token(&mut self) -> i64 {
-        self.record.next_token()
+    pub(crate) fn next_token(&mut self, floor: i64) -> i64 {
+        self.record.next_token(floor)
     }
 
     pub(crate) fn start_write(&mut self, id: ProxyId, effect: Effect) -> RecordWrite {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use runtime_kit::chain;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
@@ -88,7 +89,9 @@ impl StoreCache {
         loop {
             for record in &listing.records {
                 let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
-                    .map_err(|e| ApiError::internal("the store holds an unreadable object", e))?;
+                    .map_err(|e| {
+                        ApiError::internal("the store holds an unreadable object", chain(&e))
+                    })?;
                 cache.count_stored_bytes(None, Some(&entry));
                 cache.kind(kind_prefix(&record.key)).load(entry);
             }
@@ -114,7 +117,7 @@ impl StoreCache {
                     return;
                 };
                 let result = match batch {
-                    Ok(batch) => cache.apply(&batch).map_err(|e| e.to_string()),
+                    Ok(batch) => cache.apply(&batch).map_err(|e| chain(&e).to_string()),
                     Err(error) => Err(error.to_string()),
                 };
                 if let Err(message) = result {
@@ -128,7 +131,13 @@ impl StoreCache {
                 cache.failure.send_replace(Some(message));
             }
         }));
-        cache.wait_for_revision(target).await?;
+        tokio::select! {
+            biased;
+            cause = cache.wait_for_failure() => {
+                return Err(ApiError::internal("the store cannot be loaded", cause));
+            },
+            reached = cache.wait_for_revision(target) => reached?,
+        }
         Ok(cache)
     }
 
@@ -346,6 +355,17 @@ mod tests {
             changes.mark_unchanged();
             assert_eq!(kind.snapshot().revision, store.revision());
         }
+    }
+
+    #[tokio::test]
+    async fn the_start_names_an_object_that_is_not_json() {
+        let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
+        for key in [FIRST_KEY, "/registry/g/ks/broken"] {
+            let put = Op::Put(key.into(), r#"{"metadata":{"#.into());
+            store.txn(Vec::new(), vec![put]).await.unwrap();
+        }
+        let error = StoreCache::start(store).await.err().unwrap().to_string();
+        assert!(error.contains("/registry/g/ks/broken"), "{error}");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use runtime_kit::clock::Clock;
 
 use super::cache::StoreCache;
-use super::entry::encode;
+use super::entry::{Entry, encode};
 use super::kind_cache::{KindCache, ObjectCounts};
 use super::strategy::{Object, TxnExtras};
 use super::version::Versions;
@@ -85,11 +85,12 @@ impl<T: Object> Collection<T> {
         &self.info.resource
     }
 
-    /// An object from the cache, which may be slightly older than the store.
+    /// An object from the cache, which may be slightly older than the store. One that cannot be decoded is logged
+    /// and not returned; [`Self::get_latest`] returns the error.
     pub fn get(&self, namespace: &str, name: &str) -> Option<T> {
         self.kind
             .get(&self.info.key(namespace, name))
-            .and_then(|entry| self.versions.decode(&entry).ok())
+            .and_then(|entry| self.decode_or_log(&entry))
     }
 
     /// An object, with every write that was acknowledged before this call.
@@ -105,13 +106,32 @@ impl<T: Object> Collection<T> {
     }
 
     /// All objects from the cache.
+    ///
+    /// # Errors
+    /// An object cannot be decoded. The error has its key.
+    pub fn try_list(&self) -> Result<Vec<T>, ApiError> {
+        let objects = self.kind.snapshot().objects;
+        objects
+            .values()
+            .map(|entry| self.versions.decode(entry))
+            .collect()
+    }
+
+    /// As [`Self::try_list`], but objects that cannot be decoded are logged and left out.
     pub fn list(&self) -> Vec<T> {
         self.kind
             .snapshot()
             .objects
             .values()
-            .filter_map(|entry| self.versions.decode(entry).ok())
+            .filter_map(|entry| self.decode_or_log(entry))
             .collect()
+    }
+
+    fn decode_or_log(&self, entry: &Entry) -> Option<T> {
+        let decoded = self.versions.decode(entry);
+        decoded
+            .inspect_err(|error| tracing::error!(%error, "a stored object is left out"))
+            .ok()
     }
 
     /// Creates an object, without strategy and admission. Sets its uid, creation time and generation.

@@ -183,7 +183,13 @@ impl Entry {
 
     /// Parses the whole object, for tables and patches.
     pub(crate) fn value(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_default()
+        serde_json::from_slice(&self.body)
+            .inspect_err(|error| self.log_unreadable(error))
+            .unwrap_or_default()
+    }
+
+    fn log_unreadable(&self, error: &serde_json::Error) {
+        tracing::error!(key = %self.key, %error, "a stored object cannot be read");
     }
 
     /// The object as `PartialObjectMetadata` in JSON. Only the first call encodes it.
@@ -210,6 +216,7 @@ impl Entry {
                     })
                 })
                 .map(Bytes::from)
+                .inspect_err(|error| self.log_unreadable(error))
                 .unwrap_or_default()
         })
     }

@@ -137,7 +137,8 @@ impl<T: Object> Versions<T> {
         {
             return Ok(version);
         }
-        let stored: Stored<'_> = serde_json::from_slice(&entry.body).map_err(unreadable)?;
+        let stored: Stored<'_> =
+            serde_json::from_slice(&entry.body).map_err(|error| unreadable(entry, &error))?;
         let version = self
             .all()
             .find(|v| v.info.api_version == stored.api_version);
@@ -153,7 +154,7 @@ impl<T: Object> Versions<T> {
     /// Decodes an object.
     pub(crate) fn decode(&self, entry: &Entry) -> Result<T, ApiError> {
         let stored_version = self.stored_version(entry)?;
-        (stored_version.decode)(&entry.body).map_err(unreadable)
+        (stored_version.decode)(&entry.body).map_err(|error| unreadable(entry, &error))
     }
 
     /// Converts an object to the version `to`.
@@ -193,6 +194,9 @@ struct Stored<'a> {
     api_version: Cow<'a, str>,
 }
 
-fn unreadable(error: serde_json::Error) -> ApiError {
-    ApiError::internal("a stored object cannot be read", error)
+fn unreadable(entry: &Entry, error: &serde_json::Error) -> ApiError {
+    ApiError::internal(
+        "a stored object cannot be read",
+        format!("{}: {error}", entry.key),
+    )
 }

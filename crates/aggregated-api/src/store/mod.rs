@@ -30,6 +30,10 @@ pub const INTERNAL_PREFIX: &str = "/internal/";
 /// Number of a committed transaction. 0 means that there is none.
 pub type Revision = u64;
 
+/// A store that may have lost writes continues at least this many revisions later, so that it uses none twice. The
+/// embedded store does so by itself. For etcd, it is the `--bump-revision` of a restore.
+pub const REVISION_SKIP: Revision = 1_000_000_000;
+
 /// One key with its value at some revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {

@@ -19,8 +19,6 @@ use ::redb::{BackendError, StorageBackend};
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-use super::journal::Journal;
-
 /// Blocks are allocated in units of this many bytes.
 pub(super) const ALLOCATION_UNIT: u64 = 1 << 20;
 
@@ -28,11 +26,19 @@ pub(super) const ALLOCATION_UNIT: u64 = 1 << 20;
 const CAPACITY_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Suffixes of the other files of a database.
-const RESERVE: &str = ".reserve";
-const JOURNAL: &str = ".journal";
+pub(super) const RESERVE: &str = ".reserve";
+pub(super) const JOURNAL: &str = ".journal";
 
 /// A disk with one database, which can be opened again after an error.
 pub(super) trait Disk: Debug + Send + Sync {
+    /// The name of the file with this suffix, for messages.
+    fn file_name(&self, suffix: &str) -> String {
+        format!("database{suffix}")
+    }
+
+    /// Whether the file with this suffix exists.
+    fn has_file(&self, suffix: &str) -> bool;
+
     /// Opens the database file, or creates it.
     fn backend(&self) -> io::Result<Box<dyn StorageBackend>>;
 
@@ -73,6 +79,22 @@ impl FileDisk {
         open_file(&self.path)
     }
 
+    /// Without this, a new file may be gone after a loss of power, even if it was synced.
+    fn sync_folder(&self) -> io::Result<()> {
+        match File::open(self.path.with_file_name("."))?.sync_all() {
+            // Some network file systems cannot sync folders.
+            Err(err)
+                if matches!(
+                    err.kind(),
+                    io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+                ) =>
+            {
+                Ok(())
+            },
+            other => other,
+        }
+    }
+
     /// Another file of the database.
     fn path_with(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
@@ -103,12 +125,25 @@ fn remove_file(path: &Path) -> io::Result<()> {
 }
 
 impl Disk for FileDisk {
+    fn file_name(&self, suffix: &str) -> String {
+        self.path_with(suffix).display().to_string()
+    }
+
+    fn has_file(&self, suffix: &str) -> bool {
+        // After an error, opening the file reports it.
+        self.path_with(suffix).try_exists().unwrap_or(true)
+    }
+
     fn backend(&self) -> io::Result<Box<dyn StorageBackend>> {
-        backend(self.file()?)
+        let file = self.file()?;
+        self.sync_folder()?;
+        backend(file)
     }
 
     fn journal(&self) -> io::Result<Option<Box<dyn StorageBackend>>> {
-        backend(open_file(&self.path_with(JOURNAL))?).map(Some)
+        let file = open_file(&self.path_with(JOURNAL))?;
+        self.sync_folder()?;
+        backend(file).map(Some)
     }
 
     fn remove_journal(&self) -> io::Result<()> {
@@ -195,6 +230,10 @@ pub(super) struct MemoryDisk {
 }
 
 impl Disk for MemoryDisk {
+    fn has_file(&self, _suffix: &str) -> bool {
+        false
+    }
+
     fn backend(&self) -> io::Result<Box<dyn StorageBackend>> {
         Ok(Box::new(MemoryBackend(Arc::clone(&self.bytes))))
     }
@@ -349,9 +388,17 @@ impl DiskSpace {
         })
     }
 
-    /// Opens the journal.
-    pub(super) fn journal(&self) -> io::Result<Option<Journal>> {
-        self.disk.journal()?.map(Journal::open).transpose()
+    pub(super) fn file_name(&self, suffix: &str) -> String {
+        self.disk.file_name(suffix)
+    }
+
+    pub(super) fn has_file(&self, suffix: &str) -> bool {
+        self.disk.has_file(suffix)
+    }
+
+    /// Opens the journal file, or creates it.
+    pub(super) fn journal(&self) -> io::Result<Option<Box<dyn StorageBackend>>> {
+        self.disk.journal()
     }
 
     /// Deletes the journal, because the database has all transactions.

@@ -7,7 +7,8 @@
 //! | `history` | reads, at any revision that is kept |
 //! | `watch` | watches, which share the events of the latest commits |
 //! | `tables` | the format of the database |
-//! | `opening`, `overlay` | opening a file, and checking it after a crash |
+//! | `opening`, `overlay` | opening a file, and checking it |
+//! | `recovery` | replaying the journal, and what happens if it is damaged |
 //! | `disk_reserve` | space for deletions on a full disk |
 
 mod disk_reserve;
@@ -15,6 +16,7 @@ mod history;
 mod journal;
 mod opening;
 mod overlay;
+mod recovery;
 mod tables;
 mod watch;
 mod writer;
@@ -37,6 +39,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::disk_reserve::{Disk, DiskSpace, FileDisk, MemoryDisk};
 pub use self::opening::OpenProgress;
+use self::recovery::Recovery;
 use self::tables::{closed, unavailable};
 use self::watch::Window;
 use self::writer::{Command, Submission};
@@ -176,10 +179,11 @@ impl Shared {
 impl RedbStore {
     /// Opens the database in a file, or creates it. The folder must exist. Blocks the thread.
     ///
-    /// After a crash the whole file is read and checked. Damage in a file that was closed may be found only later.
+    /// The whole file is read and checked. If the last writes may be lost, for example because the journal is missing
+    /// after a crash, the store logs a warning and [skips revisions](super::REVISION_SKIP).
     ///
     /// # Errors
-    /// [`Error::Corrupt`] when the file is damaged or not a database of this store; it is not changed then.
+    /// [`Error::Corrupt`] when the file or its journal is damaged, or not of this store; neither is changed then.
     /// [`Error::Unavailable`] when another process has it open, or a newer version has written it.
     pub fn open(path: impl Into<PathBuf>, options: Options) -> Result<Self, Error> {
         Self::open_reporting(path, options, |_| ())
@@ -198,10 +202,11 @@ impl RedbStore {
         let disk = Arc::new(FileDisk::new(path.clone()));
         let space = Arc::new(DiskSpace::new(disk, options.reserve_bytes));
         let report: opening::Report = Arc::new(report);
-        let database = opening::wait_for_lock(&path, options.lock_wait, &report, || {
-            opening::open(&space, options.cache_bytes, &report)
-        })?;
-        Self::start(space, database, options)
+        let (database, recovery) =
+            opening::wait_for_lock(&path, options.lock_wait, &report, || {
+                opening::open(&space, options.cache_bytes, &report)
+            })?;
+        Self::start(space, database, recovery, options)
     }
 
     /// A store in memory.
@@ -216,11 +221,16 @@ impl RedbStore {
     fn on(disk: Arc<dyn Disk>, options: Options) -> Result<Self, Error> {
         let silent: opening::Report = Arc::new(|_| ());
         let space = Arc::new(DiskSpace::new(disk, options.reserve_bytes));
-        let database = opening::open(&space, options.cache_bytes, &silent)?;
-        Self::start(space, database, options)
+        let (database, recovery) = opening::open(&space, options.cache_bytes, &silent)?;
+        Self::start(space, database, recovery, options)
     }
 
-    fn start(space: Arc<DiskSpace>, database: Database, options: Options) -> Result<Self, Error> {
+    fn start(
+        space: Arc<DiskSpace>,
+        database: Database,
+        recovery: Recovery,
+        options: Options,
+    ) -> Result<Self, Error> {
         let Options {
             cache_bytes,
             window_bytes,
@@ -228,8 +238,8 @@ impl RedbStore {
             reserve_bytes: _,
             lock_wait: _,
         } = options;
-        let mut journal = opening::open_journal(&space)?;
-        let database = opening::apply_journal(&space, database, journal.as_mut(), cache_bytes)?;
+        let reopen = || opening::open_database(&space, cache_bytes);
+        let (database, journal) = recovery.run(&space, database, reopen)?;
         let revisions = history::revision_range(&database)?;
         let (commands, queue) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {

@@ -1,4 +1,4 @@
-//! Opens a database: waits for its lock, checks the file after a crash, and creates the tables of a new one.
+//! Opens a database: waits for its lock, checks the file, and creates the tables of a new one.
 
 use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use ::redb::{Database, ReadableDatabase, StorageBackend};
 
-use super::disk_reserve::{DiskSpace, PreallocatingBackend};
-use super::journal::Journal;
+use super::disk_reserve::{DiskSpace, JOURNAL, PreallocatingBackend, RESERVE};
 use super::overlay::Overlay;
+use super::recovery::Recovery;
 use super::tables::{
     CURRENT, FORMAT, LOG, META, META_FORMAT, UNDO, closed, failure, io_failure, unavailable,
 };
-use super::writer;
 use crate::store::Error;
 
 /// Interval at which the lock is tried.
@@ -25,19 +24,19 @@ const LOCK_RETRY: Duration = Duration::from_millis(100);
 pub enum OpenProgress {
     /// Another process has the file open.
     WaitingForLock,
-    /// The last process did not close the file, so all of it is read and checked.
+    /// All of the file is read and checked.
     Checking,
 }
 
 pub(super) type Report = Arc<dyn Fn(OpenProgress) + Send + Sync>;
 
 /// Calls `open` until no other process has the file open, at most for the time `wait`.
-pub(super) fn wait_for_lock(
+pub(super) fn wait_for_lock<T>(
     path: &Path,
     wait: Duration,
     report: &Report,
-    open: impl Fn() -> Result<Database, Error>,
-) -> Result<Database, Error> {
+    open: impl Fn() -> Result<T, Error>,
+) -> Result<T, Error> {
     let mut waited = Duration::ZERO;
     loop {
         let source = match open() {
@@ -77,29 +76,64 @@ pub(super) fn open(
     space: &Arc<DiskSpace>,
     cache_bytes: usize,
     report: &Report,
-) -> Result<Database, Error> {
+) -> Result<(Database, Recovery), Error> {
     let cannot_open = |err| unavailable("its file cannot be opened", err);
+    let existed = space.has_file("");
     let backend = space.open().map_err(cannot_open)?;
     if backend.len().map_err(cannot_open)? > 0 {
-        open_checked(space, backend, cache_bytes, report)
-    } else {
-        create_database(space, cache_bytes)
+        return open_checked(space, backend, cache_bytes, report);
     }
+    let recovery = plan_new(space, existed)?;
+    let database = open_database(space, cache_bytes)?;
+    space.try_recover();
+    Ok((database, recovery))
 }
 
-/// Opens an existing file. A damaged file is not changed. If the last process did not close the file, redb checks every
-/// page.
+/// Checks that a database without tables is really new. The other files are created after the tables.
+fn plan_new(space: &DiskSpace, existed: bool) -> Result<Recovery, Error> {
+    if space.has_file(JOURNAL) || space.has_file(RESERVE) {
+        return Err(damaged(
+            space,
+            "it is missing or empty, but the files beside it show that it was in use",
+        ));
+    }
+    let mut recovery = Recovery::default();
+    recovery.possible_loss = existed.then(|| format!("{} is empty", space.file_name("")));
+    Ok(recovery)
+}
+
+fn damaged(space: &DiskSpace, cause: &str) -> Error {
+    Error::Corrupt(format!(
+        "{}: {cause}. Restore it from a backup. Or, to start with an empty store, run `truncate -s 0` on it, and delete \
+         the files with the suffixes {JOURNAL} and {RESERVE}",
+        space.file_name("")
+    ))
+}
+
+/// Whether the last process closed the file. redb has this flag in its header, but no function that returns it.
+fn was_closed(overlay: &Overlay) -> Result<bool, Error> {
+    const FLAGS_OFFSET: u64 = 9;
+    const RECOVERY_REQUIRED: u8 = 2;
+    let mut flags = [0];
+    overlay
+        .read_original(FLAGS_OFFSET, &mut flags)
+        .map_err(io_failure)?;
+    Ok(flags[0] & RECOVERY_REQUIRED == 0)
+}
+
+/// Opens an existing file, and checks every page and the journal. If one is damaged, no file is changed.
 fn open_checked(
     space: &Arc<DiskSpace>,
     backend: PreallocatingBackend,
     cache_bytes: usize,
     report: &Report,
-) -> Result<Database, Error> {
+) -> Result<(Database, Recovery), Error> {
     let overlay = Overlay::new(Box::new(backend)).map_err(io_failure)?;
     let (backend, report, reported) = (overlay.clone(), Arc::clone(report), Cell::new(false));
     let opening = move || {
         let database = Database::builder()
             .set_cache_size(cache_bytes)
+            .set_check_integrity_on_open(true)
             .set_repair_callback(move |_| {
                 if !reported.replace(true) {
                     report(OpenProgress::Checking);
@@ -111,8 +145,20 @@ fn open_checked(
         Ok((database, new))
     };
     // redb can panic on damaged files.
-    let (database, new) = std::panic::catch_unwind(AssertUnwindSafe(opening))
-        .unwrap_or_else(|_| Err(Error::Corrupt("its pages contradict each other".to_owned())))?;
+    let opened = std::panic::catch_unwind(AssertUnwindSafe(opening))
+        .unwrap_or_else(|_| Err(Error::Corrupt("its pages contradict each other".to_owned())));
+    let (database, new) = match opened {
+        Err(Error::Corrupt(cause)) => return Err(damaged(space, &cause)),
+        other => other?,
+    };
+    if new {
+        let recovery = plan_new(space, true)?;
+        overlay.write_back().map_err(io_failure)?;
+        make_tables(&database)?;
+        space.try_recover();
+        return Ok((database, recovery));
+    }
+    let recovery = Recovery::plan(space, &database, was_closed(&overlay)?)?;
     space.try_recover();
     match overlay.write_back().map_err(io_failure) {
         Err(Error::NoSpace) => {
@@ -121,21 +167,7 @@ fn open_checked(
         },
         other => other?,
     }
-    if new {
-        make_tables(&database)?;
-    }
-    Ok(database)
-}
-
-fn create_database(space: &Arc<DiskSpace>, cache_bytes: usize) -> Result<Database, Error> {
-    space.try_recover();
-    match open_database(space, cache_bytes) {
-        Err(Error::NoSpace) => {
-            space.set_full().map_err(io_failure)?;
-            open_database(space, cache_bytes)
-        },
-        other => other,
-    }
+    Ok((database, recovery))
 }
 
 /// Opens the database on a disk, and creates its tables if they are missing.
@@ -149,41 +181,6 @@ pub(super) fn open_database(space: &Arc<DiskSpace>, cache_bytes: usize) -> Resul
         make_tables(&database)?;
     }
     Ok(database)
-}
-
-/// Opens the journal. On a full disk there is none, and every transaction is committed to the database.
-pub(super) fn open_journal(space: &DiskSpace) -> Result<Option<Journal>, Error> {
-    match space.journal().map_err(io_failure) {
-        Err(Error::NoSpace) => {
-            tracing::warn!(
-                "the disk has no space for the store's journal: writes are slower until the server restarts"
-            );
-            Ok(None)
-        },
-        other => other,
-    }
-}
-
-/// Applies the transactions that a crashed process had only in the journal.
-pub(super) fn apply_journal(
-    space: &Arc<DiskSpace>,
-    database: Database,
-    journal: Option<&mut Journal>,
-    cache_bytes: usize,
-) -> Result<Database, Error> {
-    let Some(journal) = journal else {
-        return Ok(database);
-    };
-    match writer::recover(&database, journal) {
-        Err(Error::NoSpace) => {
-            drop(database);
-            space.set_full().map_err(io_failure)?;
-            let database = open_database(space, cache_bytes)?;
-            writer::recover(&database, journal)?;
-            Ok(database)
-        },
-        other => other.map(|()| database),
-    }
 }
 
 fn make_tables(database: &Database) -> Result<(), Error> {
@@ -219,7 +216,7 @@ fn is_new(database: &Database) -> Result<bool, Error> {
              that wrote it, or a newer one"
         )));
     }
-    if format < FORMAT {
+    if format == 0 {
         return Err(Error::Corrupt("it has no format number".to_owned()));
     }
     read.open_table(CURRENT).map_err(failure)?;

@@ -1,4 +1,4 @@
-//! Keeps a damaged file unchanged. redb repairs and checks a database after a crash. An [`Overlay`] keeps these writes in
+//! Keeps a damaged file unchanged. redb repairs and checks a database that it opens. An [`Overlay`] keeps these writes in
 //! memory until the check has succeeded.
 
 use std::collections::BTreeMap;
@@ -47,6 +47,11 @@ impl Overlay {
             written,
             written_back: AtomicBool::new(false),
         })))
+    }
+
+    /// Reads `inner`, without the changes.
+    pub(super) fn read_original(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.inner.read(offset, out)
     }
 
     /// Writes all changes to `inner`. Later calls go to `inner` directly. Can be called again after an error. The

@@ -30,9 +30,16 @@ pub(super) const META_FORMAT: &str = "format";
 pub(super) const META_REVISION: &str = "revision";
 /// In `meta`: the history is compacted up to and including this revision.
 pub(super) const META_COMPACTED: &str = "compacted";
+/// In `meta`: the ID of the journal that may have later transactions.
+pub(super) const META_JOURNAL: &str = "journal";
 
-/// The layout this version writes.
-pub(super) const FORMAT: u64 = 1;
+/// The format of an open database and its journal. Raise it with every change that the last release would misread.
+///
+/// 1. The tables above. A journal has no format number, and the database does not name it.
+/// 2. The database names its journal, in which each block has a checksum.
+pub(super) const FORMAT: u64 = 2;
+/// The format of a closed database. It has no journal, so versions that know only format 1 can open it.
+pub(super) const CLOSED_FORMAT: u64 = 1;
 
 /// Bytes before the value: create revision, revision, version.
 const HEADER: usize = 24;

@@ -18,7 +18,9 @@ use super::Shared;
 use super::history::revision_range;
 use super::journal::{Entry, Journal};
 use super::opening::open_database;
-use super::tables::{META, META_REVISION, failure, io_failure};
+use super::tables::{
+    CLOSED_FORMAT, META, META_FORMAT, META_JOURNAL, META_REVISION, failure, io_failure,
+};
 use super::watch::Commit;
 use crate::store::{Compare, Error, Event, Op, Outcome, Revision, RevisionTime};
 
@@ -202,10 +204,20 @@ impl Writer {
         self.checkpoint_or_fail();
         if !self.shared.is_closed()
             && self.shared.is_database_current()
-            && let Err(error) = self.shared.space.remove_journal()
+            && let Err(error) = self.remove_journal()
         {
             tracing::warn!(%error, "the journal of the store cannot be deleted");
         }
+    }
+
+    fn remove_journal(&self) -> Result<(), Error> {
+        let write = self.begin()?.write;
+        let mut meta = write.open_table(META).map_err(failure)?;
+        meta.remove(META_JOURNAL).map_err(failure)?;
+        meta.insert(META_FORMAT, CLOSED_FORMAT).map_err(failure)?;
+        drop(meta);
+        write.commit().map_err(failure)?;
+        self.shared.space.remove_journal().map_err(io_failure)
     }
 
     fn checkpoint_or_fail(&mut self) {
@@ -315,7 +327,16 @@ impl Writer {
         if has_journal && self.write_journal(&uncommitted) {
             self.uncommitted = Some(uncommitted);
         } else {
+            // redb drops a damaged last commit unless it had two phases. Only a journal would show the loss.
+            uncommitted
+                .write
+                .set_two_phase_commit(self.journal.is_none());
             self.commit(uncommitted.write, revision)?;
+            if let Some(journal) = &self.journal
+                && let Err(error) = journal.record_commit(revision)
+            {
+                tracing::warn!(%error, "the journal of the store cannot be written");
+            }
         }
         let commit = Commit {
             last: revision,
@@ -428,20 +449,30 @@ impl Writer {
 }
 
 /// Commits to a database what it lacks from the journal.
-pub(super) fn recover(database: &Database, journal: &mut Journal) -> Result<(), Error> {
+fn recover(database: &Database, journal: &mut Journal) -> Result<(), Error> {
     let mut revision = revision_range(database)?.revision;
-    let transactions = journal.read(revision)?;
+    let transactions = journal.read(revision)?.transactions;
     if !transactions.is_empty() {
         let write = database.begin_write().map_err(failure)?;
-        let mut buffers = Buffers::default();
-        let mut tables = Tables::open(&write, &mut buffers)?;
-        for ops in &transactions {
-            tables.apply(&[], ops, &mut revision, &mut Vec::new())?;
-        }
-        drop(tables);
+        replay(&write, &transactions, &mut revision)?;
         commit(write, revision)?;
     }
-    journal.invalidate().map_err(io_failure)
+    journal.reset();
+    Ok(())
+}
+
+/// Applies transactions of the journal, and counts them in `revision`.
+pub(super) fn replay(
+    write: &WriteTransaction,
+    transactions: &[Vec<Op>],
+    revision: &mut Revision,
+) -> Result<(), Error> {
+    let mut buffers = Buffers::default();
+    let mut tables = Tables::open(write, &mut buffers)?;
+    for ops in transactions {
+        tables.apply(&[], ops, revision, &mut Vec::new())?;
+    }
+    Ok(())
 }
 
 /// Syncs all changes to the disk.

@@ -109,10 +109,25 @@ fn a_file_of_a_newer_version_is_refused_and_not_changed() {
     let err = open(&path).unwrap_err();
     assert!(
         err.to_string()
-            .contains("has format 2, this version reads up to 1"),
+            .contains("has format 3, this version reads up to 2"),
         "{err}"
     );
     assert!(std::fs::read(&path).unwrap() == bytes);
+}
+
+/// Version 0.1.0 opens format 1 and refuses higher ones. It cannot read the journal.
+#[tokio::test]
+async fn only_a_closed_file_has_format_1() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("db");
+    drop(open(&path).unwrap());
+    let (unclosed, closed) = filled(&path).await;
+    for (bytes, format) in [(unclosed, 2), (closed, 1)] {
+        std::fs::write(&path, bytes).unwrap();
+        let database = Database::open(&path).unwrap();
+        let meta = database.begin_read().unwrap().open_table(META).unwrap();
+        assert_eq!(meta.get(META_FORMAT).unwrap().unwrap().value(), format);
+    }
 }
 
 #[test]
@@ -199,5 +214,5 @@ async fn a_damaged_file_is_refused_and_not_changed() {
     let store = open(&path).unwrap();
     let compare = Compare::Version(Arc::from("/k/0"), 1);
     let outcome = store.txn(vec![compare], Vec::new()).await.unwrap();
-    assert_eq!(outcome, Outcome::Committed(200));
+    assert_eq!(outcome, Outcome::Committed(store.revision()));
 }

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use rand::RngExt;
 
-use super::super::disk_reserve::Disk;
+use super::super::disk_reserve::{Disk, JOURNAL};
 use super::{Options, RedbStore};
 use crate::store::{Compare, Error, Op, Outcome, Revision, Store};
 
@@ -133,6 +133,9 @@ impl FaultyFile {
 }
 
 impl Disk for FaultyDisk {
+    fn has_file(&self, suffix: &str) -> bool {
+        suffix == JOURNAL && self.journal.len().unwrap() > 0
+    }
     fn backend(&self) -> io::Result<Box<dyn StorageBackend>> {
         Ok(Box::new(self.database.clone()))
     }

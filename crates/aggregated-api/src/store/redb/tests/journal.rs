@@ -10,15 +10,8 @@ use super::super::disk_reserve::MemoryBackend;
 use super::super::journal::{Entry, Journal};
 use crate::store::{Error, Op, Revision};
 
-/// Opens a journal as after a crash.
-fn open(file: &Arc<InMemoryBackend>) -> Journal {
-    Journal::open(Box::new(MemoryBackend(Arc::clone(file)))).unwrap()
-}
-
 fn new(file: &Arc<InMemoryBackend>) -> Journal {
-    let mut journal = open(file);
-    journal.invalidate().unwrap();
-    journal
+    Journal::create(Box::new(MemoryBackend(Arc::clone(file))), 0).unwrap()
 }
 
 fn put(key: &str) -> Vec<Op> {
@@ -41,20 +34,17 @@ fn all_transactions_after_the_last_commit_are_read() {
     append(&mut journal, 0, &[put("a"), delete_and_put.clone()]);
     append(&mut journal, 2, &[put("c")]);
     assert_eq!(
-        open(&file).read(0).unwrap(),
+        journal.read(0).unwrap().transactions,
         [put("a"), delete_and_put, put("c")]
     );
 
     // The database has the first three, and the second entry is still in the file.
     journal.reset();
     append(&mut journal, 3, &[put("d")]);
-    assert_eq!(open(&file).read(3).unwrap(), [put("d")]);
-    assert_eq!(open(&file).read(4).unwrap(), Vec::<Vec<Op>>::new());
+    assert_eq!(journal.read(3).unwrap().transactions, [put("d")]);
+    assert_eq!(journal.read(4).unwrap().transactions, Vec::<Vec<Op>>::new());
     // The database has lost the commit before the entry.
-    assert!(matches!(open(&file).read(2), Err(Error::Corrupt(_))));
-
-    journal.invalidate().unwrap();
-    assert_eq!(open(&file).read(3).unwrap(), Vec::<Vec<Op>>::new());
+    assert!(matches!(journal.read(2), Err(Error::Corrupt(_))));
 }
 
 #[test]
@@ -67,18 +57,21 @@ fn an_incomplete_entry_ends_the_journal() {
     assert_eq!(file.len().unwrap(), end, "the file does not grow");
     // The second entry begins after the header and two blocks.
     file.write(3 * 4096 + 4000, &[0]).unwrap();
-    assert_eq!(open(&file).read(0).unwrap(), [put("a")]);
+    assert_eq!(journal.read(0).unwrap().transactions, [put("a")]);
 }
 
 #[test]
-fn a_value_that_looks_like_an_entry_is_not_read() {
-    let (file, other) = (Arc::default(), Arc::default());
-    let mut forged = vec![0; 8192];
-    append(&mut new(&other), 1, &[put("forged")]);
-    other.read(4096, &mut forged).unwrap();
-
-    let mut journal = new(&file);
-    append(&mut journal, 0, &[put("a")]);
-    file.write(3 * 4096, &forged).unwrap();
-    assert_eq!(open(&file).read(0).unwrap(), [put("a")]);
+fn an_entry_of_which_only_some_blocks_were_written_is_no_damage() {
+    for unwritten in [3 * 4096, 4 * 4096] {
+        let file = Arc::default();
+        let mut journal = new(&file);
+        let mut old = [0; 4096];
+        file.read(unwritten, &mut old).unwrap();
+        append(&mut journal, 0, &[put("a")]);
+        append(&mut journal, 1, &[put("b")]);
+        file.write(unwritten, &old).unwrap();
+        let replay = journal.read(0).unwrap();
+        assert_eq!(replay.transactions, [put("a")]);
+        assert_eq!(replay.unreadable_at, None);
+    }
 }

@@ -6,6 +6,7 @@ mod full_disk;
 mod journal;
 mod model;
 mod opening;
+mod random_damage;
 
 use std::sync::Arc;
 

@@ -34,27 +34,11 @@ async fn assert_whole(store: &RedbStore) {
 }
 
 #[tokio::test]
-async fn only_a_file_that_was_not_closed_is_checked() {
+async fn the_check_of_a_file_is_reported_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
-    let (unclosed, _) = filled(&path).await;
-    let (store, reported) = open(&path);
-    assert_eq!(reported, []);
-    assert_whole(&store).await;
-    drop(store);
-
-    std::fs::write(&path, unclosed).unwrap();
-    let (store, reported) = open(&path);
-    assert_eq!(reported, [OpenProgress::Checking]);
-    assert_whole(&store).await;
-    let unclosed_again = std::fs::read(&path).unwrap();
-    drop(store);
-    let (store, reported) = open(&path);
-    assert_eq!(reported, []);
-    assert_whole(&store).await;
-    drop(store);
-
-    std::fs::write(&path, unclosed_again).unwrap();
+    assert_eq!(open(&path).1, [], "a new file needs none");
+    filled(&path).await;
     let (store, reported) = open(&path);
     assert_eq!(reported, [OpenProgress::Checking]);
     assert_whole(&store).await;
@@ -67,8 +51,9 @@ async fn a_file_in_use_is_waited_for() {
     filled(&path).await;
     let holder = Mutex::new(Some(open(&path).0));
     let store = RedbStore::open_reporting(&path, Options::default(), move |what| {
-        assert_eq!(what, OpenProgress::WaitingForLock);
-        drop(holder.lock().take());
+        if what == OpenProgress::WaitingForLock {
+            drop(holder.lock().take());
+        }
     });
     assert_whole(&store.unwrap()).await;
 }

@@ -1,0 +1,114 @@
+//! Reads a journal after a crash, and tells damage from the end of its entries.
+
+use super::block::{BLOCK_BYTES, Block, file_format};
+use super::entry::read_transaction;
+use super::{BLOCKS, JournalId, format_1};
+use crate::store::redb::tables::FORMAT;
+use crate::store::{Op, Revision};
+
+/// The transactions that the database lacks.
+#[derive(Debug, Default)]
+pub(in crate::store::redb) struct Replay {
+    pub(in crate::store::redb) transactions: Vec<Vec<Op>>,
+    /// The offset at which the file is damaged or cut off, if more transactions may have been there.
+    pub(in crate::store::redb) unreadable_at: Option<usize>,
+}
+
+/// Why a journal cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::store::redb) enum Refusal {
+    #[error("has format {0}, and this version reads up to {FORMAT}")]
+    Newer(u64),
+    #[error("belongs to another database, or to another run of this one")]
+    Foreign,
+    #[error("is damaged at byte {0}, where it had acknowledged writes")]
+    Damaged(usize),
+    #[error(
+        "shows that revision {reached} was acknowledged, but the store ends at {found}: the database is an older copy, \
+         or its last commit is damaged"
+    )]
+    Ahead { reached: Revision, found: Revision },
+}
+
+impl Replay {
+    /// Reads what follows the revision `last`. `id` is the journal that the database names.
+    pub(in crate::store::redb) fn read(
+        file: &[u8],
+        id: Option<JournalId>,
+        last: Revision,
+    ) -> Result<Self, Refusal> {
+        match (file_format(file), id) {
+            (Some(format), _) if format > FORMAT => Err(Refusal::Newer(format)),
+            (None, None) => format_1::read(file, last),
+            _ => Self::read_blocks(file, id, last),
+        }
+    }
+
+    fn read_blocks(
+        file: &[u8],
+        id: Option<JournalId>,
+        mut last: Revision,
+    ) -> Result<Self, Refusal> {
+        let (mut replay, mut entry) = (Self::default(), Vec::new());
+        for number in 1..BLOCKS {
+            let Some(block) = Block::decode(file, number) else {
+                replay.unreadable_at = Some(number * BLOCK_BYTES);
+                break;
+            };
+            // If this is within an entry, the entry was never synced, and so not acknowledged.
+            if block.before != last || block.payload.is_empty() {
+                break;
+            }
+            entry.extend_from_slice(block.payload);
+            if !block.is_continued {
+                replay.add(&entry, number * BLOCK_BYTES, &mut last)?;
+                entry.clear();
+            }
+        }
+        for block in (1..BLOCKS).filter_map(|number| Block::decode(file, number)) {
+            if id.is_some_and(|id| id != block.journal) {
+                return Err(Refusal::Foreign);
+            }
+            replay.check_reached(block.before, last)?;
+        }
+        Ok(replay)
+    }
+
+    /// Adds the transactions of the entry at an offset, and counts them in `last`.
+    pub(super) fn add(
+        &mut self,
+        mut entry: &[u8],
+        at: usize,
+        last: &mut Revision,
+    ) -> Result<(), Refusal> {
+        while !entry.is_empty() {
+            let ops = read_transaction(&mut entry).ok_or(Refusal::Damaged(at))?;
+            self.transactions.push(ops);
+            *last += 1;
+        }
+        Ok(())
+    }
+
+    /// Fails if the store had reached a later revision than the last one that was found.
+    pub(super) fn check_reached(&self, reached: Revision, found: Revision) -> Result<(), Refusal> {
+        match self.unreadable_at {
+            _ if reached <= found => Ok(()),
+            Some(at) => Err(Refusal::Damaged(at)),
+            None => Err(Refusal::Ahead { reached, found }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::block::file_header;
+    use super::*;
+
+    #[test]
+    fn a_newer_format_is_refused() {
+        for id in [None, Some(1)] {
+            let read = Replay::read(&file_header(FORMAT + 1), id, 0);
+            assert_eq!(read.unwrap_err(), Refusal::Newer(FORMAT + 1));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Brings a database up to date with the journal of the last process, and starts a new journal.
+//!
+//! | the files show | result |
+//! |---|---|
+//! | all acknowledged writes | the store opens |
+//! | that acknowledged writes are lost | an error with the file and the remedy; no file is changed |
+//! | that some may be lost | a warning, and the store skips all revisions that it may have used |
+
+use std::sync::Arc;
+
+use ::redb::{Database, ReadableDatabase};
+use runtime_kit::clock::SystemClock;
+
+use super::disk_reserve::{DiskSpace, JOURNAL};
+use super::journal::{self, Journal, JournalId, Refusal, Replay};
+use super::tables::{
+    FORMAT, META, META_COMPACTED, META_FORMAT, META_JOURNAL, META_REVISION, closed, failure,
+    io_failure,
+};
+use super::{history, writer};
+use crate::store::{Error, Op, REVISION_SKIP, Revision};
+
+/// What a database needs before it is used.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    transactions: Vec<Vec<Op>>,
+    /// Why acknowledged writes may be missing.
+    pub(super) possible_loss: Option<String>,
+}
+
+impl Recovery {
+    /// Reads the journal, and changes nothing.
+    pub(super) fn plan(
+        space: &DiskSpace,
+        database: &Database,
+        was_closed: bool,
+    ) -> Result<Self, Error> {
+        let read = database.begin_read().map_err(failure)?;
+        let meta = read.open_table(META).map_err(failure)?;
+        let number = |name: &str| {
+            let found = meta.get(name).map_err(failure);
+            found.map(|found| found.map(|number| number.value()))
+        };
+        let id = number(META_JOURNAL)?;
+        let (exists, name) = (space.has_file(JOURNAL), space.file_name(JOURNAL));
+        let mut bytes = Vec::new();
+        if exists && let Some(file) = space.journal().map_err(io_failure)? {
+            bytes = journal::read_file(&*file).map_err(io_failure)?;
+        }
+        let replay = Replay::read(&bytes, id, number(META_REVISION)?.unwrap_or(0));
+        let replay = replay.map_err(|refusal| refused(&name, &refusal))?;
+        let needs_journal = match id {
+            Some(_) => true,
+            // Closing deletes the journal, so the database may be a restored copy.
+            None if was_closed => exists,
+            // A database of format 1 does not say whether it has a journal.
+            None => number(META_FORMAT)? == Some(1),
+        };
+        let possible_loss = replay.unreadable_at.filter(|_| needs_journal).map(|at| {
+            if bytes.is_empty() {
+                format!("{name} is missing or empty")
+            } else {
+                format!(
+                    "{name} is cut off or damaged at byte {}",
+                    at.min(bytes.len())
+                )
+            }
+        });
+        Ok(Self {
+            transactions: replay.transactions,
+            possible_loss,
+        })
+    }
+
+    /// Returns the recovered database and its new journal. The process may crash at any point of this.
+    pub(super) fn run(
+        self,
+        space: &Arc<DiskSpace>,
+        database: Database,
+        reopen: impl Fn() -> Result<Database, Error>,
+    ) -> Result<(Database, Option<Journal>), Error> {
+        let with_reserve =
+            |database, step: &dyn Fn(&Database) -> Result<(), Error>| match step(&database) {
+                Err(Error::NoSpace) => {
+                    drop(database);
+                    space.set_full().map_err(io_failure)?;
+                    let database = reopen()?;
+                    step(&database).map(|()| database)
+                },
+                other => other.map(|()| database),
+            };
+        if let Some(cause) = &self.possible_loss {
+            tracing::warn!(
+                cause,
+                "the last writes to the store may be lost: it skips all revisions that they may have had"
+            );
+        }
+        let database = with_reserve(database, &|database| self.commit(database))?;
+        let revision = history::revision_range(&database)?.revision;
+        if !self.transactions.is_empty() {
+            let transactions = self.transactions.len();
+            tracing::info!(transactions, revision, "replayed the store's journal");
+        }
+        let Some(journal) = create_journal(space, revision)? else {
+            return Ok((database, None));
+        };
+        let database = with_reserve(database, &|database| set_journal(database, journal.id()))?;
+        Ok((database, Some(journal)))
+    }
+
+    /// After this commit, the database does not need the old journal.
+    fn commit(&self, database: &Database) -> Result<(), Error> {
+        let mut revision = history::revision_range(database)?.revision;
+        let mut write = database.begin_write().map_err(failure)?;
+        write.set_two_phase_commit(true);
+        writer::replay(&write, &self.transactions, &mut revision)?;
+        let mut meta = write.open_table(META).map_err(failure)?;
+        if self.possible_loss.is_some() {
+            revision = unused_revision(revision);
+            // Clients may have seen the lost writes, so they must list again.
+            meta.insert(META_COMPACTED, revision).map_err(failure)?;
+        }
+        meta.insert(META_REVISION, revision).map_err(failure)?;
+        meta.insert(META_FORMAT, FORMAT).map_err(failure)?;
+        meta.remove(META_JOURNAL).map_err(failure)?;
+        drop(meta);
+        write.commit().map_err(failure)
+    }
+}
+
+/// A revision above all that the store may have had. It includes the time in microseconds, because an earlier skip may
+/// be lost too, as when a backup is restored twice. It stays below 2^53, where JavaScript begins to round.
+fn unused_revision(last: Revision) -> Revision {
+    let now = SystemClock::shared().now().as_microsecond();
+    last.max(now.try_into().unwrap_or(0)) + REVISION_SKIP
+}
+
+/// On a full disk there is no journal, and every transaction is committed to the database.
+fn create_journal(space: &DiskSpace, revision: Revision) -> Result<Option<Journal>, Error> {
+    let create = |file: Option<_>| file.map(|file| Journal::create(file, revision)).transpose();
+    let created = space.journal().and_then(create).map_err(io_failure);
+    if created.is_err() {
+        space.remove_journal().map_err(io_failure)?;
+    }
+    if matches!(created, Err(Error::NoSpace)) {
+        tracing::warn!(
+            "the disk has no space for the store's journal: writes are slower until the server restarts"
+        );
+        return Ok(None);
+    }
+    created
+}
+
+fn set_journal(database: &Database, id: JournalId) -> Result<(), Error> {
+    let write = database.begin_write().map_err(failure)?;
+    let mut meta = write.open_table(META).map_err(failure)?;
+    meta.insert(META_JOURNAL, id).map_err(failure)?;
+    drop(meta);
+    write.commit().map_err(failure)
+}
+
+fn refused(name: &str, refusal: &Refusal) -> Error {
+    let usable = match refusal {
+        Refusal::Newer(_) => {
+            return closed(&format!(
+                "{name} {refusal}; run the version that wrote it, or a newer one"
+            ));
+        },
+        Refusal::Damaged(at) => *at,
+        Refusal::Foreign | Refusal::Ahead { .. } => 0,
+    };
+    Error::Corrupt(format!(
+        "{name} {refusal}. Restore the database and its journal from one backup. Or, to continue without the latest \
+         writes, run `truncate -s {usable}` on the journal"
+    ))
+}

@@ -1,0 +1,280 @@
+//! Cuts, flips, overwrites and removes each file of a store. Then the store has all writes, or refuses to open, or warns
+//! and uses no revision again.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use futures::StreamExt;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::{Options, RedbStore};
+use crate::store::{Error, Op, Record, Revision, Store};
+
+const DATABASE: &str = "db";
+const JOURNAL: &str = "db.journal";
+const RESERVE: &str = "db.reserve";
+const BLOCK: usize = 4096;
+
+/// Set this variable to try more stores.
+const SEEDS: &str = "STORE_DAMAGE_SEEDS";
+
+type Files = BTreeMap<&'static str, Vec<u8>>;
+
+/// The files of a store, and what it had acknowledged.
+#[derive(Clone)]
+struct Snapshot {
+    files: Files,
+    records: Vec<Record>,
+    revision: Revision,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    Remove,
+    Cut(usize),
+    Flip(usize, u8),
+    /// Fills the block of this offset.
+    Fill(usize, u8),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Opened {
+    Whole,
+    Warned,
+    Refused,
+}
+
+fn open(folder: &Path) -> Result<RedbStore, Error> {
+    let options = Options {
+        reserve_bytes: 4096,
+        ..Options::default()
+    };
+    RedbStore::open(folder.join(DATABASE), options)
+}
+
+/// Also returns the warnings.
+fn open_logged(folder: &Path) -> (Result<RedbStore, Error>, String) {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::WARN)
+        .with_writer(log.reopen().unwrap())
+        .finish();
+    // With only one subscriber, tracing lets the first thread that logs a message disable it for all threads.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let store = tracing::subscriber::with_default(subscriber, || open(folder));
+    (store, std::fs::read_to_string(log).unwrap())
+}
+
+fn read_files(folder: &Path) -> Files {
+    let names = [DATABASE, JOURNAL, RESERVE].into_iter();
+    let files = names.filter_map(|name| Some((name, std::fs::read(folder.join(name)).ok()?)));
+    files.collect()
+}
+
+async fn records(store: &RedbStore) -> Vec<Record> {
+    store.list("", None, None, None).await.unwrap().records
+}
+
+fn put(key: usize, bytes: usize) -> Op {
+    Op::Put(format!("/k/{key}").into(), vec![7; bytes].into())
+}
+
+/// A store as it is when its process is killed, and when it is closed. Only the journal has the `last` writes.
+async fn written(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path()).unwrap();
+    for ops in [first, last] {
+        // A read commits to the database.
+        records(&store).await;
+        for op in ops {
+            store.txn(Vec::new(), vec![op]).await.unwrap();
+        }
+    }
+    let killed = read_files(folder.path());
+    let (records, revision) = (records(&store).await, store.revision());
+    drop(store);
+    [killed, read_files(folder.path())].map(|files| Snapshot {
+        files,
+        records: records.clone(),
+        revision,
+    })
+}
+
+/// Ten writes in the database, and ten in the blocks 1 to 10 of the journal.
+async fn twenty_writes() -> [Snapshot; 2] {
+    let puts = |from| (from..from + 10).map(|key| put(key, 900)).collect();
+    written(puts(0), puts(10)).await
+}
+
+impl Snapshot {
+    fn with(&self, file: &str, damage: Damage) -> Self {
+        let mut damaged = self.clone();
+        let bytes = damaged.files.get_mut(file).unwrap();
+        match damage {
+            Damage::Remove => drop(damaged.files.remove(file)),
+            Damage::Cut(length) => bytes.truncate(length),
+            Damage::Flip(at, bit) => bytes[at] ^= 1 << bit,
+            Damage::Fill(at, byte) => bytes.chunks_mut(BLOCK).nth(at / BLOCK).unwrap().fill(byte),
+        }
+        damaged
+    }
+
+    /// Opens the files, and checks the result.
+    async fn open(&self, case: &str) -> Opened {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        for (name, bytes) in &self.files {
+            std::fs::write(folder.join(name), bytes).unwrap();
+        }
+        let path = folder.join(DATABASE).display().to_string();
+        let (store, log) = open_logged(folder);
+        let store = match store {
+            Ok(store) => store,
+            Err(error) => {
+                let text = error.to_string();
+                assert!(text.contains(&path), "{case}: no file in {error:?}");
+                assert!(text.contains("backup"), "{case}: no remedy in {error:?}");
+                let after = read_files(folder);
+                for (name, bytes) in &self.files {
+                    assert!(after[name] == *bytes, "{case}: {name} was changed");
+                }
+                assert!(open(folder).is_err(), "{case}: it opens the second time");
+                return Opened::Refused;
+            },
+        };
+        let (found, revision) = (records(&store).await, store.revision());
+        if log.is_empty() {
+            assert!(found == self.records, "{case}: a silent loss");
+            assert_eq!(revision, self.revision, "{case}");
+            return Opened::Whole;
+        }
+        assert!(log.contains(&path), "{case}: {log}");
+        assert!(revision > self.revision, "{case}");
+        let resumed = store.watch("", self.revision).next().await.unwrap();
+        assert!(matches!(resumed, Err(Error::Compacted { .. })), "{case}");
+        drop(store);
+        let (store, log) = open_logged(folder);
+        assert_eq!((store.unwrap().revision(), &*log), (revision, ""), "{case}");
+        Opened::Warned
+    }
+}
+
+fn random_writes(rng: &mut StdRng) -> Vec<Op> {
+    let writes = (0..rng.random_range(1..20)).map(|_| {
+        let key = rng.random_range(0..12);
+        match rng.random_range(0..6) {
+            0 => Op::Delete(format!("/k/{key}").into()),
+            1 => put(key, rng.random_range(4000..13_000)),
+            _ => put(key, rng.random_range(0..1500)),
+        }
+    });
+    writes.collect()
+}
+
+/// Mostly in the first blocks, and at the start of a block, because much of each file is unused.
+fn random_offset(rng: &mut StdRng, length: usize) -> usize {
+    let blocks = [1, 16, 16, 64, length / BLOCK][rng.random_range(0..5)];
+    let bytes = [32, 320, BLOCK][rng.random_range(0..3)];
+    (rng.random_range(0..blocks) * BLOCK + rng.random_range(0..bytes)) % length
+}
+
+#[tokio::test]
+async fn no_damage_loses_a_write_silently() {
+    let seeds = std::env::var_os(SEEDS).map_or(3, |n| n.to_str().unwrap().parse().unwrap());
+    let mut counts = BTreeMap::<Opened, usize>::new();
+    for seed in 0..seeds {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let snapshots = written(random_writes(rng), random_writes(rng)).await;
+        for (state, snapshot) in ["killed", "closed"].into_iter().zip(snapshots) {
+            assert_eq!(snapshot.open(state).await, Opened::Whole);
+            for (file, bytes) in &snapshot.files {
+                let length = bytes.len();
+                let mut damages = vec![Damage::Remove, Damage::Cut(0), Damage::Cut(length - 1)];
+                for _ in 0..if *file == RESERVE { 1 } else { 6 } {
+                    damages.extend([
+                        Damage::Cut(random_offset(rng, length)),
+                        Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
+                        Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
+                        Damage::Fill(random_offset(rng, length), 0),
+                        Damage::Fill(random_offset(rng, length), rng.random()),
+                    ]);
+                }
+                for damage in damages {
+                    let case = format!("seed {seed}, {state}, {file}, {damage:?}");
+                    let opened = snapshot.with(file, damage).open(&case).await;
+                    assert!(*file != RESERVE || opened == Opened::Whole, "{case}");
+                    *counts.entry(opened).or_default() += 1;
+                }
+            }
+        }
+    }
+    println!("{counts:?}");
+    assert_eq!(counts.len(), 3, "each result occurs");
+}
+
+#[tokio::test]
+async fn a_journal_is_read_as_far_as_it_can_be() {
+    let [killed, _] = twenty_writes().await;
+    let length = killed.files[JOURNAL].len();
+    for (damage, expected) in [
+        (Damage::Cut(length - 1), Opened::Whole),
+        (Damage::Flip(3, 0), Opened::Whole),
+        (Damage::Fill(0, 0), Opened::Whole),
+        (Damage::Fill(50 * BLOCK, 1), Opened::Whole),
+        (Damage::Flip(3 * BLOCK + 100, 0), Opened::Refused),
+        (Damage::Fill(BLOCK, 0), Opened::Refused),
+        (Damage::Flip(10 * BLOCK + 100, 0), Opened::Warned),
+        (Damage::Fill(10 * BLOCK, 0), Opened::Warned),
+        (Damage::Cut(3 * BLOCK), Opened::Warned),
+        (Damage::Cut(0), Opened::Warned),
+        (Damage::Remove, Opened::Warned),
+    ] {
+        let case = format!("{damage:?}");
+        let opened = killed.with(JOURNAL, damage).open(&case).await;
+        assert_eq!(opened, expected, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_changed_value_in_a_closed_database_is_refused() {
+    let [_, mut closed] = twenty_writes().await;
+    let chunks = closed.files.get_mut(DATABASE).unwrap().chunks_mut(64);
+    for chunk in chunks.filter(|chunk| **chunk == [7; 64]) {
+        chunk[0] ^= 1;
+    }
+    assert_eq!(closed.open("flipped").await, Opened::Refused);
+}
+
+/// redb takes a damaged last commit for an interrupted one, and uses the one before it.
+#[tokio::test]
+async fn the_loss_of_a_commit_that_was_too_large_for_the_journal_is_noticed() {
+    let [killed, _] = written(vec![put(0, 10)], vec![put(1, 1_100_000)]).await;
+    let mut blocks = killed.files[DATABASE].chunks(BLOCK);
+    let at = blocks.position(|block| block == [7; BLOCK]).unwrap() * BLOCK;
+    let damaged = killed.with(DATABASE, Damage::Flip(at, 0));
+    assert_eq!(damaged.open("flipped").await, Opened::Refused);
+}
+
+#[tokio::test]
+async fn the_journal_of_another_database_is_refused() {
+    let ([mut killed, _], [other, _]) = (twenty_writes().await, twenty_writes().await);
+    killed.files.insert(JOURNAL, other.files[JOURNAL].clone());
+    assert_eq!(killed.open("mixed").await, Opened::Refused);
+}
+
+#[tokio::test]
+async fn the_remedies_use_no_revision_again() {
+    let [killed, _] = twenty_writes().await;
+    let [_, backup] = written(vec![put(0, 10)], Vec::new()).await;
+    let mut restored = killed.clone();
+    restored.files.extend(backup.files);
+    assert_eq!(restored.open("backup").await, Opened::Refused);
+    let restored = restored.with(JOURNAL, Damage::Cut(0));
+    assert_eq!(restored.open("empty journal").await, Opened::Warned);
+
+    let empty = killed.with(DATABASE, Damage::Cut(0));
+    let empty = empty.with(JOURNAL, Damage::Remove);
+    let empty = empty.with(RESERVE, Damage::Remove);
+    assert_eq!(empty.open("empty store").await, Opened::Warned);
+}
