@@ -10,6 +10,7 @@ mod lease_api;
 mod lease_credentials;
 mod quotas;
 mod sessions;
+mod stored_data;
 mod targets;
 mod waiting;
 

@@ -1,0 +1,240 @@
+//! Starts on stores that earlier releases wrote, and on damaged ones.
+//!
+//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each has 20 leases on 25 slots, and a waiting one.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use aggregated_api::store::redb::{Options, RedbStore};
+use aggregated_api::store::{Error, Op, REVISION_SKIP};
+use flate2::read::GzDecoder;
+use lease_apiserver::data_format;
+use runtime_kit::SteppedClock;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{Caller, Server};
+use crate::lease;
+
+const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores");
+const DATABASE: &str = "leases.redb";
+const JOURNAL: &str = "leases.redb.journal";
+const CRAWLER: Caller = Caller::named("crawler");
+
+/// A copy of a store, and the objects that its server returned last.
+struct Fixture {
+    folder: TempDir,
+    served: Vec<Value>,
+}
+
+fn paths_in(folder: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
+    let entries = std::fs::read_dir(folder).unwrap();
+    entries.map(|entry| entry.unwrap().path())
+}
+
+impl Fixture {
+    fn unpack(name: impl AsRef<Path>) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        for path in paths_in(Path::new(STORES).join(name)) {
+            let (file, mut bytes) = (std::fs::File::open(&path).unwrap(), Vec::new());
+            GzDecoder::new(file).read_to_end(&mut bytes).unwrap();
+            std::fs::write(folder.path().join(path.file_stem().unwrap()), bytes).unwrap();
+        }
+        let served = std::fs::read(folder.path().join("served.json")).unwrap();
+        let served: Value = serde_json::from_slice(&served).unwrap();
+        let served = served["items"].as_array().unwrap().clone();
+        Self { folder, served }
+    }
+
+    /// The killed store of version 0.1.0, with a changed journal.
+    fn with_journal(change: impl FnOnce(&mut Vec<u8>)) -> Self {
+        let fixture = Self::unpack("dc3ed24/killed");
+        let path = fixture.folder.path().join(JOURNAL);
+        let mut bytes = std::fs::read(&path).unwrap();
+        change(&mut bytes);
+        std::fs::write(path, bytes).unwrap();
+        fixture
+    }
+
+    fn served(&self, kind: &str) -> Vec<&Value> {
+        self.served
+            .iter()
+            .filter(|object| object["kind"] == kind)
+            .collect()
+    }
+
+    fn open(&self) -> Result<RedbStore, Error> {
+        RedbStore::open(self.folder.path().join(DATABASE), Options::default())
+    }
+
+    /// At the time at which the store was written, and with the same proxies.
+    async fn start(&self) -> Server {
+        let store = Arc::new(self.open().unwrap());
+        data_format::check_and_record(&*store).await.unwrap();
+        let leases = self.served("ProxyLease");
+        let time = leases[0]["metadata"]["creationTimestamp"].as_str().unwrap();
+        let server = Server::start_on(store, SteppedClock::new(time.parse().unwrap())).await;
+        for status in leases.iter().map(|lease| &lease["status"]) {
+            if let Some(name) = status["proxy"]["name"].as_str() {
+                let mut proxy = Server::proxy_info(name, 5);
+                proxy.uid = status["proxy"]["uid"].as_str().unwrap().into();
+                proxy.exit_ip = status["exitIP"].as_str().map(Into::into);
+                proxy.resource_version = 1_000_000;
+                server.context.allocator.observe_proxy(proxy);
+            }
+        }
+        server
+    }
+
+    /// Leases all free slots, checks that their tokens are new, and returns their number.
+    async fn fill(&self, server: &Server) -> usize {
+        for granted in 0..=25 {
+            let new = lease(&format!("new-{granted}"), &json!({}));
+            let (code, new) = server.create(&CRAWLER, &new).await;
+            if code != 201 {
+                return granted;
+            }
+            for old in self.served("ProxyLease") {
+                let same_proxy = old["status"]["proxy"] == new["status"]["proxy"];
+                assert!(!same_proxy || token(&new) > token(old), "{old}\n{new}");
+            }
+        }
+        panic!("there are only 25 slots");
+    }
+
+    async fn assert_whole(&self) -> Server {
+        let server = self.start().await;
+        let collections = &server.context.collections;
+        for (kind, decoded) in [
+            ("ProxyLease", json!(collections.leases.list())),
+            ("ProxyCooldown", json!(collections.cooldowns.list())),
+        ] {
+            assert_contains(&decoded, &json!(self.served(kind)), kind);
+        }
+        assert_eq!(collections.endpoints.list().len(), 5);
+        assert_eq!(server.active(), 20);
+        assert_eq!(self.fill(&server).await, 5);
+        server
+    }
+}
+
+fn token(lease: &Value) -> i64 {
+    lease["status"]["lastToken"].as_i64().unwrap()
+}
+
+/// `new` has all fields of `old` with the same values, except those that a restart changes.
+fn assert_contains(new: &Value, old: &Value, path: &str) {
+    if let Some(fields) = old.as_object() {
+        for (name, old) in fields {
+            if !["resourceVersion", "expiresAt"].contains(&name.as_str()) {
+                assert_contains(&new[name], old, &format!("{path}.{name}"));
+            }
+        }
+    } else if let Some(items) = old.as_array() {
+        assert_eq!(new.as_array().map(Vec::len), Some(items.len()), "{path}");
+        for (index, old) in items.iter().enumerate() {
+            assert_contains(&new[index], old, &format!("{path}[{index}]"));
+        }
+    } else {
+        assert_eq!(new, old, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_stores_of_earlier_releases_open_whole() {
+    let stores: Vec<_> = paths_in(STORES).flat_map(paths_in).collect();
+    assert!(stores.len() >= 4);
+    for path in stores {
+        println!("{}", path.display());
+        let fixture = Fixture::unpack(&path);
+        let server = fixture.assert_whole().await;
+        // This version had no journal, which cannot be told from a lost one.
+        let has_skipped = server.context.store.revision() >= REVISION_SKIP;
+        assert_eq!(has_skipped, path.ends_with("70909f5/killed"));
+    }
+}
+
+#[tokio::test]
+async fn sessions_and_cooldowns_of_an_earlier_release_still_apply() {
+    let fixture = Fixture::unpack("dc3ed24/killed");
+    let server = fixture.start().await;
+    let manager = Caller::named("manager");
+    for name in ["lease-20", "lease-15", "lease-10", "lease-5"] {
+        let old = server.get(name).await.unwrap();
+        assert_eq!(server.delete(&manager, name).await.0, 200);
+        let (_, new) = server.create(&CRAWLER, &lease(name, &old["spec"])).await;
+        assert_eq!(new["status"]["exitIP"], old["status"]["exitIP"], "{new}");
+    }
+    let sessions = server
+        .context
+        .store
+        .list("/internal/sessions/", None, None, None);
+    assert_eq!(
+        sessions.await.unwrap().records.len(),
+        4,
+        "their keys are the same"
+    );
+    let news = lease("news", &json!({"target": "news.example"}));
+    let (_, news) = server.create(&CRAWLER, &news).await;
+    assert_eq!(news["status"]["exitIP"], "203.0.113.5", "{news}");
+}
+
+#[tokio::test]
+async fn an_old_journal_without_its_last_unused_byte_loses_nothing() {
+    let fixture = Fixture::with_journal(|bytes| bytes.truncate(bytes.len() - 1));
+    fixture.assert_whole().await;
+}
+
+#[test]
+fn an_old_journal_with_a_damaged_salt_or_first_entry_is_refused() {
+    for at in [3, 4096, 4100, 4200] {
+        let error = Fixture::with_journal(|bytes| bytes[at] ^= 1)
+            .open()
+            .unwrap_err();
+        let expected = format!("{JOURNAL} is damaged at byte 4096");
+        assert!(error.to_string().contains(&expected), "{at}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn no_token_is_used_again_after_an_old_journal_was_lost() {
+    let removed = Fixture::unpack("dc3ed24/killed");
+    std::fs::remove_file(removed.folder.path().join(JOURNAL)).unwrap();
+    for fixture in [
+        removed,
+        Fixture::with_journal(Vec::clear),
+        Fixture::with_journal(|bytes| bytes.truncate(4200)),
+        Fixture::with_journal(|bytes| bytes.fill(0)),
+    ] {
+        // The loss is still known after one more start.
+        drop(fixture.open().unwrap());
+        let server = fixture.start().await;
+        let kept = server.active();
+        assert!(kept < 20, "some leases were only in the journal");
+        assert_eq!(fixture.fill(&server).await, 25 - kept);
+    }
+}
+
+#[tokio::test]
+async fn no_token_is_used_again_after_the_grants_records_were_lost() {
+    let fixture = Fixture::unpack("dc3ed24/closed");
+    std::fs::write(fixture.folder.path().join(DATABASE), "").unwrap();
+    assert_eq!(fixture.fill(&fixture.start().await).await, 25);
+}
+
+#[tokio::test]
+async fn an_object_that_cannot_be_decoded_stops_the_start_and_is_named() {
+    for resource in ["proxyleases", "proxycooldowns", "proxyendpoints"] {
+        let context = Server::start().await.context;
+        let key = format!("/registry/leases.crawl.example.com/{resource}/crawlers/odd");
+        let mut object = lease("odd", &json!({}));
+        object["status"] = json!(7);
+        let put = Op::Put(key.as_str().into(), object.to_string().into());
+        context.store.txn(Vec::new(), vec![put]).await.unwrap();
+        // Waits for the cache.
+        context.collections.leases.get_latest("", "").await.unwrap();
+        let error = context.restore().await.unwrap_err().to_string();
+        assert!(error.contains(&key), "{error}");
+    }
+}
