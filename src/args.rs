@@ -19,6 +19,7 @@ use crate::{autoscale, echo, gc, health};
 #[command(
     name = "proxy-operator",
     version,
+    args_override_self = true,
     args_conflicts_with_subcommands = true
 )]
 pub struct Args {
@@ -168,6 +169,18 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn the_last_of_a_repeated_flag_wins_and_lists_add_up() {
+        let parse = |line: &str| Args::try_parse_from(line.split(' ')).unwrap();
+        let args = parse("x --bind-address=[::]:1 --dry-run --bind-address=[::]:2 --dry-run");
+        assert_eq!(args.operator.bind_address.port(), 2);
+        assert!(args.operator.dry_run);
+        let args = parse("x --namespaces=a --namespaces=b");
+        assert_eq!(args.operator.namespaces, ["a", "b"]);
+        let args = parse("x echo --self-signed-dir=d --listen=[::]:1 --listen=[::]:2");
+        assert!(matches!(args.command, Some(Command::Echo(it)) if it.echo.listen.port() == 2));
     }
 
     #[test]

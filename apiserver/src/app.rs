@@ -41,7 +41,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     install_default_provider();
     let certificate = load_certificate_files(&args).await?;
     let address = SocketAddr::new(args.bind_address, args.secure_port);
-    let listener = TcpListener::bind(address)
+    let listener = runtime_kit::listen::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}: choose another --secure-port"))?;
 

@@ -18,14 +18,14 @@ use crate::resources::proxyleases::{MAX_POD_TTL, MIN_TTL};
 /// Serves leases.crawl.example.com as an aggregated API. A ProxyLease is the right to use one proxy for a
 /// limited time.
 #[derive(Debug, Parser)]
-#[command(name = "lease-apiserver", version)]
+#[command(name = "lease-apiserver", version, args_override_self = true)]
 pub struct Args {
     /// HTTPS port of the API.
     #[arg(long, value_name = "PORT", default_value_t = 6443)]
     pub secure_port: u16,
 
-    /// Address of the API.
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
+    /// Address of the API. :: means all addresses, IPv4 and IPv6.
+    #[arg(long, value_name = "ADDRESS", default_value = "::")]
     pub bind_address: IpAddr,
 
     /// Serving certificate with its chain, PEM. It is reloaded when the file changes. Default: the server creates and
@@ -91,8 +91,8 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration::parse)]
     pub shutdown_delay_duration: Duration,
 
-    /// Address at which other replicas reach the API of this one. Default: --bind-address, or if that is 0.0.0.0, the
-    /// address from which this process reaches etcd.
+    /// Address at which other replicas reach the API of this one. Default: --bind-address, or if that is :: or 0.0.0.0,
+    /// the address from which this process reaches etcd.
     #[arg(long, value_name = "ADDRESS")]
     pub advertise_address: Option<IpAddr>,
 
@@ -195,6 +195,12 @@ mod tests {
     #[test]
     fn the_definition_of_the_flags_is_valid() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn the_last_of_a_repeated_flag_wins() {
+        let args = Args::try_parse_from(["lease-apiserver", "--store=etcd", "--store=memory"]);
+        assert_eq!(args.unwrap().store.store, StoreUrl::Memory);
     }
 
     #[test]

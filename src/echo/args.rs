@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
     /// Address to listen on. Proxies must reach it, and nothing in between may replace their addresses.
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "0.0.0.0:8443")]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "[::]:8443")]
     pub listen: SocketAddr,
     /// The serving certificate (PEM). Reloaded when it changes.
     #[arg(

@@ -68,7 +68,7 @@ impl EchoServer {
             .with_no_client_auth()
             .with_cert_resolver(resolver);
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let listener = TcpListener::bind(listen)
+        let listener = runtime_kit::listen::bind(listen)
             .await
             .with_context(|| format!("cannot listen on {listen}"))?;
         Ok(Self {

@@ -60,6 +60,7 @@ async fn in_namespaces_of_its_own() {
     the_quick_start_ends_with_a_usable_lease(&cluster, &mut docs);
     the_first_pods_have_ended(&cluster).await;
     run(&cluster, &docs.take("kubectl create rolebinding crawlers"));
+    all_ports_accept_ipv6(&cluster).await;
     all_metrics_are_documented(&cluster);
     the_commands_for_cooldowns_work(&cluster);
     the_commands_for_lists_of_vendors_work(&cluster);
@@ -291,6 +292,31 @@ async fn a_deleted_certificate_is_replaced(cluster: &Cluster) {
         (run(cluster, &served).trim() == stored.trim()).then_some(())
     })
     .await;
+}
+
+/// The other steps use IPv4.
+async fn all_ports_accept_ipv6(cluster: &Cluster) {
+    if !Path::new("/proc/net/if_inet6").exists() {
+        return; // The other steps have shown that the servers work on a kernel without IPv6.
+    }
+    for pod in pods(cluster).await {
+        // The network namespace of a pod is named after the end of its address.
+        let address = pod.status.unwrap().pod_ip.unwrap();
+        let (_, number) = address.rsplit_once('.').unwrap();
+        let spec = pod.spec.unwrap();
+        let containers = spec
+            .init_containers
+            .into_iter()
+            .flatten()
+            .chain(spec.containers);
+        for port in containers.flat_map(|container| container.ports.unwrap()) {
+            let connect = format!("bash -c ': </dev/tcp/::1/{}'", port.container_port);
+            run(
+                cluster,
+                &format!("nsenter --net=/run/netns/pod{number} {connect}"),
+            );
+        }
+    }
 }
 
 async fn no_container_has_been_restarted(cluster: &Cluster) {

@@ -16,11 +16,10 @@ use runtime_kit::{
     logging::{self, LogArgs},
     tasks::stop_on_signal,
 };
-use tokio::net::TcpListener;
 
 /// A cloud for the demo and for tests. Its instances are real proxies on loopback addresses.
 #[derive(Debug, Parser)]
-#[command(name = "mock-cloud", version)]
+#[command(name = "mock-cloud", version, args_override_self = true)]
 struct Args {
     #[command(subcommand)]
     command: Command,
@@ -48,11 +47,16 @@ enum Command {
         #[arg(long, value_name = "127.X.Y.Z", value_parser = loopback)]
         first_address: Option<Ipv4Addr>,
         /// Address of all instances, with a port each. For pods, whose loopback addresses other pods cannot reach.
-        #[arg(long, value_name = "IP", conflicts_with = "first_address")]
+        #[arg(long, value_name = "IP", value_parser = shared, conflicts_with = "first_address")]
         shared_address: Option<Ipv4Addr>,
         #[command(flatten)]
         log: LogArgs,
     },
+}
+
+fn shared(text: &str) -> Result<Ipv4Addr, &'static str> {
+    text.parse()
+        .map_err(|_| "instances need an IPv4 address; on an IPv6 cluster, install without the demo")
 }
 
 fn loopback(text: &str) -> Result<Ipv4Addr, String> {
@@ -107,7 +111,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
         },
         SystemClock::shared(),
     )?;
-    let listener = TcpListener::bind(listen)
+    let listener = runtime_kit::listen::bind(listen)
         .await
         .with_context(|| format!("cannot listen on {listen}"))?;
     let stop = stop_on_signal()?;

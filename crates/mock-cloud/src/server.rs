@@ -85,7 +85,7 @@ pub async fn start(
 ) -> Result<Running, StartError> {
     let cloud = Cloud::open(config, clock).map_err(StartError::Open)?;
     let listen = |source| StartError::Listen { address, source };
-    let listener = TcpListener::bind(address).await.map_err(listen)?;
+    let listener = runtime_kit::listen::bind(address).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
     let stop = CancellationToken::new();
     let serving = tokio::spawn(serve(listener, Arc::clone(&cloud), stop.clone()));

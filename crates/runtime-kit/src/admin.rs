@@ -143,9 +143,7 @@ impl AdminServer {
         registry: Registry,
     ) -> Result<Self, Error> {
         let listen = |source| Error::Listen { address, source };
-        let listener = tokio::net::TcpListener::bind(address)
-            .await
-            .map_err(listen)?;
+        let listener = crate::listen::bind(address).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
         Ok(Self {
             listener,

@@ -11,6 +11,7 @@ pub mod error_class;
 pub mod error_text;
 pub mod kubeconfig;
 pub mod leader;
+pub mod listen;
 pub mod logging;
 pub mod metrics_server;
 pub mod reloading_file;

@@ -65,7 +65,7 @@ impl MetricsServer {
         let tls = rustls::ServerConfig::builder()
             .with_no_client_auth()
             .with_single_cert(vec![created.cert.der().clone()], key)?;
-        let listener = TcpListener::bind(address).await;
+        let listener = crate::listen::bind(address).await;
         Ok(Self {
             listener: listener.map_err(|source| Error::Listen { address, source })?,
             tls: TlsAcceptor::from(Arc::new(tls)),
