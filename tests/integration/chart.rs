@@ -1,7 +1,10 @@
 //! Tests of the Helm chart, and that `manifests/` is rendered from it.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+mod packaging;
+mod platforms;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use devcluster::binaries::{Binaries, Binary};
@@ -62,6 +65,40 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ("nodeSelector", r#"{"disk": "ssd"}"#, &[]),
     ("tolerations", r#"[{"key": "other"}]"#, &[]),
     ("demo.enabled", "true", &[]),
+    ("enabled", "false", &[]),
+    ("openshift", "true", &[]),
+    ("priorityClassName", r#""other""#, &[]),
+    ("affinity", r#"{"nodeAffinity": {}}"#, &[]),
+    ("serviceAccount.create", "false", &[]),
+    ("leaseApiserver.hostNetwork", "true", &[]),
+    ("leaseApiserver.securePort", "9443", &[]),
+    ("leaseApiserver.healthPort", "9081", &[]),
+    ("podAnnotations", r#"{"a": "b"}"#, &[]),
+    ("podLabels", r#"{"a": "b"}"#, &[]),
+    ("serviceAccount.annotations", r#"{"a": "b"}"#, &[]),
+    ("serviceAccount.labels", r#"{"a": "b"}"#, &[]),
+    ("podSecurityContext", r#"{"runAsUser": 1}"#, &[]),
+    ("containerSecurityContext", r#"{"runAsUser": 1}"#, &[]),
+    ("startupProbe", r#"{"timeoutSeconds": 1}"#, &[]),
+    ("livenessProbe", r#"{"timeoutSeconds": 1}"#, &[]),
+    ("readinessProbe", r#"{"timeoutSeconds": 1}"#, &[]),
+    ("operator.extraEnv", r#"[{"name": "A"}]"#, &[]),
+    (
+        "operator.topologySpreadConstraints",
+        r#"[{"maxSkew": 2}]"#,
+        &[],
+    ),
+    ("leaseApiserver.extraEnv", r#"[{"name": "A"}]"#, &[]),
+    (
+        "leaseApiserver.topologySpreadConstraints",
+        r#"[{"maxSkew": 2}]"#,
+        &[],
+    ),
+    (
+        "serviceMonitor.authorization",
+        r#"{"credentials": {"name": "a", "key": "b"}}"#,
+        &["serviceMonitor.enabled=true"],
+    ),
 ];
 
 const VOLUMES: &str = r#"[{"name": "keys", "secret": {"secretName": "keys"}}]"#;
@@ -73,23 +110,42 @@ fn helm() -> PathBuf {
     binaries.get(Binary::Helm).unwrap().to_owned()
 }
 
-fn run_helm(values: &[&str]) -> Output {
-    let chart = repository().join("charts/proxy-operator");
+fn chart() -> PathBuf {
+    repository().join("charts/proxy-operator")
+}
+
+fn template(chart: &Path, values: &[&str]) -> Command {
     let mut command = Command::new(helm());
     command.args(["template", "proxy-operator", "--namespace", "somewhere"]);
     command.arg(chart);
     for value in values {
         command.args(["--set-json", value]);
     }
-    command.output().unwrap()
+    command
+}
+
+fn run_helm(values: &[&str]) -> Output {
+    template(&chart(), values).output().unwrap()
 }
 
 fn render(values: &[&str]) -> String {
+    printed(&mut template(&chart(), values))
+}
+
+/// Returns one of the rendered objects.
+fn find(all: &str, kind: &str, name: &str) -> Value {
+    all.split("\n---\n")
+        .map(|document| serde_saphyr::from_str::<Value>(document).unwrap())
+        .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+        .unwrap_or_else(|| panic!("there is no {kind} {name}"))
+}
+
+fn printed(helm: &mut Command) -> String {
     let Output {
         status,
         stdout,
         stderr,
-    } = run_helm(values);
+    } = helm.output().unwrap();
     assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
     String::from_utf8(stdout).unwrap()
 }
@@ -120,11 +176,12 @@ fn every_value_of_the_chart_changes_the_output() {
     });
     assert!(paths.is_empty(), "add these values to the test: {paths:?}");
 
+    let mut unchanged = BTreeMap::new();
     for (path, value, needed) in VALUES {
-        let before = render(needed);
+        let before = unchanged.entry(needed).or_insert_with(|| render(needed));
         let change = format!("{path}={value}");
         let after = render(&[needed, &[change.as_str()][..]].concat());
-        assert_ne!(before, after, "{path} has no effect");
+        assert_ne!(*before, after, "{path} has no effect");
     }
 }
 
@@ -133,6 +190,12 @@ fn wrong_values_are_refused_with_their_names() {
     for (value, named) in [
         ("operator.replica=2", "replica"),
         ("operator.replicas=0", "replicas"),
+        ("hostNetwork=true", "leaseApiserver.hostNetwork"),
+        ("securityContext.runAsUser=1", "podSecurityContext"),
+        ("leaseApiserver.securePort=8081", "healthPort"),
+        ("livenessProbe.timeout=1", "timeout"),
+        ("podAnnotations.port=6443", "podAnnotations"),
+        (r#"podLabels={"app.kubernetes.io/name": "a"}"#, "podLabels"),
         (r#"operator.extraArgs=["dry-run"]"#, "extraArgs"),
         (r#"namespaces=[""]"#, "namespaces"),
         ("leaseApiserver.replicas=2", "leaseApiserver.etcd.servers"),

@@ -1,0 +1,106 @@
+//! Tests the values that fit the pods to a platform.
+
+use serde_json::{Value, json};
+
+use super::{ETCD, chart, find, printed, render, template};
+use crate::docs::code_blocks;
+use crate::support::{cluster, kubectl};
+
+fn pod(all: &str, name: &str) -> Value {
+    find(all, "Deployment", name)["spec"]["template"].take()
+}
+
+#[test]
+fn the_values_of_a_server_override_the_shared_ones() {
+    let all = render(&[
+        r#"podAnnotations={"a": "6443", "b": "shared"}"#,
+        r#"priorityClassName="shared""#,
+        "livenessProbe.timeoutSeconds=7",
+        r#"operator.podAnnotations.b="x: {{ y }}\n#""#,
+        r#"operator.priorityClassName="own""#,
+        "operator.livenessProbe.enabled=false",
+        "operator.containerSecurityContext.readOnlyRootFilesystem=false",
+        r#"operator.podSecurityContext={"runAsUser": null, "fsGroup": 1000660000}"#,
+        r#"operator.serviceAccount.annotations.account="own""#,
+    ]);
+    let (own, shared) = (pod(&all, "proxy-operator"), pod(&all, "lease-apiserver"));
+    for (path, of_operator, of_other) in [
+        ("/metadata/annotations/a", json!("6443"), json!("6443")),
+        (
+            "/metadata/annotations/b",
+            json!("x: {{ y }}\n#"),
+            json!("shared"),
+        ),
+        ("/spec/priorityClassName", json!("own"), json!("shared")),
+        ("/spec/securityContext/runAsUser", Value::Null, json!(65532)),
+        (
+            "/spec/securityContext/fsGroup",
+            json!(1_000_660_000),
+            json!(65532),
+        ),
+        (
+            "/spec/containers/0/livenessProbe/timeoutSeconds",
+            Value::Null,
+            json!(7),
+        ),
+        (
+            "/spec/containers/0/securityContext/readOnlyRootFilesystem",
+            json!(false),
+            json!(true),
+        ),
+    ] {
+        let found = [&own, &shared].map(|pod| pod.pointer(path).cloned().unwrap_or_default());
+        assert_eq!(found, [of_operator, of_other], "{path}");
+    }
+    let annotations = |name| find(&all, "ServiceAccount", name)["metadata"]["annotations"].take();
+    assert_eq!(annotations("proxy-operator"), json!({"account": "own"}));
+    assert_eq!(annotations("lease-apiserver"), Value::Null);
+}
+
+#[test]
+fn openshift_gets_no_fixed_ids_and_no_token_file() {
+    let values = ["serviceMonitor.enabled=true", "demo.enabled=true"];
+    let all = printed(template(&chart(), &values).arg("--api-versions=security.openshift.io/v1"));
+    for refused in ["runAsUser", "runAsGroup", "fsGroup", "bearerTokenFile"] {
+        assert!(!all.contains(refused), "{refused}");
+    }
+    for server in ["proxy-operator", "lease-apiserver"] {
+        assert_eq!(
+            pod(&all, server)["spec"]["securityContext"]["runAsNonRoot"],
+            true
+        );
+        let endpoint = &find(&all, "ServiceMonitor", server)["spec"]["endpoints"][0];
+        let name = endpoint["authorization"]["credentials"]["name"].as_str();
+        let secret = find(&all, "Secret", name.unwrap());
+        let binding = find(&all, "ClusterRoleBinding", "proxy-operator-service-monitor");
+        assert_eq!(
+            secret["metadata"]["annotations"]["kubernetes.io/service-account.name"],
+            binding["subjects"][0]["name"]
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kube_apiserver_accepts_the_values_of_the_installation_page() {
+    let cluster = cluster().await;
+    let mut helm = template(&chart(), &[ETCD]);
+    for (number, (language, text)) in code_blocks("docs/install.md").iter().enumerate() {
+        if language == "yaml" {
+            let file = cluster.dir().join(format!("values-{number}.yaml"));
+            std::fs::write(&file, text).unwrap();
+            helm.arg("--values").arg(file);
+        }
+    }
+    let all = printed(helm.arg("--namespace=default"));
+    assert_eq!(pod(&all, "lease-apiserver")["spec"]["hostNetwork"], true);
+    let items = ["Deployment", "ServiceAccount"]
+        .map(|kind| ["proxy-operator", "lease-apiserver"].map(|name| find(&all, kind, name)));
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items.concat()});
+    let file = cluster.dir().join("platforms.json");
+    std::fs::write(&file, list.to_string()).unwrap();
+    let created = kubectl(
+        cluster,
+        &["create", "--dry-run=server", "-f", file.to_str().unwrap()],
+    );
+    assert_eq!(created.lines().count(), 4, "{created}");
+}
