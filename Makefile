@@ -19,8 +19,13 @@ demo-stop: ## Stop the demo
 
 .PHONY: test
 test: control-plane ## Run all tests
-	@$(STEP) "Install proxy servers for the tests" ./hack/proxy-servers.sh
-	@$(STEP) "Build and run all tests" ./hack/run-tests.py $(CARGO_FLAGS)
+	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh --optional
+	@echo "==> Build and run all tests"
+	@./hack/run-tests.py $(CARGO_FLAGS)
+
+.PHONY: test-demo
+test-demo: ## Run the demo, paste the commands that it prints into a clean shell, and stop it
+	@./hack/test-demo.sh
 
 .PHONY: test-stress
 test-stress: ## Run all tests several times on busy cores (TIMES=5)
@@ -28,7 +33,7 @@ test-stress: ## Run all tests several times on busy cores (TIMES=5)
 
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
-	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh
+	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional
 	@$(STEP) "Installation on the oldest Kubernetes" env CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test-oldest-kubernetes.sh
 
 .PHONY: test-node

@@ -244,16 +244,16 @@ if [ "${DEMO_ONESHOT:-}" != 1 ]; then
 
 ${bold}Everything keeps running.${plain} To use it:
 
-    export KUBECONFIG=$KUBECONFIG
-    export PATH=$(dirname "$(command -v kubectl)"):$(realpath "$bin"):\$PATH
+    export KUBECONFIG=$(printf %q "$KUBECONFIG")
+    export PATH=$(printf %q "$(dirname "$(command -v kubectl)"):$(realpath "$bin")"):\$PATH
 
     kubectl get proxies
     kubectl create lease mine --pool eu
-    curl --cacert $PWD/$dir/echo/ca.crt -x "\$(kubectl create lease mine --pool eu -o url)" https://127.0.0.1:$echo_port/ip
+    curl --cacert $(printf %q "$PWD")/$dir/echo/ca.crt -x "\$(kubectl create lease mine --pool eu -o url)" https://127.0.0.1:$echo_port/ip
 
 You are the administrator, in the namespace crawlers. To become the crawler's pod instead:
 
-    export KUBECONFIG=$PWD/$dir/crawler.kubeconfig
+    export KUBECONFIG=$(printf %q "$PWD")/$dir/crawler.kubeconfig
 
 The commands of docs/leasing.md work here, too. Replace https://shop.example.com/ with the URL above.
 kubectl px lease hold needs --no-proxy '', because the target has a loopback address.

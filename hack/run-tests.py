@@ -5,16 +5,22 @@
 program is in target/test-logs; this script prints it if the program fails. TEST_JOBS sets how many programs run at
 once, and RUST_TEST_THREADS how many tests each of them runs at once.
 
+Tests that need something that this machine lacks are skipped (runner/needs.py). With CI=true they count as failed.
+
 usage: run-tests.py [CARGO FLAG ...]
 """
 
 import json
 import os
+import shlex
 import subprocess
 import sys
 import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from pathlib import Path
+
+from runner.needs import reason_to_skip
+from runner.results import Results
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 LOGS = REPOSITORY / "target/test-logs"
@@ -36,13 +42,25 @@ os.environ.setdefault("GOMEMLIMIT", "800MiB")
 
 def cargo(*arguments):
     """Returns the standard output of a cargo command."""
-    done = subprocess.run(["cargo", *arguments], cwd=REPOSITORY, stdout=subprocess.PIPE, text=True)
-    if done.returncode:
-        sys.exit(done.returncode)
-    return done.stdout
+    return subprocess.check_output(["cargo", *arguments], cwd=REPOSITORY, text=True)
 
 
-def build(flags):
+def skip_flags(executable: str, results: Results) -> list[str]:
+    """Records the tests of a program that cannot run here, and returns the flags that leave them out."""
+
+    def tests(*flags: str) -> set[str]:
+        lines = subprocess.check_output([executable, "--list", *flags], text=True).splitlines()
+        return {line.removesuffix(": test") for line in lines if line.endswith(": test")}
+
+    flags = []
+    for test in sorted(tests() - tests("--ignored")):
+        if reason := reason_to_skip(test):
+            results.skip(test, reason)
+            flags += ["--skip", test]
+    return flags
+
+
+def build(flags, results):
     """Compiles all tests. Returns a title, a command and a folder for each program."""
     packages = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]
     names = {package["id"]: package["name"] for package in packages}
@@ -54,38 +72,53 @@ def build(flags):
             selector = f"--{kind} {target}" if kind in ("test", "bin") else "--lib"
             title = f"-p {names[message['package_id']]} {selector}"
             command, folder = [message["executable"]], Path(message["manifest_path"]).parent
+            command += skip_flags(message["executable"], results)
             if separate := SEPARATE.get(title):
                 programs.append((f"{title} {separate}", [*command, separate], folder))
                 command += ["--skip", separate]
             programs.append((title, command, folder))
     # The longest start first: integration tests, and of these the ones in LONGEST.
     programs.sort(key=lambda program: (program[0] not in LONGEST, "--test" not in program[0]))
-    return [*programs, ("--doc", ["cargo", "test", *flags, "--quiet", "--workspace", "--doc"], REPOSITORY)]
+    doc_tests = ["cargo", "test", *flags, "--quiet", "--workspace", "--doc"]
+    own_tests = ["sh", "-c", '"$(hack/python.sh)/pytest" -p no:cacheprovider hack/runner']
+    return [*programs, ("--doc", doc_tests, REPOSITORY), ("runner", own_tests, REPOSITORY)]
 
 
 def run(title, command, folder):
     started = time.monotonic()
     log = LOGS / (title.replace("-p ", "").replace(" --", "-").replace(" ", "-").strip("-") + ".log")
+    # If the program runs pytest, this file has its results.
+    report = log.with_suffix(".xml")
+    report.unlink(missing_ok=True)
+    options = f"{os.environ.get('PYTEST_ADDOPTS', '')} --junitxml={shlex.quote(str(report))}"
+    env = {**os.environ, "PYTEST_ADDOPTS": options}
     with log.open("w") as output:
-        status = subprocess.run(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output).returncode
-    return title, status, log, time.monotonic() - started
+        status = subprocess.call(command, cwd=folder, env=env, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    return title, status, log, report, time.monotonic() - started
 
 
 def main():
-    programs = build(sys.argv[1:])
+    results = Results(skips_fail=os.environ.get("CI") == "true")
+    try:
+        programs = build(sys.argv[1:], results)
+    except subprocess.CalledProcessError as error:
+        programs = []
+        results.add_program(shlex.join(error.cmd), error.returncode, "")
     LOGS.mkdir(parents=True, exist_ok=True)
-    failed = []
     with ThreadPoolExecutor(JOBS) as pool:
         running = {pool.submit(run, *program) for program in programs}
         while running:
             finished, running = wait(running, return_when=FIRST_COMPLETED)
-            for title, status, log, seconds in (future.result() for future in finished):
+            for title, status, log, report, seconds in (future.result() for future in finished):
+                output = log.read_text(errors="replace")
+                results.add_program(title, status, output)
+                if report.exists():
+                    results.add_pytest(report.read_text())
                 if status:
-                    failed.append(title)
-                    print(log.read_text(errors="replace"))
+                    print(output)
                 print(f"{'FAILED' if status else 'ok':6} {seconds:5.0f} s  {title}", flush=True)
-    if failed:
-        sys.exit("".join(f"\nfailed: cargo test {title}" for title in failed))
+    print(results.summary())
+    sys.exit(1 if results.failed else 0)
 
 
 if __name__ == "__main__":

@@ -10,11 +10,12 @@ use super::network::PodNetwork;
 use super::volumes::Volumes;
 use crate::error::{Error, Result};
 
-/// Arguments: root folder, programs, /etc/hosts, user, group, `ro` or `rw`, three for each volume, `--`, and the command.
+/// Arguments: root folder, programs, /etc/hosts, user, group, `ro` or `rw`, whether there is a single user,
+/// three for each volume, `--`, and the command.
 const START: &str = r#"
 set -eu
-root=$1 programs=$2 hosts=$3 user=$4 group=$5 mode=$6
-shift 6
+root=$1 programs=$2 hosts=$3 user=$4 group=$5 mode=$6 single_user=$7
+shift 7
 mount -t tmpfs -o mode=755 tmpfs "$root"
 mkdir -p "$root/usr" "$root/etc/ssl" "$root/proc" "$root/dev"
 for folder in bin sbin lib lib64; do
@@ -39,7 +40,10 @@ while [ "$1" != -- ]; do
     shift 3
 done
 shift
-[ "$mode" = rw ] || mount -o remount,ro "$root"
+[ "$mode" = rw ] || mount -o remount,bind,ro "$root"
+if [ "$single_user" = true ]; then
+    exec unshare --map-user="$user" --map-group="$group" --root="$root" setpriv --no-new-privs "$@"
+fi
 exec chroot "$root" setpriv --reuid "$user" --regid "$group" --groups "$group" \
     --no-new-privs --inh-caps=-all --ambient-caps=-all --bounding-set=-all "$@"
 "#;
@@ -82,7 +86,8 @@ pub(super) fn build_command(
         .arg(programs)
         .arg(hosts)
         .args([user.to_string(), group.to_string()])
-        .arg(if read_only == Some(true) { "ro" } else { "rw" });
+        .arg(if read_only == Some(true) { "ro" } else { "rw" })
+        .arg(super::has_single_user().to_string());
     for mount in container.volume_mounts.iter().flatten() {
         let source = volumes
             .get(&mount.name)

@@ -4,7 +4,7 @@
 //! read-only root. Each pod has an IP address of its own. The image only decides which programs exist: those of the
 //! system, and those in a folder. Memory and CPU are not limited.
 //!
-//! This needs root, and network interfaces that other programs must not see. So run the whole test with
+//! This needs mounts and network interfaces that other programs must not see. So run the whole test with
 //! [`isolated`].
 
 mod container;
@@ -17,6 +17,7 @@ mod volumes;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -36,14 +37,23 @@ use pod::RunningPod;
 const NAME: &str = "node-0";
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Prepares a command that runs a program in network and mount namespaces of its own.
+/// Prepares a command that runs a program in network and mount namespaces of its own. An ordinary user also gets a user
+/// namespace, and is root there.
 pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("unshare");
+    if !std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
+        command.arg("--map-root-user");
+    }
     // `ip netns` keeps its namespaces in /run.
     let script = r#"mount -t tmpfs tmpfs /run && ip link set lo up && exec "$0" "$@""#;
     command.args(["--net", "--mount", "--propagation=private"]);
     command.args(["sh", "-c", script]).arg(program);
     command
+}
+
+/// Whether this is the user namespace of an ordinary user. It has one user and one group, who own all files of the pods.
+fn has_single_user() -> bool {
+    std::fs::read_to_string("/proc/self/setgroups").is_ok_and(|text| text.trim() == "deny")
 }
 
 /// A node of a cluster. It stops when this is dropped, and its processes stop with the cluster.

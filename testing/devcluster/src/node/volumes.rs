@@ -38,9 +38,12 @@ pub(super) async fn create(
             // A new file system belongs to root. The kubelet lets `fsGroup` write to it.
             let mode = if volume.empty_dir.is_some() {
                 0o777
-            } else {
+            } else if group.is_some() {
                 0o2775
+            } else {
+                0o555
             };
+            let group = group.filter(|_| !super::has_single_user());
             chown(&path, None, group).map_err(Error::file("change the group of", &path))?;
             set_mode(&path, mode)?;
         } else {

@@ -1,0 +1,51 @@
+"""Counts the tests of all programs."""
+
+import re
+from dataclasses import dataclass, field
+from xml.etree import ElementTree
+
+# The last line of Rust's test harness, or of the conformance cases.
+COUNTS = re.compile(r"^(?:test result: \w+\. )?(\d+) passed[;,] (\d+) failed[;,]", re.MULTILINE)
+
+
+@dataclass
+class Results:
+    skips_fail: bool
+    passed: int = 0
+    failed: int = 0
+    skipped: int = 0
+    notes: list[str] = field(default_factory=list)
+
+    def skip(self, test: str, reason: str) -> None:
+        if self.skips_fail:
+            self.failed += 1
+            self.notes.append(f"failed: {test} may not be skipped in CI: {reason}")
+        else:
+            self.skipped += 1
+            self.notes.append(f"skipped: {test}: {reason}")
+
+    def add_program(self, title: str, status: int, output: str) -> None:
+        counts = COUNTS.findall(output)
+        # Doc tests have a line for each crate. Elsewhere, earlier lines come from programs that a test has started.
+        if title != "--doc":
+            counts = counts[-1:]
+        self.passed += sum(int(passed) for passed, _ in counts)
+        if status:
+            # A program that crashes prints no counts.
+            self.failed += max(1, sum(int(failed) for _, failed in counts))
+            self.notes.append(f"failed: cargo test {title}" if title.startswith("-") else f"failed: {title}")
+
+    def add_pytest(self, junit_xml: str) -> None:
+        for case in ElementTree.fromstring(junit_xml).iter("testcase"):
+            test = "::".join(filter(None, [case.get("classname"), case.get("name")]))
+            if case.find("failure") is not None or case.find("error") is not None:
+                self.failed += 1
+                self.notes.append(f"failed: {test}")
+            elif (skipped := case.find("skipped")) is not None:
+                # For a whole module, only the text has the reason.
+                self.skip(test, (skipped.get("message") if case.get("classname") else skipped.text) or "")
+            else:
+                self.passed += 1
+
+    def summary(self) -> str:
+        return "\n".join([*self.notes, f"{self.passed} passed, {self.failed} failed, {self.skipped} skipped"])
