@@ -22,6 +22,9 @@ use super::repository;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 
+/// Only root may give files away, and only a server that root starts changes its user.
+const CHOWN: (&str, &str) = ("chown", r#"[ "$(id -u)" != 0 ] || command -p chown "$@""#);
+
 /// The server stops when this is dropped.
 pub(crate) struct ProxyServer {
     process: Child,
@@ -112,7 +115,7 @@ fn start_squid(name: &'static str, setup: &Setup<'_>) -> ProxyServer {
         name,
         package: "squid",
         config: "squid/squid.conf",
-        stubs: &[],
+        stubs: &[CHOWN],
     };
     let adapt = |config: String| {
         let mut config = allow_loopback(&config);
@@ -137,7 +140,7 @@ pub(crate) fn tinyproxy(setup: &Setup<'_>) -> ProxyServer {
         name: "tinyproxy",
         package: "tinyproxy",
         config: "tinyproxy/tinyproxy.conf",
-        stubs: &[],
+        stubs: &[CHOWN],
     };
     let adapt = |config: String| match setup.exit_ip {
         Some(ip) => format!("{config}\nBind {ip}\n"),
