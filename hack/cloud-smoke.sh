@@ -15,6 +15,8 @@ readonly dir=target/smoke-$cloud
 . hack/local-system.sh
 
 endpoint=${ENDPOINT:+"endpoint: $ENDPOINT"}
+[[ ${SMOKE_IMAGE:-} =~ ^[A-Za-z0-9._:/-]*$ ]] || fail "SMOKE_IMAGE is not the name, number or path of an image"
+image=${SMOKE_IMAGE:+"image: '$SMOKE_IMAGE'"}
 case $cloud in
     hetzner)
         [ -n "${HCLOUD_TOKEN:-}" ] || fail "set HCLOUD_TOKEN to a token with the permission Read & Write"
@@ -102,6 +104,7 @@ kind: Proxy
 metadata: {name: smoke}
 spec:
   provider: smoke
+  placement: {$image}
   auth: {generate: true}
   cloudInit:
     secretRef: {name: squid, key: cloud-init}
@@ -109,8 +112,9 @@ END
 
 step "Wait until probes succeed. It starts and installs squid first"
 if ! run kubectl wait --for=condition=Ready --timeout="${TIMEOUT:-10m}" proxy/smoke; then
-    kubectl px doctor smoke
-    fail "the proxy is not ready; is its port 3128 open for this machine?"
+    kubectl px doctor smoke || true
+    kubectl get events --field-selector type=Warning
+    fail "the proxy is not ready; does its image (SMOKE_IMAGE) have cloud-init, and is its port 3128 open for this machine?"
 fi
 run kubectl get proxy smoke -o wide
 

@@ -11,7 +11,8 @@ providers:
     # Default: application default credentials, such as workload identity.
     credentialsFile: /etc/proxy-operator-credentials/key.json
     machineType: e2-micro
-    image: projects/debian-cloud/global/images/family/debian-12
+    # It must have cloud-init. Google's Debian images do not.
+    image: projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64
     disk: {type: pd-standard, sizeGigabytes: 10}
     network: default
     # The firewall rule for the proxies' port applies to this tag.

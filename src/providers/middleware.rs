@@ -255,6 +255,10 @@ impl Provider for Middleware {
         self.inner.consistency_delay()
     }
 
+    fn warning(&self, request: &InstanceRequest) -> Option<String> {
+        self.inner.warning(request)
+    }
+
     fn credentials_file(&self) -> Option<&Path> {
         self.inner.credentials_file()
     }

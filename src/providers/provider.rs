@@ -71,6 +71,11 @@ pub trait Provider: Send + Sync {
     /// the name.
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error>;
 
+    /// Why the instance of this request will probably not work, although the cloud accepts it. Makes no call.
+    fn warning(&self, _request: &InstanceRequest) -> Option<String> {
+        None
+    }
+
     /// Reads an instance by its [`Instance::id`]. Returns `None` if it does not exist.
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error>;
 

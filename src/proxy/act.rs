@@ -240,6 +240,14 @@ impl Executor<'_> {
                 operation,
             }) => {
                 self.ctx.budgets.record_created(self.proxy);
+                if let Some(warning) = provider.warning(request) {
+                    tracing::warn!(warning, "the new instance will probably not work");
+                    let reason = conditions::REASON_PROVIDER_WARNING;
+                    self.ctx
+                        .events
+                        .publish_warning(self.proxy, "Create", reason, warning)
+                        .await;
+                }
                 // The provider may return the instance of an earlier, different request. Its tag
                 // has that request's hash.
                 let hash = instance::tagged_hash(&instance)

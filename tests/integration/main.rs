@@ -27,6 +27,7 @@ mod lease_credentials;
 mod listed_pools;
 mod metrics_page;
 mod operator;
+mod operator_gcp;
 mod operator_hetzner;
 mod operator_lifecycle;
 mod operator_pools;

@@ -180,6 +180,10 @@ pub const REASON_CREATES_FAILING: &str = "CreatesFailing";
 
 /// Event: a Proxy with `deletionPolicy: Abandon` was deleted, and its instance was not.
 pub const REASON_ABANDONED: &str = "Abandoned";
+/// Event: the cloud has accepted an instance that will probably not work.
+pub const REASON_PROVIDER_WARNING: &str = "ProviderWarning";
+/// Event: a Proxy comes from a backup, and gets a new instance.
+pub const REASON_RESTORED: &str = "Restored";
 
 // A proxy that is not ready has the reason of the condition that causes it: Provisioned, Drained or Healthy.
 

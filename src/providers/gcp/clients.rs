@@ -1,6 +1,6 @@
 //! The clients of Compute Engine's services, and the credentials that they use.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use google_cloud_auth::credentials::service_account::AccessSpecifier;
@@ -13,6 +13,7 @@ use google_cloud_gax::retry_policy::NeverRetry;
 use parking_lot::Mutex;
 use runtime_kit::ErrorClass;
 use serde_json::Value;
+use tokio::sync::OnceCell;
 use url::Url;
 
 use super::config::GcpConfig;
@@ -28,58 +29,81 @@ pub(super) struct Clients {
     pub(super) operations: ZoneOperations,
 }
 
-/// Builds clients, and builds them again when the credentials file changes.
+/// Builds clients, and builds them again when the credentials file changes or the credentials are rejected.
 pub(super) struct ClientFactory {
-    credentials: Source,
+    /// `None`: application default credentials.
+    file: Option<CredentialsFile<KeyFile>>,
     endpoint: Option<Url>,
-    /// The clients that were built last, and their credentials.
-    last: Mutex<Option<(Arc<Credentials>, Clients)>>,
+    current: Mutex<CachedClients>,
 }
 
-enum Source {
-    File(CredentialsFile<Credentials>),
-    ApplicationDefault(Arc<Credentials>),
+#[derive(Default)]
+struct CachedClients {
+    key: Option<Arc<KeyFile>>,
+    /// Concurrent calls share one build, and so one token request.
+    clients: Arc<OnceCell<Clients>>,
+}
+
+#[derive(PartialEq, Eq)]
+struct KeyFile {
+    path: PathBuf,
+    text: String,
 }
 
 impl ClientFactory {
     /// # Errors
-    /// The credentials are missing or invalid.
+    /// The credentials file cannot be read.
     pub(super) fn new(config: &GcpConfig) -> Result<Self, Error> {
-        let credentials = match &config.credentials_file {
-            Some(path) => {
-                let parse = {
-                    let path = path.clone();
-                    move |text: &str| parse(&path, text)
-                };
-                let key = "gcp.credentialsFile";
-                Source::File(CredentialsFile::open(path, "credentials file", key, parse)?)
-            },
-            None => Source::ApplicationDefault(Arc::new(application_default()?)),
-        };
+        let file = config.credentials_file.as_ref().map(|path| {
+            let owned = path.clone();
+            let keep = move |text: &str| {
+                Ok(KeyFile {
+                    path: owned.clone(),
+                    text: text.into(),
+                })
+            };
+            CredentialsFile::open(path, "credentials file", "gcp.credentialsFile", keep)
+        });
         Ok(Self {
-            credentials,
+            file: file.transpose()?,
             endpoint: config.endpoint.clone(),
-            last: Mutex::default(),
+            current: Mutex::default(),
         })
     }
 
     /// The clients for the current credentials.
     ///
     /// # Errors
-    /// The credentials file was replaced by one that cannot be used.
+    /// The credentials are missing or invalid.
     pub(super) async fn clients(&self) -> Result<Clients, Error> {
-        let credentials = match &self.credentials {
-            Source::File(file) => file.read().await?,
-            Source::ApplicationDefault(credentials) => Arc::clone(credentials),
+        let key = match &self.file {
+            Some(file) => Some(file.read().await?),
+            None => None,
         };
-        if let Some((used, clients)) = &*self.last.lock()
-            && Arc::ptr_eq(used, &credentials)
-        {
-            return Ok(clients.clone());
-        }
-        let clients = self.build(&credentials).await?;
-        *self.last.lock() = Some((credentials, clients.clone()));
-        Ok(clients)
+        let clients = {
+            let mut current = self.current.lock();
+            if current.key != key {
+                *current = CachedClients {
+                    key: key.clone(),
+                    clients: Arc::default(),
+                };
+            }
+            Arc::clone(&current.clients)
+        };
+        let build = Box::pin(async {
+            let credentials = match &key {
+                Some(key) => parse(&key.path, &key.text)?,
+                None => application_default()?,
+            };
+            self.build(&credentials).await
+        });
+        clients.get_or_try_init(|| build).await.cloned()
+    }
+
+    /// Makes the next call request a new token. After one refused token request, the library returns that error
+    /// forever. It also keeps a revoked token until it expires.
+    pub(super) fn discard(&self) {
+        self.current.lock().clients = Arc::default();
     }
 
     async fn build(&self, credentials: &Credentials) -> Result<Clients, Error> {

@@ -72,8 +72,12 @@ fn default_machine_type() -> String {
     "e2-micro".into()
 }
 
+/// Unlike Google's Debian images, it has cloud-init.
+pub(super) const DEFAULT_IMAGE: &str =
+    "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64";
+
 fn default_image() -> String {
-    "projects/debian-cloud/global/images/family/debian-12".into()
+    DEFAULT_IMAGE.into()
 }
 
 fn default_network() -> String {

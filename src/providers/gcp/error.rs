@@ -6,7 +6,7 @@ use google_cloud_compute::model::Operation;
 use google_cloud_gax::error::rpc::StatusDetails;
 use google_cloud_gax::error::{CredentialsError, Error as ApiError};
 use jiff::Timestamp;
-use runtime_kit::ErrorClass;
+use runtime_kit::{Classify, ErrorClass};
 
 use crate::providers::Error;
 use crate::providers::error::{class_of_gateway_response, parse_retry_after};
@@ -21,6 +21,16 @@ pub(super) fn call_error(what: &str, error: ApiError, now: Timestamp) -> Error {
     Error::new(class, format!("cannot {what}"))
         .with_retry_after(wait)
         .caused_by(error)
+}
+
+/// The error of a refused insert. A 404 is about something that the request names, not about the instance.
+pub(super) fn insert_error(error: Error, zone: &str) -> Error {
+    if error.class() != ErrorClass::NotFound {
+        return error.exhausted_in(zone);
+    }
+    let message =
+        "the image or another resource does not exist; correct placement or the providers file";
+    Error::new(ErrorClass::Invalid, message).caused_by(error)
 }
 
 fn class(error: &ApiError) -> ErrorClass {
@@ -114,7 +124,6 @@ mod tests {
 
     use google_cloud_gax::error::rpc::Status;
     use http::{HeaderMap, HeaderValue};
-    use runtime_kit::Classify;
 
     use super::*;
 

@@ -50,7 +50,7 @@ struct Gcp {
 impl Gcp {
     async fn new(config: GcpConfig, clock: Arc<dyn Clock>) -> Result<Self, Error> {
         let clients = ClientFactory::new(&config)?;
-        // Checks gcp.endpoint at the start.
+        // Checks the credentials and gcp.endpoint at the start.
         clients.clients().await?;
         Ok(Self {
             config,
@@ -72,7 +72,12 @@ impl Gcp {
                 return Err(Error::new(ErrorClass::Transient, message));
             },
         };
-        result.map_err(|error| error::call_error(what, error, self.clock.now()))
+        let result = result.map_err(|error| error::call_error(what, error, self.clock.now()));
+        result.inspect_err(|error| {
+            if error.class() == ErrorClass::Unauthenticated {
+                self.clients.discard();
+            }
+        })
     }
 
     async fn insert(
@@ -92,7 +97,7 @@ impl Gcp {
             .set_body(insert.instance.clone())
             .send();
         let sent = Box::pin(self.request(&what, sent)).await;
-        sent.map_err(|error| error.exhausted_in(&insert.zone))
+        sent.map_err(|error| error::insert_error(error, &insert.zone))
     }
 
     /// Reads an instance by name or number.
@@ -228,6 +233,10 @@ impl Provider for Gcp {
             request.name
         );
         Err(Error::new(ErrorClass::Transient, message))
+    }
+
+    fn warning(&self, request: &InstanceRequest) -> Option<String> {
+        request::image_warning(&self.config, request)
     }
 
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {

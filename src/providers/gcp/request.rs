@@ -14,7 +14,7 @@ use google_cloud_compute::model::{
 use runtime_kit::ErrorClass;
 use sha2::{Digest, Sha256};
 
-use super::config::GcpConfig;
+use super::config::{DEFAULT_IMAGE, GcpConfig};
 use crate::providers::{Error, InstanceRequest};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -136,6 +136,20 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
         instance,
         labels: all_labels,
         project: project.clone(),
+    })
+}
+
+/// Warns if nothing on the image reads the cloud-init. It is no error, because a startup script of the project may
+/// install the proxy.
+pub(super) fn image_warning(config: &GcpConfig, request: &InstanceRequest) -> Option<String> {
+    let (field, image) = match &request.placement.image {
+        Some(image) => ("placement.image", image),
+        None => ("gcp.image in the providers file", &config.image),
+    };
+    (request.cloud_init.is_some() && image.contains("projects/debian-cloud/")).then(|| {
+        format!(
+            "the image {image} has no cloud-init, so cloudInit will not run: set {field} to {DEFAULT_IMAGE}"
+        )
     })
 }
 

@@ -296,3 +296,42 @@ async fn the_end_of_a_console_is_read() {
     assert_eq!(read().await, None);
     fixture.finish().await;
 }
+
+#[tokio::test]
+async fn a_refused_token_request_is_repeated_and_a_rejected_token_is_replaced() {
+    let fake = FakeGce::start(&[]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("key.json");
+    std::fs::write(&key, fake.user_credentials()).unwrap();
+    fake.set_token_status(403).await;
+    let provider = build(&config(&fake, &key)).await.unwrap();
+    for status in [403, 400, 401] {
+        fake.set_token_status(status).await;
+        let error = provider.check().await.unwrap_err();
+        assert_eq!(error.reason(), "CredentialsRejected", "{status}");
+    }
+    fake.set_token_status(200).await;
+    provider.check().await.unwrap();
+    let tokens = fake.calls("token").await;
+    provider.check().await.unwrap();
+    assert_eq!(fake.calls("token").await, tokens, "a good token is kept");
+
+    fake.accept_keys(&[]).await;
+    for _ in 0..2 {
+        provider.check().await.unwrap_err();
+    }
+    assert_eq!(fake.calls("token").await, tokens + 1);
+}
+
+#[tokio::test]
+async fn a_retired_image_family_is_an_invalid_spec() {
+    let fixture = GcpFixture::start().await;
+    let mut request = request("a");
+    let image = "projects/ubuntu-os-cloud/global/images/family/ubuntu-1604-lts";
+    request.placement.image = Some(image.into());
+    let error = fixture.provider.create(&request).await.unwrap_err();
+    assert_eq!(error.reason(), "InvalidSpec");
+    let text = runtime_kit::chain(&error).to_string();
+    assert!(text.contains(image), "{text}");
+    fixture.finish().await;
+}

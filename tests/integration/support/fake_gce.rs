@@ -34,6 +34,23 @@ impl FakeGce {
         self.call(Method::PUT, "keys", text).await;
     }
 
+    /// Returns a credentials file whose tokens come from this fake.
+    pub(crate) fn user_credentials(&self) -> String {
+        let file = json!({
+            "type": "authorized_user",
+            "client_id": "id",
+            "client_secret": "secret",
+            "refresh_token": "refresh",
+            "token_uri": format!("{}/fake/token", self.url),
+        });
+        file.to_string()
+    }
+
+    pub(crate) async fn set_token_status(&self, status: u16) {
+        self.call(Method::PUT, "token-status", status.to_string())
+            .await;
+    }
+
     /// Creates an instance without the operator.
     pub(crate) async fn insert(
         &self,

@@ -5,6 +5,8 @@
 //! | `/compute/v1/…` | the API |
 //! | `PUT /fake/script` | a [`Script`]: changes settings and faults |
 //! | `PUT /fake/keys` | JSON list: accepts only tokens that one of these keys has signed |
+//! | `POST /fake/token` | an OAuth token endpoint, for `token_uri` in a credentials file |
+//! | `PUT /fake/token-status` | number: the HTTP status of the token endpoint |
 //! | `POST /fake/preempt?project=P&zone=Z&instance=I` | stops a spot instance |
 //! | `PUT /fake/console?project=P&zone=Z&instance=I` | text: sets the console of an instance |
 //! | `GET /fake/created` | all instances, including deleted ones |
@@ -14,6 +16,7 @@
 mod answers;
 mod checks;
 mod filter;
+mod images;
 mod state;
 
 use std::sync::Arc;
@@ -149,6 +152,8 @@ impl Gce {
             return Err(ApiError::invalid(message));
         }
         checks::check(zone, &body).map_err(ApiError::invalid)?;
+        images::check_exists(&body)?;
+        let has_no_proxy = images::ignores_user_data(&body);
         let name = body.get("name").and_then(Value::as_str).unwrap_or_default();
         let name = name.to_owned();
         let (operation, labels) = {
@@ -175,6 +180,10 @@ impl Gce {
             let failed = |what| ApiError::new(503, "backendError", what);
             let address = proxies.start(zone, &name, labels).await.map_err(failed)?;
             self.state.lock().set_address(operation.target, address);
+            if has_no_proxy {
+                // The instance keeps its loopback address, where nothing listens.
+                proxies.stop(zone, &name).await;
+            }
         }
         Ok(answers::operation(&operation, false))
     }
@@ -276,6 +285,17 @@ impl Gce {
         }
     }
 
+    /// The responses of RFC 6749, sections 5.1 and 5.2.
+    fn token(&self) -> Answer {
+        self.journal.record_call("token");
+        let status = self.state.lock().token_status;
+        let body = match status {
+            200 => json!({"access_token": "token", "token_type": "Bearer", "expires_in": 3600}),
+            _ => json!({"error": "invalid_grant"}),
+        };
+        Answer::json(status, &body)
+    }
+
     fn handle_test_request(&self, request: &Request) -> Answer {
         let asked = |name: &str| {
             let pair = request.query.iter().find(|(key, _)| key == name);
@@ -294,6 +314,14 @@ impl Gce {
             (&Verb::PUT, "/fake/keys") => match serde_json::from_str(&request.text) {
                 Ok(keys) => {
                     self.state.lock().keys = keys;
+                    ok()
+                },
+                Err(error) => wrong(error.to_string()),
+            },
+            (&Verb::POST, "/fake/token") => self.token(),
+            (&Verb::PUT, "/fake/token-status") => match serde_json::from_str(&request.text) {
+                Ok(status) => {
+                    self.state.lock().token_status = status;
                     ok()
                 },
                 Err(error) => wrong(error.to_string()),

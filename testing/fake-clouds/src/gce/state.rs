@@ -62,6 +62,8 @@ pub(super) struct State {
     pub(super) setup: ActiveScript,
     /// IDs of the keys that may sign tokens. `None`: all keys.
     pub(super) keys: Option<Vec<String>>,
+    /// The HTTP status of the token endpoint.
+    pub(super) token_status: u16,
     /// The oldest comes first.
     instances: BTreeMap<u64, Instance>,
     operations: Vec<Operation>,
@@ -116,6 +118,7 @@ impl State {
         Self {
             setup: ActiveScript::new(script),
             keys: None,
+            token_status: 200,
             instances: BTreeMap::new(),
             operations: Vec::new(),
             // Real IDs do not fit into 32 bits.

@@ -1,0 +1,52 @@
+//! The public images of Compute Engine. The fake assumes that images of other projects exist and run cloud-init.
+
+use serde_json::Value;
+
+use super::answers::ApiError;
+
+/// Google builds these images without cloud-init (GoogleCloudPlatform/compute-image-tools).
+const DEBIAN: &str = "projects/debian-cloud/global/images/";
+const UBUNTU: &str = "projects/ubuntu-os-cloud/global/images/";
+
+const FAMILIES: [(&str, &[&str]); 2] = [
+    (DEBIAN, &["debian-12", "debian-12-arm64", "debian-13"]),
+    (
+        UBUNTU,
+        &[
+            "ubuntu-2204-lts",
+            "ubuntu-2404-lts-amd64",
+            "ubuntu-2404-lts-arm64",
+        ],
+    ),
+];
+
+/// An insert with a retired or mistyped family gets a 404, not a failed operation.
+pub(super) fn check_exists(instance: &Value) -> Result<(), ApiError> {
+    let image = boot_image(instance);
+    for (project, families) in FAMILIES {
+        if let Some((_, family)) = image.split_once(&format!("{project}family/"))
+            && !families.contains(&family)
+        {
+            let message = format!("The resource '{project}family/{family}' was not found");
+            return Err(ApiError::new(404, "notFound", message));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the instance has `user-data` that nothing on its image reads.
+pub(super) fn ignores_user_data(instance: &Value) -> bool {
+    let items = instance
+        .pointer("/metadata/items")
+        .and_then(Value::as_array);
+    boot_image(instance).contains(DEBIAN)
+        && items
+            .into_iter()
+            .flatten()
+            .any(|item| item["key"] == "user-data")
+}
+
+fn boot_image(instance: &Value) -> &str {
+    let image = instance.pointer("/disks/0/initializeParams/sourceImage");
+    image.and_then(Value::as_str).unwrap_or_default()
+}

@@ -1,0 +1,61 @@
+//! Tests the operator with the fake Compute Engine, whose instances are real proxies.
+
+use crawl_api::conditions as c;
+use crawl_api::proxy::{Proxy, ProxySpec};
+use serde_json::json;
+
+use crate::support::fake_gce::FakeGce;
+use crate::support::{Environment, create, provider_id, proxy, reason, wait_until};
+
+const DEBIAN: &str = "projects/debian-cloud/global/images/family/debian-12";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_image_runs_cloud_init_and_replaces_no_instance_of_another_image() {
+    let mut env = Environment::new("gcp").await;
+    let fake = FakeGce::start(&["--proxy-port", "3128"]).await;
+    let credentials = env.cluster.dir().join("gcp-credentials.json");
+    std::fs::write(&credentials, fake.user_credentials()).unwrap();
+    let providers = env.cluster.dir().join("gcp-providers.yaml");
+    env.set_flag("--providers-config", providers.to_str().unwrap());
+    let start_operator = |image: Option<&str>| {
+        let mut config = json!({
+            "project": "p-1",
+            "zones": ["europe-west1-b"],
+            "credentialsFile": credentials,
+            "endpoint": fake.url,
+        });
+        if let Some(image) = image {
+            config["image"] = image.into();
+        }
+        let text = json!({"providers": [{"name": "gcp", "type": "gcp", "gcp": config}]});
+        std::fs::write(&providers, text.to_string()).unwrap();
+        env.operator()
+    };
+    let mut with_cloud_init = ProxySpec::managed("gcp");
+    with_cloud_init.cloud_init.get_or_insert_default().inline =
+        Some("#cloud-config\npackages: [squid]\n".into());
+
+    let operator = start_operator(Some(DEBIAN));
+    let old = env
+        .create_ready_proxy("old", ProxySpec::managed("gcp"))
+        .await;
+    operator.process.kill9().unwrap();
+
+    let _operator = start_operator(None);
+    env.create_ready_proxy("new", with_cloud_init.clone()).await;
+
+    with_cloud_init.placement.get_or_insert_default().image = Some(DEBIAN.into());
+    create(&env.proxies(), &proxy("debian", with_cloud_init)).await;
+    env.wait_for_event("ProviderWarning", "has no cloud-init")
+        .await;
+    let refused = |proxy: Option<&Proxy>| {
+        (reason(proxy?, c::HEALTHY) == c::REASON_CONNECTION_REFUSED).then_some(())
+    };
+    wait_until(&env.proxies(), "debian", "a failed probe", refused).await;
+
+    let kept = env.wait_until_ready("old").await;
+    assert_eq!(provider_id(&kept), provider_id(&old));
+    assert_eq!(reason(&kept, c::WITHHELD), "");
+    assert_eq!(fake.created().await.len(), 3);
+    assert_eq!(fake.violations().await, json!([]));
+}
