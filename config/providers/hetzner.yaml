@@ -11,7 +11,7 @@ providers:
     locations: [fsn1, nbg1, hel1]
     serverType: cx23
     image: debian-12
-    # Names of SSH keys of the project. Their owners may log in.
+    # Names or IDs of SSH keys of the project. Without any, Hetzner mails you a root password for each server.
     sshKeys: [ops]
     # IDs of the firewalls that open the proxies' port.
     firewalls: [38]

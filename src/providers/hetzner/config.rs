@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use url::Url;
 
 use super::Hetzner;
@@ -29,9 +29,9 @@ pub(in crate::providers) struct HetznerConfig {
     pub(super) server_type: String,
     #[serde(default = "default_image")]
     pub(super) image: String,
-    /// Names or ids. Without any, Hetzner Cloud sets a root password, which the operator drops.
+    /// Without any, Hetzner Cloud sets a root password and mails it to the owner of the account.
     #[serde(default)]
-    pub(super) ssh_keys: Vec<String>,
+    pub(super) ssh_keys: Vec<SshKey>,
     /// Ids of private networks.
     #[serde(default)]
     pub(super) networks: Vec<u64>,
@@ -46,6 +46,17 @@ pub(in crate::providers) struct HetznerConfig {
     pub(super) ipv6: bool,
     #[serde(default)]
     pub(super) labels: Tags,
+}
+
+/// The API takes a string for a name, even if it has only digits.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(
+    untagged,
+    expecting = "hetzner.sshKeys: write the ID of a key as a number, or its name in quotes"
+)]
+pub(super) enum SshKey {
+    Id(u64),
+    Name(String),
 }
 
 fn default_server_type() -> String {
@@ -111,17 +122,20 @@ impl ProviderConfig for HetznerConfig {
             return Err((what, endpoint::REMEDY));
         }
         let texts = [("serverType", server_type), ("image", image)];
-        let keys = ssh_keys.iter().map(|key| ("sshKeys", key));
+        let keys = ssh_keys.iter().filter_map(|key| match key {
+            SshKey::Id(_) => None,
+            SshKey::Name(name) => Some(("sshKeys", name)),
+        });
         for (key, text) in texts.into_iter().chain(keys) {
             if text.trim().is_empty() {
                 let remedy = "give it a value, or leave the key out";
                 return Err((format!("hetzner.{key} has an empty value"), remedy));
             }
         }
-        if networks.contains(&0) || firewalls.contains(&0) {
+        if networks.contains(&0) || firewalls.contains(&0) || ssh_keys.contains(&SshKey::Id(0)) {
             let remedy = "write the numbers that the console shows";
             return Err((
-                "hetzner.networks or hetzner.firewalls has a 0".into(),
+                "hetzner.networks, hetzner.firewalls or hetzner.sshKeys has a 0".into(),
                 remedy,
             ));
         }

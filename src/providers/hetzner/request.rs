@@ -3,7 +3,7 @@
 use runtime_kit::ErrorClass;
 use serde::Serialize;
 
-use super::config::HetznerConfig;
+use super::config::{HetznerConfig, SshKey};
 use crate::providers::{Error, InstanceRequest, Tags};
 
 const MAX_USER_DATA_BYTES: usize = 32 * 1024;
@@ -18,7 +18,7 @@ pub(super) struct CreateServer {
     #[serde(skip_serializing_if = "Option::is_none")]
     user_data: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    ssh_keys: Vec<String>,
+    ssh_keys: Vec<SshKey>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     networks: Vec<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -57,7 +57,7 @@ providers:
     tokenFile: {}
     endpoint: {}
     locations: [fsn1, nbg1]
-    sshKeys: [ops]
+    sshKeys: [ops, 104857600, '2024']
     networks: [4711]
     firewalls: [38]
     labels: {{team: crawl}}
@@ -185,7 +185,7 @@ async fn a_create_request_has_the_configuration_and_the_placement() {
                 "crawl-cluster": "cluster-1", "crawl-proxy-uid": "uid-a", "team": "crawl",
             },
             "user_data": "#cloud-config\npackages: [squid]\n",
-            "ssh_keys": ["ops"],
+            "ssh_keys": ["ops", 104_857_600, "2024"],
             "networks": [4712],
             "firewalls": [{"firewall": 38}],
             "public_net": {"enable_ipv4": true, "enable_ipv6": true},

@@ -10,6 +10,8 @@ use super::state::text;
 const MAX_USER_DATA: usize = 32 * 1024;
 pub(super) const SERVER_TYPES: [&str; 5] = ["cx23", "cx33", "cpx11", "cpx22", "cax11"];
 const IMAGES: [&str; 3] = ["debian-12", "debian-13", "ubuntu-24.04"];
+/// The IDs and names of the project's SSH keys.
+const SSH_KEYS: [(u64, &str); 2] = [(2323, "ops"), (104_857_600, "2024")];
 pub(super) const LOCATIONS: [&str; 6] = ["fsn1", "nbg1", "hel1", "ash", "hil", "sin"];
 
 /// Returns the invalid field and the error message.
@@ -29,6 +31,13 @@ pub(super) fn check(body: &Value) -> Result<(), (&'static str, String)> {
         let text = text(body, field);
         if body.get(field).is_some() && !is_known(known, &text) {
             return Err((field, format!("{field} {text:?} not found")));
+        }
+    }
+    let keys = body.get("ssh_keys").and_then(Value::as_array);
+    for key in keys.into_iter().flatten() {
+        // An integer is an ID. A string is a name, even if it has only digits.
+        if !SSH_KEYS.iter().any(|(id, name)| key == id || key == name) {
+            return Err(("ssh_keys", format!("SSH key {key} not found")));
         }
     }
     if text(body, "user_data").len() > MAX_USER_DATA {
@@ -108,6 +117,8 @@ mod tests {
             ("name", json!("a".repeat(64))),
             ("server_type", json!("e2-micro")),
             ("image", json!("windows")),
+            ("ssh_keys", json!(["2323"])),
+            ("ssh_keys", json!([2024])),
             ("location", json!("europe-west1-b")),
             ("user_data", json!("x".repeat(32 * 1024 + 1))),
             ("labels", json!({"-a": "x"})),
