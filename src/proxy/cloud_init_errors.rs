@@ -14,9 +14,11 @@ const SEPARATOR: &str = "; cloud-init reports on the console: ";
 /// Finds the line in which cloud-init reports an error. Masks the credentials in it.
 pub(super) fn find_error(console: &str, credentials: Option<&Credentials>) -> Option<String> {
     let lines: Vec<_> = console.split(['\n', '\r']).map(printable).collect();
+    let first = |matches: fn(&str) -> bool| lines.iter().find(|line| matches(line));
     // Lines of systemd have only the stage that failed, so lines of cloud-init are preferred.
-    let of_cloud_init = lines.iter().find(|line| is_cloud_init_error(line));
-    let line = of_cloud_init.or_else(|| lines.iter().find(|line| is_systemd_error(line)))?;
+    let line = first(is_cloud_init_error)
+        .or_else(|| first(is_systemd_error))
+        .or_else(|| first(is_input_warning))?;
     Some(shorten(&mask(line.trim(), credentials)))
 }
 
@@ -41,8 +43,17 @@ fn is_cloud_init_error(line: &str) -> bool {
         // Every instance without a cloud-init logs this.
         let harmless = text.contains("empty cloud config");
         let failed = text.contains("ailed") || text.contains("ailure");
-        let unusable = text.starts_with("Unhandled ") || text.starts_with("Invalid ");
-        !harmless && (failed || unusable)
+        failed && !harmless && !is_input_warning(line)
+    })
+}
+
+/// cloud-init does not understand a part of its input, and continues. That part may come from the image, so the
+/// warning counts only if nothing has failed.
+fn is_input_warning(line: &str) -> bool {
+    line.split_once(".py[WARNING]: ").is_some_and(|(_, text)| {
+        text.starts_with("Unhandled ")
+            || text.starts_with("Invalid ")
+            || text.contains("failed schema validation")
     })
 }
 
@@ -171,5 +182,19 @@ mod tests {
         assert!(both.ends_with(RUNCMD));
         assert_eq!(strip(&both), "no probe has succeeded");
         assert_eq!(strip("plain"), "plain");
+    }
+
+    #[test]
+    fn a_warning_about_the_input_does_not_hide_a_later_failure() {
+        for warning in [
+            "x - schema.py[WARNING]: Invalid cloud-config provided: apt: wrong",
+            "x - schema.py[WARNING]: cloud-config failed schema validation!",
+            "x - __init__.py[WARNING]: Unhandled unknown content-type (text/plain) userdata",
+        ] {
+            for failure in [RUNCMD, "[FAILED] Failed to start cloud-final.service"] {
+                let console = format!("{warning}\n{failure}\n");
+                assert_eq!(find_error(&console, None).as_deref(), Some(failure));
+            }
+        }
     }
 }
