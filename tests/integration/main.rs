@@ -12,6 +12,7 @@
 
 mod autoscaler;
 mod autoscaler_api;
+mod certificates;
 mod chart;
 mod cloud_init;
 mod crash_calls;

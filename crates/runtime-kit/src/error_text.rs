@@ -6,7 +6,10 @@
 use std::error::Error;
 use std::fmt;
 
+use kube::client::RustlsTlsError;
 use kube::core::Status;
+
+use crate::tls;
 
 /// Formats an error as `error: source: source of the source`. Leaves out repeated texts.
 pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> Chain<'a> {
@@ -79,6 +82,9 @@ fn describe(error: &(dyn Error + 'static)) -> String {
             (None, code) => format!("the API server answered with {code}"),
         };
     }
+    if tls_error(error).is_some_and(tls::is_old_certificate_version) {
+        return tls::OLD_VERSION_REMEDY.into();
+    }
     let text = error.to_string();
     match error.source() {
         Some(source) => {
@@ -90,6 +96,17 @@ fn describe(error: &(dyn Error + 'static)) -> String {
             }
         },
         None => text,
+    }
+}
+
+fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    // kube blames the private key for every problem of a client certificate.
+    if let Some(RustlsTlsError::InvalidPrivateKey(cause)) = error.downcast_ref() {
+        return Some(cause);
+    }
+    match error.downcast_ref::<std::io::Error>() {
+        Some(handshake) => tls_error(handshake.get_ref()?),
+        None => error.downcast_ref(),
     }
 }
 

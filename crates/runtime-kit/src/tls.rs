@@ -29,6 +29,20 @@ pub fn install_default_provider() {
     }
 }
 
+/// What to do about a certificate that Go programs such as kubectl accept, and rustls does not.
+pub(crate) const OLD_VERSION_REMEDY: &str = "the certificate is not of X.509 version 3: sign it again with an \
+    extension, for example by adding -extfile <(echo basicConstraints=CA:FALSE) to openssl x509 -req; its key can stay";
+
+/// Whether rustls has refused a certificate because it is of X.509 version 1 or 2.
+pub fn is_old_certificate_version(error: &rustls::Error) -> bool {
+    // rustls does not export the type of this cause.
+    matches!(
+        error,
+        rustls::Error::InvalidCertificate(rustls::CertificateError::Other(cause))
+            if format!("{cause:?}").contains("UnsupportedCertVersion")
+    )
+}
+
 /// A certificate chain and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPairFiles {
@@ -60,7 +74,7 @@ pub enum Error {
         source: rustls_pki_types::pem::Error,
     },
     /// Also for a kind of key that rustls does not support.
-    #[error("the key in {key} does not belong to the certificate in {certificate}")]
+    #[error("the key in {key} cannot be used with the certificate in {certificate}")]
     Mismatch {
         certificate: PathBuf,
         key: PathBuf,

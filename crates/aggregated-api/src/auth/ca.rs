@@ -22,6 +22,8 @@ use super::peer::PeerCertificates;
 const CACHE_SIZE: usize = 1024;
 /// How long a rejection is cached: short, because a certificate may become valid.
 const REJECTION_TTL: Duration = Duration::from_secs(10);
+/// Anybody can send a certificate, so warnings about them are limited.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// Attribute of the subject that contains the UID of a Kubernetes user.
 const UID_OID: [u64; 8] = [1, 3, 6, 1, 4, 1, 57683, 2];
 
@@ -75,6 +77,8 @@ pub(crate) struct CaBundle {
     verifier: Arc<dyn ClientCertVerifier>,
     clock: Arc<dyn Clock>,
     cache: Mutex<HashMap<[u8; 32], CachedVerification>>,
+    /// Monotonic.
+    next_warning: Mutex<Duration>,
 }
 
 impl fmt::Debug for CaBundle {
@@ -112,6 +116,7 @@ impl CaBundle {
             verifier,
             clock,
             cache: Mutex::default(),
+            next_warning: Mutex::default(),
         })
     }
 
@@ -146,6 +151,17 @@ impl CaBundle {
         result
     }
 
+    /// kube-apiserver accepts such a certificate, so nothing else tells the administrator why requests get 401.
+    fn warn_of_old_version(&self, peer: &PeerCertificates, error: &str) {
+        let (mut next_warning, elapsed) = (self.next_warning.lock(), self.clock.elapsed());
+        if elapsed >= *next_warning {
+            *next_warning = elapsed + WARNING_INTERVAL;
+            let subject = read_subject(peer.leaf()).unwrap_or_default();
+            let common_name = runtime_kit::shortened(&subject.common_name, 64);
+            tracing::warn!(?common_name, error, "a client certificate is rejected");
+        }
+    }
+
     fn verify_uncached(&self, peer: &PeerCertificates, now: UnixTime) -> CachedVerification {
         let rejected = |why: String| CachedVerification {
             result: Err(why.into()),
@@ -155,7 +171,11 @@ impl CaBundle {
             .verifier
             .verify_client_cert(peer.leaf(), peer.intermediates(), now)
         {
-            return rejected(format!("client certificate: {err}"));
+            let why = format!("client certificate: {}", runtime_kit::chain(&err));
+            if runtime_kit::tls::is_old_certificate_version(&err) {
+                self.warn_of_old_version(peer, &why);
+            }
+            return rejected(why);
         }
         let subject = match read_subject(peer.leaf()) {
             Ok(subject) => subject,
