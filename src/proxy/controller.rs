@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crawl_api::conditions;
 use crawl_api::proxy::{Proxy, ProxyStatus};
+use jiff::Timestamp;
 use kube::runtime::controller::Action as Next;
 use kube::{Api, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
@@ -17,9 +18,9 @@ use super::failure::{Error, Failure, Source};
 use super::observed::{Observed, ReconcileMode};
 use super::plan::{self, Action};
 use super::probes::update_probes;
-use super::read;
 use super::state::ProxyState;
 use super::status::{self, Pass};
+use super::{instance, object, read};
 use crate::post_params;
 use crate::watch::exists;
 
@@ -86,7 +87,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     };
     tracing::debug!(action = ?outcome.action, "decided");
 
-    let next = schedule_next(ctx, proxy, &observed, &outcome);
+    let next = schedule_next(ctx, proxy, &observed, &outcome, now);
     if matches!(outcome.effect, Effect::FinalizerRemoved) {
         ctx.health.remove(&proxy.uid().unwrap_or_default());
         return Ok(Next::await_change());
@@ -151,6 +152,7 @@ fn schedule_next(
     proxy: &Proxy,
     observed: &Observed,
     outcome: &ActionResult,
+    now: Timestamp,
 ) -> Next {
     if observed.mode != ReconcileMode::BackingOff {
         // This pass has read the Secrets.
@@ -184,7 +186,10 @@ fn schedule_next(
         Action::PublishEndpoint | Action::AwaitBudget => {
             let withheld = outcome.withheld.as_ref();
             let retry_after = withheld.and_then(|withheld| withheld.retry_after);
-            retry_after.map_or(next_poll, |retry_after| retry_after.min(next_poll))
+            // No event marks the end of this timeout.
+            let timeout = instance::time_to_recover(proxy, observed, now);
+            let waits = [retry_after, timeout.filter(|left| !left.is_zero())];
+            waits.into_iter().flatten().fold(next_poll, Duration::min)
         },
         // The write of this pass starts the next one. The delay is for a write that changed
         // nothing.

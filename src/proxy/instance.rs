@@ -7,7 +7,7 @@ use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::object::{is_unhealthy_too_long, termination_cause};
+use super::object::{termination_cause, unhealthy_time_left};
 use super::observed::Observed;
 use super::secrets::ProxyAuth;
 use crate::providers::{Instance, InstanceState};
@@ -141,11 +141,22 @@ fn is_failing(proxy: &Proxy, observed: &Observed, now: Timestamp) -> bool {
     }
     let verdict = observed.verdict.as_ref();
     let has_other_cause = verdict.is_some_and(|verdict| verdict.correlated_failure.is_some());
+    time_to_recover(proxy, observed, now) == Some(Duration::ZERO) && !has_other_cause
+}
+
+/// How much longer an unhealthy instance may take to recover. `None` if no timeout runs.
+pub(super) fn time_to_recover(
+    proxy: &Proxy,
+    observed: &Observed,
+    now: Timestamp,
+) -> Option<Duration> {
+    let left = unhealthy_time_left(proxy, now)?;
+    if termination_cause(proxy) == Some(TerminationCause::UnhealthyTimedOut) {
+        return Some(left);
+    }
     // Somebody may have repaired the instance during a pause, or while no operator ran.
     let timeout = Duration::from_secs(u64::from(proxy.spec.unhealthy_timeout_seconds));
-    let has_begun = termination_cause(proxy) == Some(TerminationCause::UnhealthyTimedOut);
-    let waited = has_begun || observed.unpaused_for >= timeout;
-    is_unhealthy_too_long(proxy, now) && waited && !has_other_cause
+    Some(left.max(timeout.saturating_sub(observed.unpaused_for)))
 }
 
 /// Whether a delete was sent for this cause. The status has no address then. The provider may still

@@ -1,5 +1,7 @@
 //! Questions about a Proxy object that several steps ask. Pure.
 
+use std::time::Duration;
+
 use crawl_api::proxy::{Proxy, TerminationCause};
 use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
@@ -43,12 +45,25 @@ pub(super) fn may_become_visible(proxy: &Proxy) -> bool {
 /// Whether probes have failed for longer than `unhealthyTimeoutSeconds`, for a reason that a new
 /// instance may remove.
 pub(super) fn is_unhealthy_too_long(proxy: &Proxy, now: Timestamp) -> bool {
+    unhealthy_time_left(proxy, now) == Some(Duration::ZERO)
+}
+
+/// The rest of `unhealthyTimeoutSeconds`. `None` unless probes fail for a reason that a new instance may remove.
+pub(super) fn unhealthy_time_left(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
     let timeout = SignedDuration::from_secs(i64::from(proxy.spec.unhealthy_timeout_seconds));
-    let healthy = proxy.condition(conditions::HEALTHY);
-    healthy.is_some_and(|condition| {
+    let unhealthy = proxy.condition(conditions::HEALTHY).filter(|condition| {
         condition.status == "False"
             && condition.reason != conditions::REASON_PROXY_AUTH_FAILED
             && condition.reason != conditions::REASON_INVALID_HEALTH_CHECK
-            && now.duration_since(condition.last_transition_time.0) >= timeout
-    })
+    })?;
+    let left = timeout - now.duration_since(unhealthy.last_transition_time.0);
+    Some(Duration::try_from(left).unwrap_or(Duration::ZERO))
+}
+
+/// Whether this is a new copy of a Proxy that had an instance: it has the hash of that instance, and no status.
+pub(super) fn is_just_restored(proxy: &Proxy) -> bool {
+    proxy.status.is_none()
+        && proxy
+            .annotations()
+            .contains_key(names::ANNOTATION_SPEC_HASH)
 }

@@ -317,6 +317,28 @@ async fn an_hour_without_changes_causes_no_writes() {
     assert!(server.counts().0 > before.0.0 && server.counts().1 > before.0.1);
 }
 
+/// Further failed probes change nothing, so no event starts a pass at the timeout.
+#[tokio::test]
+async fn a_pass_is_due_when_the_unhealthy_timeout_ends() {
+    let (client, server, cloud, _) = settled().await;
+    let mut proxy = Proxy::clone(&server.read("p"));
+    proxy.spec.unhealthy_timeout_seconds = 20;
+    let bad = ConditionUpdate::new(c::HEALTHY, false, c::REASON_CONNECTION_REFUSED, "");
+    let status = proxy.status.get_or_insert_default();
+    c::set(&mut status.conditions, bad, Some(1), cloud.clock.now());
+    server.put(&proxy);
+    // The timeout starts again with the operator.
+    cloud.clock.advance(Duration::from_secs(3));
+    let ctx = start(&client, &cloud, &server);
+    for (left, step) in [(20, 5), (15, 15)] {
+        let next = reconcile(server.read("p"), Arc::clone(&ctx)).await.unwrap();
+        assert_eq!(next, Next::requeue(Duration::from_secs(left)));
+        cloud.clock.advance(Duration::from_secs(step));
+    }
+    reconcile(server.read("p"), ctx).await.unwrap();
+    assert_eq!(server.read("p").phase(), Phase::Replacing);
+}
+
 /// A cloud with many instances. Counts requests.
 struct Region {
     instances: BTreeMap<String, Instance>,
