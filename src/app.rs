@@ -61,6 +61,12 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
 /// Starts the admin server immediately, and the controllers when the API server answers.
 async fn run_operator(args: OperatorArgs) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        args.gc.previous_clusters.is_empty()
+            || args.namespaces.is_empty()
+            || args.gc.allow_namespaced,
+        "--gc-previous-clusters has no effect with --namespaces: add --gc-allow-namespaced"
+    );
     let clock = SystemClock::shared();
     let registry = Registry::new();
     let providers = build_providers(&args, &registry, &clock).await?;

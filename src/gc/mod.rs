@@ -7,12 +7,14 @@
 
 mod metrics;
 mod plan;
+mod successors;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::names;
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use jiff::SignedDuration;
 use kube::api::ListParams;
@@ -25,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::metrics::Metrics;
 use self::plan::{Orphans, OwnedInstances, ProviderInstance};
+use self::successors::Successors;
 use crate::abandoned_instances::AbandonedInstances;
 use crate::providers::{Listing, Providers, Tags};
 
@@ -51,6 +54,20 @@ pub struct Args {
     /// namespaces are deleted.
     #[arg(long = "gc-allow-namespaced")]
     pub allow_namespaced: bool,
+
+    /// Clusters that no longer exist, separated by commas. All their instances that no Proxy of this cluster owns are
+    /// deleted. The ID of a cluster is in the label crawl-cluster of its instances.
+    #[arg(long = "gc-previous-clusters", value_name = "ID", value_delimiter = ',', value_parser = parse_cluster_id)]
+    pub previous_clusters: Vec<String>,
+}
+
+fn parse_cluster_id(text: &str) -> Result<String, &'static str> {
+    let id = text.trim().to_ascii_lowercase();
+    let is_uuid = id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit());
+    is_uuid
+        .then_some(id)
+        .ok_or("write the UUID in the label crawl-cluster of an old instance")
 }
 
 pub struct Collector {
@@ -114,6 +131,12 @@ impl Collector {
             );
             return;
         }
+        if self.args.previous_clusters.contains(&self.cluster_id) {
+            tracing::warn!(
+                id = self.cluster_id,
+                "--gc-previous-clusters names this cluster, which has no effect: name the old one"
+            );
+        }
         let collections = async {
             loop {
                 self.clock.sleep(self.args.interval).await;
@@ -125,7 +148,14 @@ impl Collector {
     }
 
     async fn collect(&self) -> RunResult {
-        let (instances, all_listed) = self.list_instances().await;
+        let (mut instances, mut all_listed) = (Vec::new(), true);
+        let previous = self.args.previous_clusters.iter();
+        let clusters: BTreeSet<_> = previous.chain([&self.cluster_id]).collect();
+        for cluster in clusters {
+            let (found, complete) = self.list_instances(cluster).await;
+            instances.extend(found);
+            all_listed &= complete;
+        }
         let owned = match self.list_proxies().await {
             Ok(owned) => owned,
             Err(error) => {
@@ -165,10 +195,10 @@ impl Collector {
         }
     }
 
-    /// Lists the instances of this cluster at all providers. Returns also whether every zone could
+    /// Lists the instances of a cluster at all providers. Returns also whether every zone could
     /// be listed.
-    async fn list_instances(&self) -> (Vec<ProviderInstance>, bool) {
-        let tags = Tags::from([(names::TAG_CLUSTER.to_owned(), self.cluster_id.clone())]);
+    async fn list_instances(&self, cluster: &str) -> (Vec<ProviderInstance>, bool) {
+        let tags = Tags::from([(names::TAG_CLUSTER.to_owned(), cluster.to_owned())]);
         let mut found = Vec::new();
         let mut all_listed = true;
         for (provider, account) in self.providers.iter() {
@@ -206,11 +236,19 @@ impl Collector {
     /// Lists the Proxies at the API server, because the cache may not have new ones yet.
     async fn list_proxies(&self) -> Result<OwnedInstances, kube::Error> {
         let mut by_proxy = BTreeMap::new();
+        let mut successors = Successors::default();
         for scope in Scope::of(&self.namespaces) {
+            let pools: Api<ProxyPool> = scope.api(&self.client);
+            for pool in pools.list(&ListParams::default()).await? {
+                successors.add_pool(&pool);
+            }
             let api: Api<Proxy> = scope.api(&self.client);
             let mut params = ListParams::default().limit(PAGE_SIZE);
             loop {
                 let page = api.list(&params).await?;
+                for proxy in &page.items {
+                    successors.add_proxy(proxy);
+                }
                 by_proxy.extend(page.items.into_iter().filter_map(|proxy| {
                     let uid = proxy.uid()?;
                     Some((uid, proxy.status.and_then(|status| status.provider_id)))
@@ -228,6 +266,8 @@ impl Collector {
         Ok(OwnedInstances {
             by_proxy,
             namespaces: (!self.namespaces.is_empty()).then_some(namespaces),
+            successors,
+            previous_clusters: self.args.previous_clusters.clone(),
         })
     }
 

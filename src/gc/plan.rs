@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crawl_api::names;
 use jiff::{SignedDuration, Timestamp};
 
+use super::successors::Successors;
 use crate::providers::{Instance, InstanceState};
 
 /// At most one in 10 instances may be an orphan, or a single one. If there are more, the cause is
-/// probably another problem, and none is deleted.
+/// probably another problem, and none is deleted. Orphans that a restore explains do not count.
 const MAX_ORPHAN_SHARE: usize = 10;
 
 /// An instance and the name of its provider.
@@ -26,6 +27,9 @@ pub(super) struct OwnedInstances {
     pub by_proxy: BTreeMap<String, Option<String>>,
     /// The namespaces of these Proxies; `None`: all.
     pub namespaces: Option<BTreeSet<String>>,
+    pub successors: Successors,
+    /// The IDs of the clusters that this one replaces.
+    pub previous_clusters: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +41,7 @@ pub(super) struct Orphans {
 
 /// Finds the orphans among all instances.
 ///
-/// An orphan has the tags of this cluster and of a Proxy that does not exist or owns another
+/// An orphan has the tags of this cluster or a previous one, and of a Proxy that does not exist or owns another
 /// instance. It is at least `min_age` old, and is not being deleted. Instances of other clusters
 /// and of namespaces that were not listed are no orphans, nor are those without a Proxy's UID.
 pub(super) fn find_orphans(
@@ -49,25 +53,34 @@ pub(super) fn find_orphans(
 ) -> Orphans {
     let ours = instances.iter().filter(|found| {
         let tag = found.instance.tags.get(names::TAG_CLUSTER);
-        tag.is_some_and(|tag| tag == cluster_id)
+        tag.is_some_and(|tag| tag == cluster_id || owned.previous_clusters.contains(tag))
     });
     let ours: Vec<_> = ours.collect();
     let ids: BTreeSet<_> = ours
         .iter()
         .map(|found| found.instance.id.as_str())
         .collect();
+    // A Proxy that was restored with its status has an instance with the tags of its predecessor.
+    let recorded: BTreeSet<_> = owned.by_proxy.values().flatten().collect();
     let orphans: Vec<_> = ours
         .iter()
         .filter(|found| {
             let instance = &found.instance;
             now.duration_since(instance.created) >= min_age
                 && instance.state != InstanceState::Stopping
+                && !recorded.contains(&instance.id)
                 && lacks_owner(instance, owned, &ids)
         })
         .map(|found| (*found).clone())
         .collect();
+    let is_explained = |ProviderInstance { instance, .. }: &&ProviderInstance| {
+        let cluster = instance.tags.get(names::TAG_CLUSTER);
+        cluster.is_some_and(|cluster| cluster != cluster_id)
+            || owned.successors.has_one_for(instance)
+    };
+    let explained = orphans.iter().filter(is_explained).count();
     Orphans {
-        too_many: orphans.len() > (ours.len() / MAX_ORPHAN_SHARE).max(1),
+        too_many: orphans.len() - explained > ((ours.len() - explained) / MAX_ORPHAN_SHARE).max(1),
         orphans,
     }
 }
@@ -86,7 +99,7 @@ fn lacks_owner(instance: &Instance, owned: &OwnedInstances, ids: &BTreeSet<&str>
         // The Proxy will store the id of an instance soon.
         Some(None) => true,
         // If the recorded instance does not exist, the Proxy will find this one instead.
-        Some(Some(id)) => *id == instance.id || !ids.contains(id.as_str()),
+        Some(Some(id)) => !ids.contains(id.as_str()),
     };
     listed && !has_owner
 }
@@ -129,7 +142,7 @@ mod tests {
     fn owned(uids: &[&str]) -> OwnedInstances {
         OwnedInstances {
             by_proxy: uids.iter().map(|uid| ((*uid).to_owned(), None)).collect(),
-            namespaces: None,
+            ..OwnedInstances::default()
         }
     }
 
@@ -155,7 +168,7 @@ mod tests {
         let with = |id: Option<&str>, found: &[ProviderInstance], now| {
             let owned = OwnedInstances {
                 by_proxy: [("u".to_owned(), id.map(str::to_owned))].into(),
-                namespaces: None,
+                ..OwnedInstances::default()
             };
             let orphans = find_orphans(found, &owned, "here", MIN_AGE, at(now)).orphans;
             let ids = orphans.into_iter().map(|orphan| orphan.instance.id);
@@ -202,8 +215,8 @@ mod tests {
     #[test]
     fn only_instances_of_listed_namespaces_are_orphans() {
         let in_namespace = |namespace: &str| OwnedInstances {
-            by_proxy: BTreeMap::new(),
             namespaces: Some(BTreeSet::from([namespace.to_owned()])),
+            ..OwnedInstances::default()
         };
         assert_eq!(orphans(instance("u"), &in_namespace("fleet"), 9_999), 1);
         assert_eq!(orphans(instance("u"), &in_namespace("other"), 9_999), 0);
@@ -242,5 +255,41 @@ mod tests {
             all.push(found(foreign));
         }
         assert!(find_orphans(&all, &owned(&[]), "here", MIN_AGE, at(9_999)).too_many);
+    }
+
+    #[test]
+    fn an_instance_that_a_proxy_with_another_uid_has_recorded_is_no_orphan() {
+        let mut restored = owned(&[]);
+        restored
+            .by_proxy
+            .insert("new".into(), Some(instance("old").id));
+        assert_eq!(orphans(instance("old"), &restored, 9_999), 0);
+    }
+
+    #[test]
+    fn many_orphans_are_deleted_only_if_their_pool_was_created_again() {
+        let are_deleted = |namespace: &str, created: i64, policy: &str, names: [&str; 2]| {
+            let pool = serde_json::json!({
+                "metadata": {"name": "eu", "namespace": namespace, "creationTimestamp": at(created).to_string()},
+                "spec": {"template": {"spec": {"provider": "local", "deletionPolicy": policy}}},
+            });
+            let mut owned = owned(&[]);
+            owned
+                .successors
+                .add_pool(&serde_json::from_value(pool).unwrap());
+            let all = names.map(|name| {
+                let mut instance = instance(name);
+                instance.created = at(100);
+                instance.tags.insert(names::TAG_NAME.into(), name.into());
+                found(instance)
+            });
+            !find_orphans(&all, &owned, "here", MIN_AGE, at(9_999)).too_many
+        };
+        let members = ["eu-b2c4d", "eu-xz789"];
+        assert!(are_deleted("fleet", 200, "Delete", members));
+        assert!(!are_deleted("fleet", 50, "Delete", members));
+        assert!(!are_deleted("other", 200, "Delete", members));
+        assert!(!are_deleted("fleet", 200, "Abandon", members));
+        assert!(!are_deleted("fleet", 200, "Delete", ["eu-1", "eu-north"]));
     }
 }

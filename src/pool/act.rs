@@ -34,6 +34,7 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
     let api: Api<Proxy> = Api::namespaced(ctx.client.clone(), &namespace);
     match action {
         Action::Nothing | Action::CountLeases | Action::AwaitLeases => Ok(()),
+        Action::Adopt(members) => adopt(ctx, pool, &api, &members).await,
         Action::Create(count, placement) => {
             let mut result = Ok(());
             let mut created = 0;
@@ -190,6 +191,42 @@ impl<'a> Writes<'a> {
             count => Some(format!("{count} members")),
         }
     }
+}
+
+async fn adopt(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    members: &[(Member, Option<String>)],
+) -> Result<(), Error> {
+    // After `kubectl delete --cascade=orphan` the cache may still have the pool. Kubernetes would delete the members
+    // that it adopts.
+    let pools: Api<ProxyPool> =
+        Api::namespaced(ctx.client.clone(), &pool.namespace().unwrap_or_default());
+    let current = pools.get_metadata(&pool.name_any()).await;
+    let current = current.map_err(|source| Error::Patch {
+        name: members
+            .first()
+            .map(|(member, _)| member.name.clone())
+            .unwrap_or_default(),
+        source,
+    })?;
+    if current.uid() != pool.uid() || current.metadata.deletion_timestamp.is_some() {
+        return Ok(());
+    }
+    let owners = [pool.controller_owner_ref(&())];
+    let mut writes = Writes::default();
+    for (member, version) in members {
+        let change = json!({"metadata": {"resourceVersion": version, "ownerReferences": owners}});
+        writes.add(member, merge(api, member, change).await);
+    }
+    if let Some(names) = writes.names() {
+        let note = format!("adopted {names}, which had no owner");
+        ctx.events
+            .publish_normal(pool, "Update", c::REASON_MEMBERS_ADOPTED, note)
+            .await;
+    }
+    writes.result
 }
 
 async fn report_created(ctx: &Context, pool: &ProxyPool, count: usize) {

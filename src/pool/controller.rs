@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
-use crawl_api::proxy::Proxy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::controller::Action as Next;
-use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 use tracing::Instrument;
 
@@ -30,12 +28,6 @@ const LIST_RETRY: Duration = Duration::from_secs(20);
 
 /// How often the list is read if the operator may not watch Secrets.
 const LIST_RESYNC: Duration = Duration::from_mins(5);
-
-/// The pool that a Proxy is a member of.
-pub fn pool_of(proxy: &Proxy) -> Option<ObjectRef<ProxyPool>> {
-    let pool = ObjectRef::new(&proxy.pool()?.name);
-    Some(pool.within(&proxy.namespace()?))
-}
 
 /// Runs one pass over a pool.
 ///

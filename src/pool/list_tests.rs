@@ -140,6 +140,7 @@ impl Cluster {
             Action::Nothing
             | Action::Create(..)
             | Action::Patch(_)
+            | Action::Adopt(_)
             | Action::CountLeases
             | Action::AwaitLeases => panic!("an action for other pools"),
         }
@@ -186,6 +187,22 @@ fn reason(state: &PoolState) -> (String, String) {
     let status = status::compute_status(&pool(), state, None, NOW);
     let condition = c::find(&status.conditions, c::LIST_VALID).unwrap();
     (condition.reason.clone(), condition.message.clone())
+}
+
+#[test]
+fn a_member_with_the_name_of_a_line_and_another_endpoint_gets_no_credentials() {
+    let line = "http://user:secret@vendor.example:8080";
+    let mut cluster = Cluster::default();
+    cluster.run(line);
+    cluster.secrets.clear();
+    assert!(matches!(
+        plan(&cluster.state(Ok(line))),
+        Action::WriteSecrets(_)
+    ));
+    for proxy in cluster.proxies.values_mut() {
+        proxy.spec.endpoint.as_mut().unwrap().host = "other.example".into();
+    }
+    assert!(matches!(plan(&cluster.state(Ok(line))), Action::Unlist(_)));
 }
 
 #[test]

@@ -110,14 +110,16 @@ impl ListState {
                     .and_then(unambiguous)
             },
         ));
-        // The Secret of the member was deleted, so only its name shows which line it belongs to.
+        // The Secret of the member was deleted, so only its name shows which line it belongs to. Anybody can
+        // choose that name, so the credentials go only to the endpoint of the line.
         pairs.extend(pair(
             &mut lines,
             &mut candidates,
-            |line| Some(member_name(pool, line, 0)),
+            |line| Some((member_name(pool, line, 0), line.endpoint.clone())),
             |candidate| {
                 let name = &candidate.member.name;
-                candidate.listed.is_none().then(|| name.clone())
+                let endpoint = candidate.proxy.spec.endpoint.clone()?;
+                candidate.listed.is_none().then(|| (name.clone(), endpoint))
             },
         ));
         let mut staying = Vec::new();

@@ -111,12 +111,22 @@ impl Member {
 /// The name of a new member: that of the pool, and five characters that follow from the seed. Without vowels
 /// they spell no words.
 pub(super) fn build_name(pool: &ProxyPool, seed: &[u8]) -> String {
-    const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    let characters = seed.iter().take(5);
+    let characters = seed.iter().take(SUFFIX_LENGTH);
     let suffix: String = characters
         .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
         .collect();
     format!("{}-{suffix}", pool.name_any())
+}
+
+/// The characters of the suffix of a member's name.
+const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+const SUFFIX_LENGTH: usize = 5;
+
+/// The name of the pool, if this has the form of a member's name.
+pub(crate) fn pool_in_name(member: &str) -> Option<&str> {
+    let (pool, suffix) = member.rsplit_once('-')?;
+    let fits = suffix.len() == SUFFIX_LENGTH && suffix.bytes().all(|byte| ALPHABET.contains(&byte));
+    fits.then_some(pool)
 }
 
 fn readiness(proxy: &Proxy) -> Readiness {

@@ -2,8 +2,7 @@
 //! many members as `replicas`, and each matches the template.
 //!
 //! A pass takes these steps: [`read`], [`state`], [`plan`], [`act`], [`status`]. Only `act` does
-//! I/O. A member is a Proxy whose controller ownerReference is the pool. The label
-//! `crawl.example.com/pool` is only for selectors.
+//! I/O. [`membership`] decides which Proxies are members.
 
 mod controller;
 
@@ -21,6 +20,7 @@ mod error;
 mod last_applied;
 mod limits;
 mod member;
+mod membership;
 mod placement;
 mod rollout;
 mod template;
@@ -44,5 +44,7 @@ mod rollout_tests;
 mod tests;
 
 pub use self::context::Context;
-pub use self::controller::{error_policy, pool_of, reconcile};
+pub use self::controller::{error_policy, reconcile};
 pub use self::error::Error;
+pub(crate) use self::member::pool_in_name;
+pub use self::membership::pool_of;

@@ -21,6 +21,8 @@ const BATCH: usize = 50;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Nothing,
+    /// Become the owner of members, if they still have this resourceVersion.
+    Adopt(Vec<(Member, Option<String>)>),
     /// Create this number of members in this placement; `None`: that of the template.
     Create(usize, Option<PoolPlacement>),
     /// Create members for lines of the list, each with this name.
@@ -68,6 +70,9 @@ enum Balance {
     reason = "each arm is a row of the action table"
 )]
 pub(super) fn plan(state: &PoolState) -> Action {
+    if !state.ownerless.is_empty() {
+        return Action::Adopt(first_batch(&state.ownerless)); // row: without an owner
+    }
     if let Some(list) = &state.list {
         return plan_list(state, list);
     }

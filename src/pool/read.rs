@@ -14,6 +14,7 @@ use kube::runtime::reflector::Store;
 use super::context::Context;
 use super::expectations::{Expectations, Expected};
 use super::list_secrets::{self, ListData, Unreadable};
+use super::membership;
 use super::placement::{ExhaustedPlacements, PlacementState};
 
 /// What a pass has read.
@@ -58,15 +59,12 @@ pub(super) fn read(
     now: Timestamp,
     elapsed: Duration,
 ) -> Observed {
-    let uid = pool.uid().unwrap_or_default();
     let mut proxies = cache.state();
     let taken_names = match pool.list_secret() {
         Some(_) => names_in(pool, &proxies),
         None => HashSet::new(),
     };
-    proxies.retain(|proxy| {
-        proxy.namespace() == pool.namespace() && proxy.pool().is_some_and(|owner| owner.uid == uid)
-    });
+    proxies.retain(|proxy| membership::belongs_to(pool, proxy));
     let (placements, newly_exhausted) = exhausted.update(pool, &proxies, now, elapsed);
     Observed {
         expected: expectations.unmet(pool, &proxies, elapsed),

@@ -83,6 +83,7 @@ impl Simulation {
                 .iter()
                 .map(|model| self.member(model))
                 .collect(),
+            ownerless: Vec::new(),
             expected: 0,
             terminating: self.terminating.len(),
             placements: Vec::new(),
@@ -180,6 +181,7 @@ impl Simulation {
                 true
             },
             other @ (Action::Patch(_)
+            | Action::Adopt(_)
             | Action::CountLeases
             | Action::AwaitLeases
             | Action::CreateListed(_)
@@ -239,6 +241,7 @@ impl Simulation {
             },
             Action::Nothing
             | Action::Patch(_)
+            | Action::Adopt(_)
             | Action::CountLeases
             | Action::AwaitLeases
             | Action::CreateListed(_)

@@ -21,6 +21,8 @@ pub(super) struct PoolState {
     pub replicas: usize,
     /// The members that are not being deleted. Without those whose lines were removed from the list.
     pub members: Vec<Member>,
+    /// Members that the pool has to adopt, each with its resourceVersion.
+    pub ownerless: Vec<(Member, Option<String>)>,
     /// Members that were created and that the cache does not show.
     pub expected: usize,
     /// Members that are being deleted. Their instances may still exist.
@@ -64,6 +66,11 @@ impl PoolState {
                 (proxy, member)
             })
             .collect();
+        let ownerless = members
+            .iter()
+            .filter(|(proxy, _)| proxy.pool().is_none())
+            .map(|(proxy, member)| (member.clone(), proxy.metadata.resource_version.clone()))
+            .collect();
         let (list, members) = match list {
             Some(list) => {
                 let (list, staying) = ListState::new(pool, list, members, taken_names, expected);
@@ -88,6 +95,7 @@ impl PoolState {
         Self {
             replicas,
             list,
+            ownerless,
             terminating: proxies.len() - members.len(),
             expected,
             headroom: limits::compute_headroom(&limits, placements, &placed, expected),

@@ -107,6 +107,26 @@ fn cache(proxies: &[Proxy]) -> Store<Proxy> {
 }
 
 #[test]
+fn a_pool_adopts_only_its_former_members_and_does_so_before_it_creates_any() {
+    let plan_with = |change: fn(&mut Proxy)| {
+        let mut proxy = member("restored", 1);
+        proxy.metadata.owner_references = None;
+        change(&mut proxy);
+        plan(&state_of(&pool(2), &[proxy], &Expectations::default(), 0))
+    };
+    assert!(matches!(plan_with(|_| {}), Action::Adopt(members) if members.len() == 1));
+    let strangers: [fn(&mut Proxy); 4] = [
+        |proxy| proxy.metadata.namespace = Some("other".into()),
+        |proxy| proxy.metadata.labels = None,
+        |proxy| proxy.metadata.deletion_timestamp = Some(Time(at(2))),
+        |proxy| proxy.metadata.owner_references = Some(vec![super::list_secrets::owner("x", "x")]),
+    ];
+    for change in strangers {
+        assert_eq!(plan_with(change), Action::Create(2, None));
+    }
+}
+
+#[test]
 fn only_proxies_that_the_pool_controls_and_that_are_not_being_deleted_are_members() {
     let foreign = {
         let mut proxy = member("foreign", 1);
@@ -116,6 +136,7 @@ fn only_proxies_that_the_pool_controls_and_that_are_not_being_deleted_are_member
     let labelled_only = {
         let mut proxy = member("labelled", 1);
         proxy.metadata.owner_references = None;
+        proxy.metadata.annotations = None;
         proxy
     };
     let going = {

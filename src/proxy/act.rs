@@ -162,11 +162,11 @@ impl Executor<'_> {
     async fn execute(&mut self, action: Action) -> Result<Effect, Error> {
         match action {
             Action::Wait
-            | Action::PublishEndpoint
             | Action::AwaitBudget
             | Action::AwaitRunning
             | Action::Drain(_)
             | Action::AwaitDeletion => Ok(Effect::Nothing),
+            Action::PublishEndpoint => Ok(self.mark_secret().await),
             Action::AddFinalizer => self.add_finalizer().await,
             Action::GenerateCredentials => self.generate_credentials().await,
             Action::Create => self.create().await,
@@ -226,6 +226,14 @@ impl Executor<'_> {
             Err(error) => return Err(Error::Write(error)),
         }
         Ok(Effect::Nothing)
+    }
+
+    /// Not for an outdated instance: its status keeps naming the present version of the Secret.
+    async fn mark_secret(&self) -> Effect {
+        if !instance::may_be_outdated(self.proxy, self.observed) {
+            secrets::write_missing_marks(&self.ctx.client, self.proxy, &self.observed.auth).await;
+        }
+        Effect::Nothing
     }
 
     async fn create(&mut self) -> Result<Effect, Error> {

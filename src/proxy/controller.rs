@@ -138,6 +138,13 @@ async fn write_status(
         .map_err(Error::Write)?;
     ctx.states
         .record_write(proxy, written.resource_version().as_deref());
+    if object::is_just_restored(proxy) {
+        let note = "this Proxy was restored or copied, and gets a new instance. If it comes from a cluster \
+                    that no longer exists, its old instance may still cost money: see docs/backup.md";
+        ctx.events
+            .publish_warning(proxy, "Create", conditions::REASON_RESTORED, note.into())
+            .await;
+    }
     let before = proxy.status.as_ref();
     let before = before.map(|status| status.conditions.as_slice());
     ctx.events

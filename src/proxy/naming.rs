@@ -35,7 +35,7 @@ pub(super) fn instance_name(prefix: &str, uid: &str) -> String {
 
 /// Makes a Kubernetes name valid as a tag of every provider: lower-case letters, digits and inner
 /// dashes, at most 63 characters.
-pub(super) fn tag_value(text: &str) -> String {
+pub(crate) fn tag_value(text: &str) -> String {
     let safe = |c: char| {
         if c.is_ascii_lowercase() || c.is_ascii_digit() {
             c
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_name_depends_only_on_the_uid() {
-        // SHA-256("abc") starts with ba7816bf8f01cfea4141; base32 by hand from RFC 4648.
+        // SHA-256("abc") starts with ba7816bf8f01cfea4141; base32 as in RFC 4648.
         assert_eq!(instance_name("proxy-", "abc"), "proxy-xj4bnp4pahh6uqkb");
         assert_eq!(
             instance_name("proxy-", "abc"),

@@ -35,6 +35,14 @@ pub(super) enum NotPermitted {
     )]
     Instance { secret: String, namespace: String },
     #[error(
+        "Secret {secret} was not generated for this Proxy. If it is left from an earlier Proxy or a backup, \
+         delete it to get new credentials: kubectl delete secret {secret} -n {namespace}. To use its \
+         credentials, which an instance can send anywhere: kubectl annotate secret {secret} -n {namespace} \
+         --overwrite {}='{ANY}'",
+        names::ANNOTATION_ALLOWED_HOSTS
+    )]
+    NotGenerated { secret: String, namespace: String },
+    #[error(
         "Secret {secret} does not have the label of a cloud-init. If it is one: kubectl label secret {secret} -n \
          {namespace} --overwrite {}=true",
         names::LABEL_CLOUD_INIT
@@ -60,6 +68,9 @@ pub(super) fn check_credentials(proxy: &Proxy, secret: &Secret) -> Result<(), No
             host: endpoint.host.clone(),
             hosts: [allowed.as_slice(), &[&endpoint.host]].concat().join(","),
         }),
+        None if proxy.spec.auth.as_ref().is_some_and(|auth| auth.generate) => {
+            Err(NotPermitted::NotGenerated { secret, namespace })
+        },
         None => Err(NotPermitted::Instance { secret, namespace }),
     }
 }

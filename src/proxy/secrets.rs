@@ -8,13 +8,14 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ObjectMeta, Patch};
-use kube::{Api, Client, Resource, ResourceExt};
+use kube::{Api, Client, ResourceExt};
 use rand::RngExt;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
 use super::cloud_init::{self, Values};
 use super::failure::{Failure, Source};
+use super::generated_secret::{self, Origin};
 use super::secret_permission::{self, is_controlled_by};
 use crate::{patch_params, post_params, secret_access};
 use crawl_api::proxy_credentials::Credentials;
@@ -29,6 +30,8 @@ pub(super) enum ProxyAuth {
     RotationDue(SecretCredentials),
     /// `auth.generate` is set, and the Secret does not exist.
     NotGenerated,
+    /// `auth.generate` is set, and the Secret is that of an earlier Proxy. With the metadata that takes it over.
+    OfPredecessor(Box<ObjectMeta>),
 }
 
 /// The credentials in a version of a Secret.
@@ -36,6 +39,8 @@ pub(super) enum ProxyAuth {
 pub(super) struct SecretCredentials {
     pub(super) credentials: Credentials,
     pub(super) secret: SecretVersion,
+    /// The metadata that a generated Secret lacks.
+    missing_marks: Option<Box<ObjectMeta>>,
 }
 
 impl ProxyAuth {
@@ -51,13 +56,16 @@ impl ProxyAuth {
     fn read(&self) -> Option<&SecretCredentials> {
         match self {
             Self::Credentials(read) | Self::RotationDue(read) => Some(read),
-            Self::NoCredentials | Self::NotGenerated => None,
+            Self::NoCredentials | Self::NotGenerated | Self::OfPredecessor(_) => None,
         }
     }
 
     /// Whether credentials have to be generated before the next instance is created.
     pub(super) fn must_be_generated(&self) -> bool {
-        matches!(self, Self::NotGenerated | Self::RotationDue(_))
+        matches!(
+            self,
+            Self::NotGenerated | Self::OfPredecessor(_) | Self::RotationDue(_)
+        )
     }
 }
 
@@ -73,7 +81,16 @@ pub(super) async fn read_auth(
     let generate = proxy.spec.auth.as_ref().is_some_and(|auth| auth.generate);
     match read_secret(client, proxy, &name).await? {
         Some(secret) => {
-            secret_permission::check_credentials(proxy, &secret)?;
+            let marks = || Box::new(generated_secret::marks(proxy, &secret));
+            let missing_marks = match generated_secret::origin(proxy, &secret) {
+                Origin::Own => None,
+                Origin::OwnUnmarked => Some(marks()),
+                Origin::Predecessor => return Ok(ProxyAuth::OfPredecessor(marks())),
+                Origin::Foreign => {
+                    secret_permission::check_credentials(proxy, &secret)?;
+                    None
+                },
+            };
             let username = match &proxy.spec.exit.session {
                 Some(session) if !session.needs_username() => String::new(),
                 Some(_) | None => field(&secret, &name, "username")?,
@@ -88,6 +105,7 @@ pub(super) async fn read_auth(
                     resource_version: secret.resource_version().unwrap_or_default(),
                     name,
                 },
+                missing_marks,
             };
             if generate && is_rotation_due(proxy, &secret, now) {
                 Ok(ProxyAuth::RotationDue(read))
@@ -141,7 +159,7 @@ pub(super) async fn read_cloud_init(
         },
     };
     // A later pass fills in the placeholders, after the credentials were generated.
-    if matches!(auth, ProxyAuth::NotGenerated) {
+    if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::OfPredecessor(_)) {
         return Ok(template);
     }
     let allowed_cidrs = proxy.spec.auth.as_ref().map(|auth| &auth.allowed_cidrs);
@@ -179,8 +197,8 @@ fn field(secret: &Secret, name: &str, key: &str) -> Result<String, Failure> {
         .map_err(|_| not_found(format!("key {key} of Secret {name} is not UTF-8 text")))
 }
 
-/// Generates credentials and writes them into a new Secret. A rotation writes them into the
-/// existing Secret.
+/// Generates credentials and writes them into a new Secret, or over those that are due for rotation or
+/// belong to an earlier Proxy.
 ///
 /// # Errors
 /// The API server refused the write.
@@ -193,12 +211,14 @@ pub(super) async fn write_generated(
 ) -> Result<(), kube::Error> {
     let secrets = api(client, proxy);
     let data = generate_credentials();
-    let written = if let ProxyAuth::RotationDue(_) = auth {
-        let rotated_at = conditions::api_time(now);
-        let rotated = json!({
-            "metadata": {"annotations": {names::ANNOTATION_ROTATED_AT: rotated_at}},
-            "data": data,
-        });
+    let existing = match auth {
+        ProxyAuth::RotationDue(_) => Some(json!({})),
+        ProxyAuth::OfPredecessor(marks) => Some(json!(marks)),
+        ProxyAuth::NoCredentials | ProxyAuth::Credentials(_) | ProxyAuth::NotGenerated => None,
+    };
+    let written = if let Some(mut metadata) = existing {
+        metadata["annotations"][names::ANNOTATION_ROTATED_AT] = json!(conditions::api_time(now));
+        let rotated = json!({"metadata": metadata, "data": data});
         secrets
             .patch(name, &patch_params(), &Patch::Merge(rotated))
             .await
@@ -206,8 +226,7 @@ pub(super) async fn write_generated(
         let secret = Secret {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
-                owner_references: proxy.controller_owner_ref(&()).map(|owner| vec![owner]),
-                ..ObjectMeta::default()
+                ..generated_secret::marks(proxy, &Secret::default())
             },
             data: Some(data),
             ..Secret::default()
@@ -218,6 +237,31 @@ pub(super) async fn write_generated(
         Ok(_) => Ok(()),
         Err(error) if error.class() == ErrorClass::AlreadyExists => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+/// Writes the metadata that a generated Secret lacks. After a failure the proxy goes on, and its next pass tries
+/// again.
+pub(super) async fn write_missing_marks(client: &Client, proxy: &Proxy, auth: &ProxyAuth) {
+    let Some(SecretCredentials {
+        secret,
+        missing_marks: Some(marks),
+        ..
+    }) = auth.read()
+    else {
+        return;
+    };
+    let patch = Patch::Merge(json!({"metadata": marks}));
+    if let Err(error) = api(client, proxy)
+        .patch(&secret.name, &patch_params(), &patch)
+        .await
+    {
+        let error = runtime_kit::chain(&error).to_string();
+        tracing::warn!(
+            secret = secret.name,
+            error,
+            "cannot mark a generated Secret"
+        );
     }
 }
 
@@ -282,6 +326,7 @@ pub(super) fn secret_credentials(resource_version: &str) -> SecretCredentials {
             name: "s".into(),
             resource_version: resource_version.into(),
         },
+        missing_marks: None,
     }
 }
 
@@ -289,6 +334,7 @@ pub(super) fn secret_credentials(resource_version: &str) -> SecretCredentials {
 mod tests {
     use crawl_api::proxy::{Auth, ProxySpec};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use kube::Resource;
 
     use super::*;
 

@@ -38,4 +38,5 @@ mod proxy_servers;
 mod python_client;
 mod replay;
 mod reports;
+mod restore;
 mod support;

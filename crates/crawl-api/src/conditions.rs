@@ -233,6 +233,8 @@ pub const REASON_MEMBERS_RELISTED: &str = "MembersRelisted";
 
 /// Event: the pool has updated members after a change of the template.
 pub const REASON_MEMBERS_UPDATED: &str = "MembersUpdated";
+/// Event: the pool has become the owner of members that had none.
+pub const REASON_MEMBERS_ADOPTED: &str = "MembersAdopted";
 /// Event: the pool has created members.
 pub const REASON_MEMBERS_CREATED: &str = "MembersCreated";
 /// Event: the pool has deleted members.

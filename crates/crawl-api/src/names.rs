@@ -8,8 +8,8 @@ pub const VERSION: &str = "v1alpha1";
 /// Name of the APIService of lease-apiserver.
 pub const LEASES_API_SERVICE: &str = "v1alpha1.leases.crawl.example.com";
 
-/// Label of the Proxies of a pool: the name of the pool. It is for selectors only: the controller ownerReference
-/// decides which Proxies belong to a pool.
+/// Label of the Proxies of a pool: the name of the pool. The controller ownerReference decides which Proxies belong
+/// to a pool. The label is for selectors, and for the adoption of members that have lost their owner.
 pub const LABEL_POOL: &str = "crawl.example.com/pool";
 
 /// Finalizer of a managed Proxy. Removed after its instance was deleted.
@@ -33,6 +33,10 @@ pub const ANNOTATION_UNLISTED: &str = "crawl.example.com/unlisted";
 /// they are as old as the Secret.
 pub const ANNOTATION_ROTATED_AT: &str = "crawl.example.com/rotated-at";
 
+/// Annotation of a Secret with generated credentials: the UID of their Proxy. Unlike the ownerReference, it
+/// survives a restore from a backup.
+pub const ANNOTATION_GENERATED_FOR: &str = "crawl.example.com/generated-for";
+
 /// Annotation of a Secret: the hosts that may receive its credentials, separated by commas.
 /// `*.example.com` matches all subdomains of example.com, `*` every host. Managed proxies need `*`.
 pub const ANNOTATION_ALLOWED_HOSTS: &str = "crawl.example.com/allowed-hosts";
@@ -51,9 +55,9 @@ pub const LABEL_EXIT_ASN: &str = "exit.crawl.example.com/asn";
 pub const TAG_CLUSTER: &str = "crawl-cluster";
 /// Cloud tag of an instance: the UID of its Proxy.
 pub const TAG_PROXY_UID: &str = "crawl-proxy-uid";
-/// Cloud tag of an instance: the namespace of its Proxy. It is shown in the cloud's console, and not read.
+/// Cloud tag of an instance: the namespace of its Proxy.
 pub const TAG_NAMESPACE: &str = "crawl-namespace";
-/// Cloud tag of an instance: the name of its Proxy. It is shown in the cloud's console, and not read.
+/// Cloud tag of an instance: the name of its Proxy.
 pub const TAG_NAME: &str = "crawl-name";
 /// Cloud tag of an instance: the value of [`ANNOTATION_SPEC_HASH`], with a dash instead of the colon. If the
 /// operator stops before it writes the annotation, it reads the hash from this tag.

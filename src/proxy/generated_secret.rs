@@ -1,0 +1,117 @@
+//! Decides whom the Secret of `auth.generate` belongs to. Pure.
+//!
+//! A restore from a backup removes ownerReferences and gives the Proxy another UID. Whoever may create Proxies can
+//! imitate a restored one. So a Proxy takes over the Secret of its predecessor, but never gets its content.
+
+use crawl_api::names;
+use crawl_api::proxy::Proxy;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::ObjectMeta;
+use kube::{Resource, ResourceExt};
+
+use super::secret_permission::is_controlled_by;
+
+/// Where the credentials in a Secret come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// They were generated for this Proxy.
+    Own,
+    /// The same, but the Secret lacks its ownerReference or its annotation.
+    OwnUnmarked,
+    /// They were generated for an earlier Proxy of this name, and have to be overwritten.
+    Predecessor,
+    /// Somebody else manages the Secret.
+    Foreign,
+}
+
+/// `secret` is the one that [`Proxy::credentials_secret`] names.
+pub(super) fn origin(proxy: &Proxy, secret: &Secret) -> Origin {
+    let auth = proxy.spec.auth.as_ref();
+    let generates =
+        proxy.is_managed() && auth.is_some_and(|auth| auth.generate && auth.secret_ref.is_none());
+    let is_controller = is_controlled_by(proxy, secret);
+    let annotations = secret.annotations();
+    let has_other_use = !secret.owner_references().is_empty()
+        || annotations.contains_key(names::ANNOTATION_ALLOWED_HOSTS);
+    if !generates || (has_other_use && !is_controller) {
+        return Origin::Foreign;
+    }
+    let generated_for = annotations.get(names::ANNOTATION_GENERATED_FOR);
+    let names_proxy = generated_for.map(|uid| Some(uid) == proxy.metadata.uid.as_ref());
+    match (names_proxy, is_controller) {
+        (Some(true), true) => Origin::Own,
+        (Some(true), false) | (None, true) => Origin::OwnUnmarked,
+        // With the ownerReference: a restore has overwritten the Secret that this Proxy had by then.
+        (Some(false), _) => Origin::Predecessor,
+        (None, false) => Origin::Foreign,
+    }
+}
+
+/// The metadata that gives a Secret to the Proxy. As a merge patch, it applies only to this version of the Secret.
+pub(super) fn marks(proxy: &Proxy, secret: &Secret) -> ObjectMeta {
+    let annotation = (
+        names::ANNOTATION_GENERATED_FOR.to_owned(),
+        proxy.uid().unwrap_or_default(),
+    );
+    let owner = proxy.controller_owner_ref(&());
+    let missing_owner = owner.filter(|_| !is_controlled_by(proxy, secret));
+    ObjectMeta {
+        resource_version: secret.resource_version(),
+        annotations: Some([annotation].into()),
+        owner_references: missing_owner.map(|owner| vec![owner]),
+        ..ObjectMeta::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crawl_api::proxy::{ProxySpec, SecretRef};
+
+    use super::*;
+
+    fn proxy(uid: &str) -> Proxy {
+        let mut proxy = Proxy::new("p", ProxySpec::managed("local"));
+        proxy.metadata.uid = Some(uid.into());
+        proxy.spec.auth.get_or_insert_default().generate = true;
+        proxy
+    }
+
+    fn secret(generated_for: Option<&str>, owner: Option<&str>) -> Secret {
+        let marks = |uid| marks(&proxy(uid), &Secret::default());
+        let mut secret = Secret::default();
+        secret.metadata.annotations = generated_for.and_then(|uid| marks(uid).annotations);
+        secret.metadata.owner_references = owner.and_then(|uid| marks(uid).owner_references);
+        secret
+    }
+
+    #[test]
+    fn credentials_are_only_those_of_the_proxy_whose_uid_the_secret_names() {
+        for (generated_for, owner, wanted) in [
+            (Some("new"), Some("new"), Origin::Own),
+            (Some("new"), None, Origin::OwnUnmarked),
+            (None, Some("new"), Origin::OwnUnmarked),
+            (Some("old"), None, Origin::Predecessor),
+            (Some("old"), Some("new"), Origin::Predecessor),
+            (Some("old"), Some("old"), Origin::Foreign),
+            (Some("new"), Some("old"), Origin::Foreign),
+            (None, Some("old"), Origin::Foreign),
+            (None, None, Origin::Foreign),
+        ] {
+            let found = origin(&proxy("new"), &secret(generated_for, owner));
+            assert_eq!(found, wanted, "{generated_for:?} {owner:?}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_not_taken_over_through_secret_ref_or_if_it_names_allowed_hosts() {
+        let mut restored = secret(Some("old"), None);
+        let mut referring = proxy("new");
+        referring.spec.auth.get_or_insert_default().secret_ref =
+            Some(SecretRef { name: "s".into() });
+        assert_eq!(origin(&referring, &restored), Origin::Foreign);
+        restored
+            .annotations_mut()
+            .insert(names::ANNOTATION_ALLOWED_HOSTS.into(), "*".into());
+        assert_eq!(origin(&proxy("new"), &restored), Origin::Foreign);
+    }
+}
