@@ -253,10 +253,11 @@ impl Startup {
             client.clone(),
             proxies.store(),
             leases,
-            events,
+            events.clone(),
             Arc::clone(clock),
         )
-        .with_downloader(health_engine.downloader());
+        .with_downloader(health_engine.downloader())
+        .with_unreadable(proxies.unreadable());
         metrics::register_proxy_count(registry, proxies.store())?;
         self.cluster.get_or_init(|| Cluster {
             id: cluster_id,
@@ -265,6 +266,7 @@ impl Startup {
         });
         Ok(Fleet {
             client: client.clone(),
+            events,
             clock: Arc::clone(clock),
             providers: providers.clone(),
             health_engine,
@@ -303,6 +305,7 @@ impl Startup {
 /// The parts for Proxies and ProxyPools. Only the leader starts them.
 struct Fleet {
     client: Client,
+    events: Events,
     clock: Arc<dyn Clock>,
     providers: Providers,
     health_engine: Engine,
@@ -322,6 +325,7 @@ impl Fleet {
     fn start(self, controllers: &Controllers, tasks: &Spawner) {
         let Self {
             client,
+            events,
             clock,
             providers,
             health_engine,
@@ -346,6 +350,10 @@ impl Fleet {
         let pool_controller = controllers.run_pools(&proxies, &pools, pool_context, pool_triggers);
         let shutdown = tasks.shutdown();
 
+        let warnings = proxies.unreadable().publish_events(events.clone());
+        spawn_until_shutdown(tasks, "events of unreadable proxies", warnings);
+        let warnings = pools.unreadable().publish_events(events);
+        spawn_until_shutdown(tasks, "events of unreadable pools", warnings);
         tasks.spawn("proxy controller", proxy_controller);
         tasks.spawn("pool controller", pool_controller);
         tasks.spawn("health engine", health_engine.run(shutdown.clone()));

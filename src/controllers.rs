@@ -59,7 +59,10 @@ impl Controllers {
             })
             .reconcile_on(triggers)
             .run(
-                measure(self.metrics.clone(), "proxy", proxy::reconcile),
+                skip_unreadable(
+                    proxies.clone(),
+                    measure(self.metrics.clone(), "proxy", proxy::reconcile),
+                ),
                 proxy::error_policy,
                 ctx,
             )
@@ -86,7 +89,10 @@ impl Controllers {
             .watches_shared_stream(proxies.touched_objects(), |proxy| pool::pool_of(&proxy))
             .reconcile_on(triggers)
             .run(
-                measure(self.metrics.clone(), "pool", pool::reconcile),
+                skip_unreadable(
+                    pools.clone(),
+                    measure(self.metrics.clone(), "pool", pool::reconcile),
+                ),
                 pool::error_policy,
                 ctx,
             )
@@ -116,7 +122,10 @@ impl Controllers {
                 autoscale::scalers_of_hpa(&of_hpa, &hpa)
             })
             .run(
-                measure(self.metrics.clone(), "autoscaler", autoscale::reconcile),
+                skip_unreadable(
+                    scalers.clone(),
+                    measure(self.metrics.clone(), "autoscaler", autoscale::reconcile),
+                ),
                 autoscale::error_policy,
                 ctx,
             )
@@ -163,6 +172,24 @@ where
     move |object, ctx| {
         let (metrics, pass) = (metrics.clone(), reconcile(object, ctx));
         async move { metrics.observe(controller, pass).await }.boxed()
+    }
+}
+
+/// Wraps `reconcile` so that it never acts on a part of an object, nor writes one back.
+fn skip_unreadable<K, C, E>(
+    watch: SharedWatch<K>,
+    reconcile: impl Fn(Arc<K>, Arc<C>) -> BoxFuture<'static, Result<Action, E>>,
+) -> impl Fn(Arc<K>, Arc<C>) -> BoxFuture<'static, Result<Action, E>>
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    E: Send + 'static,
+{
+    move |object, ctx| {
+        if watch.is_readable(&object) {
+            reconcile(object, ctx)
+        } else {
+            ready(Ok(Action::await_change())).boxed()
+        }
     }
 }
 

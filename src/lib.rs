@@ -21,6 +21,7 @@ pub mod proxy;
 mod secret_access;
 pub mod secret_watch;
 mod spec_hash;
+mod unreadable;
 pub mod watch;
 
 /// The name of the operator in the managedFields of objects.

@@ -18,6 +18,7 @@ use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
+use runtime_kit::decode::RawObject;
 use runtime_kit::{Classify, ErrorClass};
 use serde::de::DeserializeOwned;
 
@@ -93,7 +94,7 @@ where
 /// Returns the namespace and name of each existing Secret, then of each one that changes. After a
 /// failure it tries again.
 fn watch_secrets(client: Client, namespace: String) -> impl Stream<Item = (String, String)> + Send {
-    let secrets: Api<PartialObjectMeta<Secret>> = Api::namespaced(client, &namespace);
+    let secrets: Api<RawObject<PartialObjectMeta<Secret>>> = Api::namespaced(client, &namespace);
     let secrets = watcher(secrets, watcher::Config::default());
     let touched = secrets.default_backoff().touched_objects();
     let names = touched.then(move |secret| {

@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
+use kube::api::ObjectMeta;
 use kube::runtime::reflector::{ObjectRef, Store, store};
 use kube::runtime::watcher::{self, DefaultBackoff, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::Mutex;
+use runtime_kit::decode::{Decoded, RawObject, identity};
 use runtime_kit::tasks::Spawner;
 use runtime_kit::watch::{self, Lists, Scope};
 use serde::de::DeserializeOwned;
@@ -23,6 +25,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
+
+use crate::unreadable::UnreadableObjects;
 
 /// A change of an object.
 #[derive(Clone, Debug)]
@@ -43,10 +47,13 @@ where
 }
 
 /// The objects of a kind: a cache of them, and streams of their changes.
+///
+/// An unreadable object still exists, so the cache has its readable part, or else its last readable state.
 #[derive(Clone)]
 pub struct SharedWatch<K: Resource<DynamicType = ()> + Clone + 'static> {
     store: Store<K>,
     subscribers: Subscribers<K>,
+    unreadable: UnreadableObjects<K>,
 }
 
 type Subscribers<K> = Arc<Mutex<Vec<mpsc::UnboundedSender<Change<K>>>>>;
@@ -60,9 +67,22 @@ where
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     {
+        Self::start_without(&[], client, namespaces, tasks)
+    }
+
+    /// Like [`Self::start`], but these top-level fields are not decoded.
+    pub(crate) fn start_without(
+        unneeded: &'static [&'static str],
+        client: &Client,
+        namespaces: &[String],
+        tasks: &Spawner,
+    ) -> Self
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    {
         let scopes = Scope::of(namespaces).into_iter();
         let watches = scopes.map(|scope| (scope.clone(), scope.api(client)));
-        Self::spawn(watches.collect(), tasks)
+        Self::spawn(watches.collect(), unneeded, tasks)
     }
 
     /// Starts a task that watches a kind without namespaces.
@@ -72,21 +92,38 @@ where
     {
         Self::spawn(
             vec![(Scope::AllNamespaces, Api::all(client.clone()))],
+            &[],
             tasks,
         )
     }
 
-    fn spawn(watches: Vec<(Scope, Api<K>)>, tasks: &Spawner) -> Self {
+    fn spawn(
+        watches: Vec<(Scope, Api<RawObject<K>>)>,
+        unneeded: &'static [&'static str],
+        tasks: &Spawner,
+    ) -> Self {
         let cache = Cache::new(watches.iter().map(|(scope, _)| scope.clone()));
         let shared = cache.shared.clone();
         let name = format!("watch of {}", K::plural(&()));
-        tasks.spawn(name, run(watches, cache, tasks.shutdown()));
+        tasks.spawn(name, run(watches, unneeded, cache, tasks.shutdown()));
         shared
     }
 
     /// The cache. It is ready after the objects of all namespaces were listed.
     pub fn store(&self) -> Store<K> {
         self.store.clone()
+    }
+
+    pub(crate) fn unreadable(&self) -> UnreadableObjects<K> {
+        self.unreadable.clone()
+    }
+
+    /// Whether an object from the cache is whole and still current. If it is not current, its change follows.
+    pub(crate) fn is_readable(&self, object: &K) -> bool {
+        let reference = ObjectRef::from_obj(object);
+        let is_same =
+            |cached: Arc<K>| cached.meta().resource_version == object.meta().resource_version;
+        self.unreadable.get(&reference).is_none() && self.store.get(&reference).is_some_and(is_same)
     }
 
     /// Waits until the cache is ready. Returns `false` if the watch has ended before that.
@@ -126,11 +163,16 @@ where
     }
 }
 
-async fn run<K>(watches: Vec<(Scope, Api<K>)>, mut cache: Cache<K>, shutdown: CancellationToken)
-where
+async fn run<K>(
+    watches: Vec<(Scope, Api<RawObject<K>>)>,
+    unneeded: &'static [&'static str],
+    mut cache: Cache<K>,
+    shutdown: CancellationToken,
+) where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
-    let mut events = watch::events::<K, DefaultBackoff>(watches, &watcher::Config::default());
+    let mut events =
+        watch::decoded_events::<K, DefaultBackoff>(watches, &watcher::Config::default(), unneeded);
     let mut outages = Outages::default();
     while let Some((scope, event)) = shutdown.run_until_cancelled(events.next()).await.flatten() {
         match event {
@@ -163,53 +205,77 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
             shared: SharedWatch {
                 store,
                 subscribers: Arc::default(),
+                unreadable: UnreadableObjects::new(),
             },
             writer,
             lists: Lists::new(scopes),
         }
     }
 
-    fn apply(&mut self, scope: &Scope, event: Event<K>) {
+    fn apply(&mut self, scope: &Scope, event: Event<Decoded<K>>) {
         match event {
             Event::Init => self.lists.start(scope),
-            Event::InitApply(object) => {
-                let reference = ObjectRef::from_obj(&object);
-                // While the watch was down, an object may have been replaced by one of the same
-                // name.
-                let cached = self.shared.store.get(&reference);
-                if let Some(cached) = cached.filter(|cached| cached.uid() != object.uid()) {
-                    self.write(Event::Delete(K::clone(&cached)));
+            Event::InitApply(object) | Event::Apply(object) => self.insert(scope, object),
+            Event::InitDone => self.finish_list(scope),
+            Event::Delete(Ok(object)) => self.write(Event::Delete(object), false),
+            Event::Delete(Err(object)) => self.remove(&reference(&object.identity)),
+        }
+    }
+
+    fn insert(&mut self, scope: &Scope, object: Decoded<K>) {
+        let identity = identity(&object);
+        let reference = reference(identity);
+        // While the watch was down, an object may have been replaced by one of the same name.
+        let cached = self.shared.store.get(&reference);
+        if cached.is_some_and(|cached| cached.meta().uid != identity.uid) {
+            self.remove(&reference);
+        }
+        self.lists.add(scope, reference.clone());
+        match object {
+            Ok(object) => self.write(Event::Apply(object), false),
+            Err(object) => {
+                let part = object.readable_part.clone();
+                // Before the cache has the part, so that nobody takes it for the whole object.
+                self.shared.unreadable.insert(reference, object.into());
+                if let Some(part) = part {
+                    self.write(Event::Apply(part), true);
                 }
-                self.lists.add(scope, reference);
-                self.write(Event::Apply(object));
             },
-            Event::InitDone => {
-                let Some(list) = self.lists.finish(scope) else {
-                    return;
-                };
-                for object in self.shared.store.state() {
-                    let namespace = object.meta().namespace.as_deref().unwrap_or_default();
-                    let in_scope = list.scope.contains(namespace);
-                    if in_scope && !list.objects.contains(&ObjectRef::from_obj(&*object)) {
-                        self.write(Event::Delete(K::clone(&object)));
-                    }
-                }
-                if list.is_first {
-                    self.set_ready();
-                }
-            },
-            Event::Apply(object) => {
-                self.lists.add(scope, ObjectRef::from_obj(&object));
-                self.write(Event::Apply(object));
-            },
-            Event::Delete(_) => self.write(event),
+        }
+    }
+
+    fn remove(&mut self, reference: &ObjectRef<K>) {
+        match self.shared.store.get(reference) {
+            Some(cached) => self.write(Event::Delete(K::clone(&cached)), false),
+            None => self.shared.unreadable.remove(reference),
+        }
+    }
+
+    fn finish_list(&mut self, scope: &Scope) {
+        let Some(list) = self.lists.finish(scope) else {
+            return;
+        };
+        let (cached, unreadable) = (self.shared.store.state(), self.shared.unreadable.all());
+        let known = cached.iter().map(|object| object.meta());
+        let known = known.chain(unreadable.iter().map(|object| &object.identity));
+        for known in known.map(reference) {
+            let namespace = known.namespace.as_deref().unwrap_or_default();
+            if list.scope.contains(namespace) && !list.objects.contains(&known) {
+                self.remove(&known);
+            }
+        }
+        if list.is_first {
+            self.set_ready();
         }
     }
 
     /// Applies a single change and sends it to the subscribers.
-    fn write(&mut self, event: Event<K>) {
+    fn write(&mut self, event: Event<K>, is_unreadable: bool) {
         let mut subscribers = self.shared.subscribers.lock();
         self.writer.apply_watcher_event(&event);
+        if !is_unreadable && let Event::Apply(object) | Event::Delete(object) = &event {
+            self.shared.unreadable.remove(&reference(object.meta()));
+        }
         let change = match event {
             Event::Apply(object) => Change::Applied(Arc::new(object)),
             Event::Delete(object) => Change::Deleted(Arc::new(object)),
@@ -229,6 +295,12 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
         }
         self.writer.apply_watcher_event(&Event::InitDone);
     }
+}
+
+fn reference<K: Resource<DynamicType = ()>>(metadata: &ObjectMeta) -> ObjectRef<K> {
+    let mut reference = ObjectRef::new(metadata.name.as_deref().unwrap_or_default());
+    reference.namespace.clone_from(&metadata.namespace);
+    reference
 }
 
 /// Logs failures of watches: the first of an outage as a warning, further ones at debug.
@@ -286,7 +358,7 @@ mod tests {
         let scope = scope(namespace);
         cache.apply(&scope, Event::Init);
         for name in names {
-            cache.apply(&scope, Event::InitApply(object(namespace, name)));
+            cache.apply(&scope, Event::InitApply(Ok(object(namespace, name))));
         }
         cache.apply(&scope, Event::InitDone);
     }
@@ -310,7 +382,7 @@ mod tests {
     fn the_store_is_ready_when_every_namespace_was_listed() {
         let mut cache = cache();
         list(&mut cache, "a", &["x"]);
-        cache.apply(&scope("a"), Event::Delete(object("a", "x")));
+        cache.apply(&scope("a"), Event::Delete(Ok(object("a", "x"))));
         assert!(!is_ready(&cache));
         list(&mut cache, "b", &["y"]);
         assert!(is_ready(&cache));
@@ -331,6 +403,35 @@ mod tests {
     }
 
     #[test]
+    fn an_unreadable_object_exists_until_it_is_deleted() {
+        let unreadable = |name| {
+            Err(Box::new(runtime_kit::decode::Unreadable {
+                identity: object("a", name).metadata,
+                problem: "odd".into(),
+                readable_part: None,
+            }))
+        };
+        let mut cache = cache();
+        list(&mut cache, "a", &["x", "y"]);
+        list(&mut cache, "b", &[]);
+        let mut changes = cache.shared.changes();
+        received(&mut changes);
+        cache.apply(&scope("a"), Event::Init);
+        for name in ["x", "y", "never read"] {
+            cache.apply(&scope("a"), Event::InitApply(unreadable(name)));
+        }
+        cache.apply(&scope("a"), Event::InitDone);
+        assert!(received(&mut changes).is_empty());
+        assert!(!cache.shared.is_readable(&object("a", "x")));
+
+        cache.apply(&scope("a"), Event::Delete(unreadable("y")));
+        list(&mut cache, "a", &["x"]);
+        assert_eq!(received(&mut changes), ["delete y", "apply x"]);
+        assert!(cache.shared.is_readable(&object("a", "x")));
+        assert!(cache.shared.unreadable.all().is_empty());
+    }
+
+    #[test]
     fn an_object_that_was_replaced_by_one_of_the_same_name_is_reported_as_deleted() {
         let mut cache = cache();
         list(&mut cache, "a", &["x"]);
@@ -338,7 +439,7 @@ mod tests {
         received(&mut changes);
         let mut other = object("a", "x");
         other.metadata.uid = Some("other".into());
-        cache.apply(&scope("a"), Event::InitApply(other));
+        cache.apply(&scope("a"), Event::InitApply(Ok(other)));
         assert_eq!(received(&mut changes), ["delete x", "apply x"]);
     }
 }

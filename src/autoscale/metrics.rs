@@ -11,6 +11,7 @@ use crawl_api::lease_demand::{LeaseDemand, LeaseDemandStatus};
 use futures::future::join_all;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Namespace;
+use kube::core::PartialObjectMeta;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use super::instrumentation::Metrics;
 use super::prometheus::{Prometheus, QueryError, Value};
 use super::target::Target;
+use crate::unreadable::UnreadableObjects;
 
 /// The time limit for the demand of a pool.
 const LEASE_DEMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +49,8 @@ pub(super) struct MetricReader {
     pub(super) client: Client,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) profiles: Store<MetricProfile>,
-    pub(super) namespaces: Store<Namespace>,
+    pub(super) unreadable_profiles: UnreadableObjects<MetricProfile>,
+    pub(super) namespaces: Store<PartialObjectMeta<Namespace>>,
     pub(super) sources: BTreeMap<String, Prometheus>,
     pub(super) budgets: QueryBudgets,
     pub(super) metrics: Metrics,
@@ -135,6 +138,9 @@ impl MetricReader {
     ) -> Result<Arc<MetricProfile>, QueryError> {
         let name = metric.metric_profile_ref.as_deref().unwrap_or_default();
         let profile = self.profiles.get(&ObjectRef::new(name));
+        if let Some(unreadable) = self.unreadable_profiles.get(&ObjectRef::new(name)) {
+            return Err(unavailable(unreadable.to_string()));
+        }
         let profile = profile.ok_or_else(|| {
             unavailable(format!(
                 "there is no MetricProfile {name}: create it, or correct metricProfileRef"

@@ -9,6 +9,7 @@ use crawl_api::autoscale::scale_binding::ScaleBinding;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Client;
+use kube::core::PartialObjectMeta;
 use prometheus::Registry;
 use runtime_kit::Clock;
 use runtime_kit::tasks::Spawner;
@@ -34,7 +35,7 @@ pub struct Autoscaling {
     bindings: SharedWatch<ScaleBinding>,
     hpas: SharedWatch<HorizontalPodAutoscaler>,
     profiles: SharedWatch<MetricProfile>,
-    namespaces: SharedWatch<Namespace>,
+    namespaces: SharedWatch<PartialObjectMeta<Namespace>>,
     context: Arc<Context>,
 }
 
@@ -62,7 +63,7 @@ impl Autoscaling {
         }
         let scalers = SharedWatch::start(client, namespaces, tasks);
         let bindings = SharedWatch::start(client, namespaces, tasks);
-        let hpas = SharedWatch::start(client, namespaces, tasks);
+        let hpas = SharedWatch::start_without(&["status"], client, namespaces, tasks);
         let profiles = SharedWatch::start_cluster_scoped(client, tasks);
         let all_namespaces = SharedWatch::start_cluster_scoped(client, tasks);
         let metrics = Metrics::register(registry)?;
@@ -81,6 +82,7 @@ impl Autoscaling {
                 client: client.clone(),
                 clock: Arc::clone(clock),
                 profiles: profiles.store(),
+                unreadable_profiles: profiles.unreadable(),
                 namespaces: all_namespaces.store(),
                 sources,
                 budgets: QueryBudgets::default(),
@@ -121,8 +123,12 @@ impl Autoscaling {
         } = self;
         let controller =
             controllers.run_autoscalers(&scalers, &bindings, &hpas, Arc::clone(&context));
+        let warnings = scalers.unreadable().publish_events(context.events.clone());
         async move {
-            controller.await;
+            tokio::select! {
+                () = controller => {},
+                () = warnings => {},
+            }
             controller::hand_over(context).await;
         }
     }

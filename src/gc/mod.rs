@@ -21,6 +21,7 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use prometheus::Registry;
 use runtime_kit::Clock;
+use runtime_kit::decode::RawObject;
 use runtime_kit::duration::parse_nonzero;
 use runtime_kit::watch::Scope;
 use tokio_util::sync::CancellationToken;
@@ -238,19 +239,23 @@ impl Collector {
         let mut by_proxy = BTreeMap::new();
         let mut successors = Successors::default();
         for scope in Scope::of(&self.namespaces) {
-            let pools: Api<ProxyPool> = scope.api(&self.client);
+            let pools: Api<RawObject<ProxyPool>> = scope.api(&self.client);
             for pool in pools.list(&ListParams::default()).await? {
-                successors.add_pool(&pool);
+                if let Ok(pool) = pool.without(&["status"]).decode() {
+                    successors.add_pool(&pool);
+                }
             }
-            let api: Api<Proxy> = scope.api(&self.client);
+            let api: Api<RawObject<Proxy>> = scope.api(&self.client);
             let mut params = ListParams::default().limit(PAGE_SIZE);
             loop {
                 let page = api.list(&params).await?;
-                for proxy in &page.items {
-                    successors.add_proxy(proxy);
-                }
                 by_proxy.extend(page.items.into_iter().filter_map(|proxy| {
                     let uid = proxy.uid()?;
+                    let Ok(proxy) = proxy.decode() else {
+                        // An unreadable Proxy owns all instances that have its UID.
+                        return Some((uid, None));
+                    };
+                    successors.add_proxy(&proxy);
                     Some((uid, proxy.status.and_then(|status| status.provider_id)))
                 }));
                 match page.metadata.continue_ {

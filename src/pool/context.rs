@@ -15,10 +15,12 @@ use crate::events::Events;
 use crate::health::Downloader;
 use crate::lease_api_client::LeaseApi;
 use crate::object_state::ObjectStates;
+use crate::unreadable::UnreadableObjects;
 
 pub struct Context {
     pub(super) client: Client,
     pub(super) proxies: Store<Proxy>,
+    pub(super) unreadable: UnreadableObjects<Proxy>,
     pub(super) events: Events,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) leases: LeaseCounter,
@@ -39,6 +41,7 @@ impl Context {
         Self {
             client,
             proxies,
+            unreadable: UnreadableObjects::new(),
             events,
             clock,
             leases: LeaseCounter::new(leases),
@@ -52,6 +55,11 @@ impl Context {
     pub(crate) fn with_downloader(mut self, downloader: Downloader) -> Self {
         self.downloads.downloader = downloader;
         self
+    }
+
+    /// `unreadable` are the Proxies of which the cache has only a part.
+    pub(crate) fn with_unreadable(self, unreadable: UnreadableObjects<Proxy>) -> Self {
+        Self { unreadable, ..self }
     }
 
     /// Forgets a pool that was deleted.

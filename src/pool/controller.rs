@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
+use crawl_api::proxy::Proxy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::controller::Action as Next;
 use kube::{Api, ResourceExt};
+use runtime_kit::decode::Unreadable;
 use tracing::Instrument;
 
 use super::context::Context;
@@ -72,6 +74,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
     let Poll::Ready(list) = Box::pin(read::read_list(ctx, pool)).await else {
         return Ok(Next::requeue(list_downloads::POLL));
     };
+    // Before and after the members are read, because the watch can change them in between.
+    let mut unreadable = ctx.unreadable.all();
     let mut observed = read::read(
         pool,
         &ctx.proxies,
@@ -81,6 +85,16 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         elapsed,
     );
     observed.list = list;
+    unreadable.extend(ctx.unreadable.all());
+    if let Some(problem) = unreadable_member(&unreadable, &observed.proxies) {
+        write_status(
+            ctx,
+            pool,
+            status::with_unreadable_member(pool, &problem, now),
+        )
+        .await?;
+        return Ok(Next::await_change());
+    }
     for message in &observed.newly_exhausted {
         tracing::info!(message, "placement exhausted");
         ctx.events
@@ -127,6 +141,19 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         Some(wait) => Next::requeue(wait),
         None => Next::await_change(),
     })
+}
+
+/// Describes the first member that cannot be read. It may look outdated or unready, so no decision can rest on it.
+fn unreadable_member(
+    unreadable: &[Arc<Unreadable<Proxy>>],
+    members: &[Arc<Proxy>],
+) -> Option<String> {
+    let is_member = |uid| members.iter().any(|member| &member.metadata.uid == uid);
+    unreadable
+        .iter()
+        .filter(|proxy| is_member(&proxy.identity.uid))
+        .map(ToString::to_string)
+        .min()
 }
 
 /// Writes the status if it has changed, and publishes events for changed conditions.

@@ -59,6 +59,24 @@ pub(super) fn compute_status(
     }
 }
 
+/// The stored status, and why the pool does not act.
+pub(super) fn with_unreadable_member(
+    pool: &ProxyPool,
+    problem: &str,
+    now: Timestamp,
+) -> ProxyPoolStatus {
+    let mut status = pool.status.clone().unwrap_or_default();
+    let message = format!("{problem}; the pool changes no members until you correct this field");
+    let withheld = ConditionUpdate::new(c::WITHHELD, true, c::REASON_MEMBER_UNREADABLE, message);
+    c::set(
+        &mut status.conditions,
+        withheld,
+        pool.metadata.generation,
+        now,
+    );
+    status
+}
+
 fn list_valid(list: &ListState) -> ConditionUpdate {
     if let Some((reason, message)) = &list.problem {
         return ConditionUpdate::new(c::LIST_VALID, false, reason, message.as_str());

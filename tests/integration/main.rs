@@ -40,3 +40,4 @@ mod replay;
 mod reports;
 mod restore;
 mod support;
+mod unreadable_objects;

@@ -11,6 +11,7 @@ use crawl_api::proxy::Proxy;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Api, Client, Resource};
+use runtime_kit::decode::RawObject;
 use runtime_kit::{Classify, ErrorClass};
 use serde::de::DeserializeOwned;
 
@@ -104,9 +105,9 @@ impl ClusterLookup for KubeLookup {
         namespace: &str,
         name: &str,
     ) -> Result<Option<String>, LookupError> {
-        let api: Api<Pod> = Api::namespaced(self.0.clone(), namespace);
+        let api: Api<RawObject<Pod>> = Api::namespaced(self.0.clone(), namespace);
         let pod = get(format!("pod {namespace}/{name}"), api.get_opt(name)).await?;
-        Ok(pod.and_then(|pod| {
+        Ok(pod.and_then(RawObject::readable_part).and_then(|pod| {
             let phase = pod
                 .status
                 .as_ref()
@@ -146,7 +147,7 @@ impl ClusterLookup for KubeLookup {
 
     async fn namespace_labels(&self, name: &str) -> Result<BTreeMap<String, String>, LookupError> {
         let api: Api<Namespace> = Api::all(self.0.clone());
-        let namespace = get(format!("namespace {name}"), api.get_opt(name)).await?;
+        let namespace = get(format!("namespace {name}"), api.get_metadata_opt(name)).await?;
         Ok(namespace
             .and_then(|namespace| namespace.metadata.labels)
             .unwrap_or_default())

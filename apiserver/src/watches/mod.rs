@@ -15,10 +15,12 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use k8s_openapi::NamespaceResourceScope;
+use kube::api::ObjectMeta;
 use kube::runtime::utils::Backoff;
 use kube::runtime::watcher::{self, Event};
 use kube::{Client, Resource};
 use runtime_kit::admin::{Health, ReadyFlag};
+use runtime_kit::decode::{Decoded, Unreadable, identity};
 use runtime_kit::tasks::Spawner;
 use runtime_kit::watch::{self, CompleteList, Lists, Scope};
 use serde::de::DeserializeOwned;
@@ -59,7 +61,8 @@ impl Starter<'_> {
     fn start<H: WatchHandler>(&self, handler: H, config: &watcher::Config) {
         let scopes = self.scopes.iter();
         let watches = scopes.map(|scope| (scope.clone(), scope.api(self.client)));
-        let events = watch::events::<_, ConstantBackoff>(watches.collect(), config);
+        let events =
+            watch::decoded_events::<_, ConstantBackoff>(watches.collect(), config, H::UNNEEDED);
         let ready = self.health.ready_flag(H::PLURAL, "not listed yet");
         let lists = Lists::new(self.scopes.iter().cloned());
         let handled = handle_events(events, lists, handler, ready);
@@ -81,10 +84,23 @@ trait WatchHandler: Send + Sync + 'static {
     /// Name of the kind in logs.
     const PLURAL: &'static str;
 
-    /// An object was listed, created or changed. Returns `None` if it is ignored.
-    fn applied(&self, object: Self::Object) -> impl Future<Output = Option<Self::Key>> + Send;
+    /// Top-level fields that are not decoded.
+    const UNNEEDED: &'static [&'static str] = &[];
 
-    fn deleted(&self, object: Self::Object) -> impl Future<Output = ()> + Send;
+    /// `None` without the uid or name, which every stored object has.
+    fn key(metadata: &ObjectMeta) -> Option<Self::Key>;
+
+    /// An object was listed, created or changed.
+    fn applied(&self, key: &Self::Key, object: Self::Object);
+
+    /// The same for an object that cannot be read. Without a readable part, its last state stays.
+    fn unreadable(&self, key: &Self::Key, object: Unreadable<Self::Object>) {
+        if let Some(part) = object.readable_part {
+            self.applied(key, part);
+        }
+    }
+
+    fn deleted(&self, key: Self::Key) -> impl Future<Output = ()> + Send;
 
     /// Other objects in the scope of the list were deleted.
     fn listed(&self, list: CompleteList<Self::Key>) -> impl Future<Output = ()> + Send;
@@ -110,7 +126,7 @@ impl Backoff for ConstantBackoff {
 
 /// Passes events to their handler until the process stops.
 async fn handle_events<H: WatchHandler>(
-    mut events: impl Stream<Item = (Scope, watcher::Result<Event<H::Object>>)> + Send + Unpin,
+    mut events: impl Stream<Item = (Scope, watcher::Result<Event<Decoded<H::Object>>>)> + Send + Unpin,
     mut lists: Lists<H::Key>,
     handler: H,
     ready: ReadyFlag,
@@ -120,11 +136,20 @@ async fn handle_events<H: WatchHandler>(
     while let Some((scope, event)) = events.next().await {
         match event {
             Ok(Event::Apply(object) | Event::InitApply(object)) => {
-                if let Some(key) = handler.applied(object).await {
+                if let Some(key) = H::key(identity(&object)) {
+                    match object {
+                        Ok(object) => handler.applied(&key, object),
+                        Err(object) => handler.unreadable(&key, *object),
+                    }
                     lists.add(&scope, key);
                 }
             },
-            Ok(Event::Delete(object)) => handler.deleted(object).await,
+            Ok(Event::Delete(object)) => {
+                let key = H::key(identity(&object));
+                if let Some(key) = key {
+                    handler.deleted(key).await;
+                }
+            },
             Ok(Event::Init) => lists.start(&scope),
             Ok(Event::InitDone) => {
                 if let Some(list) = lists.finish(&scope) {

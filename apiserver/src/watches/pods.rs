@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod as KubePod;
+use kube::api::ObjectMeta;
 use kube::core::PartialObjectMeta;
 use runtime_kit::watch::CompleteList;
 
@@ -21,21 +22,21 @@ impl WatchHandler for PodHandler {
     type Key = Arc<str>;
     const PLURAL: &'static str = "pods";
 
-    async fn applied(&self, pod: Self::Object) -> Option<Arc<str>> {
-        let uid: Arc<str> = pod.metadata.uid?.into();
+    fn key(metadata: &ObjectMeta) -> Option<Arc<str>> {
+        metadata.uid.as_deref().map(Arc::from)
+    }
+
+    fn applied(&self, uid: &Arc<str>, pod: Self::Object) {
         let pod = Pod {
             namespace: pod.metadata.namespace.unwrap_or_default(),
             name: pod.metadata.name.unwrap_or_default(),
         };
-        self.0.cluster.insert_pod(Arc::clone(&uid), pod);
-        Some(uid)
+        self.0.cluster.insert_pod(Arc::clone(uid), pod);
     }
 
-    async fn deleted(&self, pod: Self::Object) {
-        if let Some(uid) = pod.metadata.uid {
-            self.0.cluster.remove_pod(&uid);
-            self.0.delete_leases_of_pod(&uid).await;
-        }
+    async fn deleted(&self, uid: Arc<str>) {
+        self.0.cluster.remove_pod(&uid);
+        self.0.delete_leases_of_pod(&uid).await;
     }
 
     async fn listed(&self, list: CompleteList<Arc<str>>) {

@@ -1,6 +1,7 @@
 //! Watches `ProxyPool` objects.
 
 use crawl_api::pool::ProxyPool;
+use kube::api::ObjectMeta;
 use runtime_kit::watch::CompleteList;
 
 use super::WatchHandler;
@@ -21,19 +22,23 @@ impl WatchHandler for PoolHandler {
     type Object = ProxyPool;
     type Key = PoolKey;
     const PLURAL: &'static str = "proxypools";
+    const UNNEEDED: &'static [&'static str] = &["status"];
 
-    async fn applied(&self, pool: ProxyPool) -> Option<PoolKey> {
-        let key = PoolKey::of(&pool)?;
-        let info = PoolInfo::of(&pool);
-        self.0.allocator.observe_pool(&key, Some(info));
-        self.0.cluster.insert_pool(key.clone(), pool);
-        Some(key)
+    fn key(metadata: &ObjectMeta) -> Option<PoolKey> {
+        Some(PoolKey {
+            namespace: metadata.namespace.as_deref()?.into(),
+            name: metadata.name.as_deref()?.into(),
+        })
     }
 
-    async fn deleted(&self, pool: ProxyPool) {
-        if let Some(key) = PoolKey::of(&pool) {
-            self.remove(&key);
-        }
+    fn applied(&self, key: &PoolKey, pool: ProxyPool) {
+        let info = PoolInfo::of(&pool);
+        self.0.allocator.observe_pool(key, Some(info));
+        self.0.cluster.insert_pool(key.clone(), pool);
+    }
+
+    async fn deleted(&self, key: PoolKey) {
+        self.remove(&key);
     }
 
     async fn listed(&self, list: CompleteList<PoolKey>) {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{NotAccepting, Proxy};
+use kube::api::ObjectMeta;
+use runtime_kit::decode::Unreadable;
 use runtime_kit::watch::CompleteList;
 
 use super::WatchHandler;
@@ -23,24 +25,37 @@ impl WatchHandler for ProxyHandler {
     type Key = Arc<str>;
     const PLURAL: &'static str = "proxies";
 
-    async fn applied(&self, proxy: Proxy) -> Option<Arc<str>> {
-        let uid = proxy.metadata.uid.as_deref()?;
+    fn key(metadata: &ObjectMeta) -> Option<Arc<str>> {
+        metadata.uid.as_deref().map(Arc::from)
+    }
+
+    fn applied(&self, uid: &Arc<str>, proxy: Proxy) {
         let disposition = self.0.allocator.disposition_of(uid);
         let now = self.0.clock.now();
         let Some(info) = ProxyInfo::of(&proxy, disposition.as_ref(), now) else {
-            tracing::warn!(uid, "a proxy without name or resourceVersion is ignored");
-            return None;
+            tracing::warn!(%uid, "a proxy without name or resourceVersion is ignored");
+            return;
         };
-        let uid = Arc::clone(&info.uid);
         self.0.observe_proxy(info);
-        Some(uid)
     }
 
-    async fn deleted(&self, proxy: Proxy) {
-        if let Some(uid) = &proxy.metadata.uid {
-            let allocator = &self.0.allocator;
-            allocator.observe_proxy_deletion(uid, REASON_PROXY_GONE);
+    /// Its leases stay as they are. It gets no new ones, because the unreadable field may forbid them.
+    fn unreadable(&self, uid: &Arc<str>, proxy: Unreadable<Proxy>) {
+        let allocator = &self.0.allocator;
+        let info = match &proxy.readable_part {
+            Some(part) => ProxyInfo::of(part, None, self.0.clock.now()),
+            None => allocator.proxy(uid),
+        };
+        if let Some(mut info) = info {
+            info.accepting = Err(NotAccepting::Unleasable);
+            info.disposition = allocator.disposition_of(uid).unwrap_or_default();
+            self.0.observe_proxy(info);
         }
+    }
+
+    async fn deleted(&self, uid: Arc<str>) {
+        let allocator = &self.0.allocator;
+        allocator.observe_proxy_deletion(&uid, REASON_PROXY_GONE);
     }
 
     async fn listed(&self, list: CompleteList<Arc<str>>) {

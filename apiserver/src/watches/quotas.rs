@@ -1,6 +1,7 @@
 //! Watches `ResourceQuota` objects for limits on the number of leases.
 
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec};
+use kube::api::ObjectMeta;
 use runtime_kit::watch::CompleteList;
 
 use super::WatchHandler;
@@ -14,18 +15,22 @@ impl WatchHandler for QuotaHandler {
     type Object = ResourceQuota;
     type Key = QuotaKey;
     const PLURAL: &'static str = "resourcequotas";
+    const UNNEEDED: &'static [&'static str] = &["status"];
 
-    async fn applied(&self, quota: ResourceQuota) -> Option<QuotaKey> {
-        let key = key(&quota)?;
-        let limit = quota.spec.as_ref().and_then(lease_limit);
-        self.0.allocator.observe_quota(key.clone(), limit);
-        Some(key)
+    fn key(metadata: &ObjectMeta) -> Option<QuotaKey> {
+        Some((
+            metadata.namespace.as_deref()?.into(),
+            metadata.name.as_deref()?.into(),
+        ))
     }
 
-    async fn deleted(&self, quota: ResourceQuota) {
-        if let Some(key) = key(&quota) {
-            self.0.allocator.observe_quota(key, None);
-        }
+    fn applied(&self, key: &QuotaKey, quota: ResourceQuota) {
+        let limit = quota.spec.as_ref().and_then(lease_limit);
+        self.0.allocator.observe_quota(key.clone(), limit);
+    }
+
+    async fn deleted(&self, key: QuotaKey) {
+        self.0.allocator.observe_quota(key, None);
     }
 
     async fn listed(&self, list: CompleteList<QuotaKey>) {
@@ -35,14 +40,6 @@ impl WatchHandler for QuotaHandler {
     fn set_state(&self, state: WatchState) {
         self.0.cluster.set_quotas_watch(state);
     }
-}
-
-fn key(quota: &ResourceQuota) -> Option<QuotaKey> {
-    let metadata = &quota.metadata;
-    Some((
-        metadata.namespace.as_deref()?.into(),
-        metadata.name.as_deref()?.into(),
-    ))
 }
 
 /// How many leases a quota allows; `None` if it does not limit them. As in Kubernetes, a quota with scopes limits no

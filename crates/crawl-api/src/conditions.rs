@@ -147,6 +147,10 @@ pub const REASON_VENDOR_FAILING: &str = "VendorFailing";
 pub const REASON_DRAINING: &str = "Draining";
 /// The lease API does not answer. The drain ends after drainTimeoutSeconds.
 pub const REASON_LEASE_API_UNAVAILABLE: &str = "LeaseAPIUnavailable";
+/// A member of the pool has a value that the operator cannot read, so the pool changes no members.
+pub const REASON_MEMBER_UNREADABLE: &str = "MemberUnreadable";
+/// Of an event: the object has a value that the operator cannot read, so it is not reconciled.
+pub const REASON_UNREADABLE: &str = "Unreadable";
 /// The proxy has no leases and gets no new ones.
 pub const REASON_NO_LEASES: &str = "NoLeases";
 /// Leases still existed after drainTimeoutSeconds, and were ended.

@@ -92,8 +92,7 @@ impl Forgive {
         let proxies = selected(&self.selection, &session).await?;
         let api: Api<ProxyCooldown> = session.api();
         let params = ListParams::default();
-        let list = session.request_for(PLURAL, "list", async || api.list(&params).await);
-        let mut found = list.await?.items;
+        let mut found = session.list(&params).await?.skip_unreadable();
         found.retain(|cooldown| {
             let target = self.target.as_deref();
             let concerns = |proxy| concerns(cooldown, proxy);

@@ -182,17 +182,25 @@ fn drain_progress(draining: &Proxy, current: Option<&Proxy>) -> DrainProgress {
 
 /// Prints the progress of each proxy to standard error whenever it changes.
 async fn wait_until_drained(session: &Session, draining: &[Proxy]) -> Result<(), Error> {
-    let api = session.proxies();
     let mut printed: BTreeMap<String, String> = BTreeMap::new();
     let mut waiting: Vec<_> = draining.iter().collect();
     while !waiting.is_empty() {
         let params = ListParams::default();
-        let list = session.request("list", async || api.list(&params).await);
-        let list = list.await?;
-        let current: BTreeMap<_, _> = list.iter().map(|proxy| (proxy.name_any(), proxy)).collect();
+        let list = session.list::<Proxy>(&params).await?;
+        let current: BTreeMap<_, _> = list
+            .readable
+            .iter()
+            .map(|proxy| (proxy.name_any(), proxy))
+            .collect();
         waiting.retain(|proxy| {
             let name = proxy.name_any();
-            let progress = drain_progress(proxy, current.get(&name).copied());
+            let mut unreadable = list.unreadable.iter();
+            let progress = match unreadable.find(|found| found.identity.uid == proxy.metadata.uid) {
+                Some(unreadable) => {
+                    DrainProgress::Waiting(format!("cannot be read: {}", unreadable.problem))
+                },
+                None => drain_progress(proxy, current.get(&name).copied()),
+            };
             let (DrainProgress::Done(text) | DrainProgress::Waiting(text)) = &progress;
             if printed.insert(name, text.clone()).as_ref() != Some(text) {
                 print_to_stderr(&format!("{} {text}", qualified_name(proxy)));

@@ -11,6 +11,7 @@ mod doctor;
 mod duration;
 mod error;
 mod lease;
+mod listing;
 mod resume;
 mod selection;
 mod session;

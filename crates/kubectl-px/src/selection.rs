@@ -33,12 +33,10 @@ pub(crate) struct Selection {
 
 impl Selection {
     pub(crate) async fn read(&self, session: &Session) -> Result<Vec<Proxy>, Error> {
-        let api = session.proxies();
         if !self.names.is_empty() {
             let mut found = Vec::new();
             for name in &self.names {
-                let proxy = session.request("get", async || api.get(name).await);
-                found.push(proxy.await?);
+                found.push(session.get(name).await?);
             }
             return Ok(found);
         }
@@ -51,8 +49,7 @@ impl Selection {
         let pool = pool.map(|pool| format!("{}={pool}", names::LABEL_POOL));
         let labels: Vec<_> = self.selector.iter().cloned().chain(pool).collect();
         let params = ListParams::default().labels(&labels.join(","));
-        let list = session.request("list", async || api.list(&params).await);
-        let mut found = list.await?.items;
+        let mut found = session.list(&params).await?.skip_unreadable();
         if let Some(zone) = &self.zone {
             found.retain(|proxy| zone_of(proxy) == Some(zone));
         }

@@ -1,5 +1,6 @@
 //! Connects to the API server, with the flags that kubectl has for this.
 
+use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,13 +8,17 @@ use crawl_api::autoscale::AUTOSCALE_GROUP;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use k8s_openapi::NamespaceResourceScope;
-use kube::api::PatchParams;
+use kube::api::{ListParams, PatchParams};
 use kube::config::{AuthInfo, InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config, Resource};
+use runtime_kit::decode::RawObject;
+use runtime_kit::managed_fields;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::duration::parse_timeout;
 use crate::error::{Error, is_object_missing};
+use crate::listing::Listing;
 
 /// Heading of the flags that `--help` leaves out, as kubectl does: there are too many.
 pub(crate) const GLOBAL_FLAGS: &str = "Global flags";
@@ -120,6 +125,7 @@ pub(crate) struct Session {
 }
 
 const PROXIES: &str = "proxies";
+const POOLS: &str = "proxypools";
 pub(crate) const AUTOSCALERS: &str = "autoscalers";
 
 /// How often a request is sent if the server answers 429. It does so while it starts, and for the
@@ -137,6 +143,35 @@ impl Session {
 
     pub(crate) fn proxies(&self) -> Api<Proxy> {
         self.api()
+    }
+
+    /// Lists objects in the session's namespace.
+    pub(crate) async fn list<K>(&self, params: &ListParams) -> Result<Listing<K>, Error>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+            + Clone
+            + Debug
+            + DeserializeOwned,
+    {
+        let (api, plural) = (self.api::<RawObject<K>>(), K::plural(&()));
+        let list = self.request_for(&plural, "list", async || api.list(params).await);
+        Ok(Listing::of(list.await?))
+    }
+
+    /// Gets an object in the session's namespace. If it is unreadable, the error names the field.
+    pub(crate) async fn get<K>(&self, name: &str) -> Result<K, Error>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+            + Clone
+            + Debug
+            + DeserializeOwned,
+    {
+        let (api, plural) = (self.api::<RawObject<K>>(), K::plural(&()));
+        let object = self.request_for(&plural, "get", async || api.get(name).await);
+        object
+            .await?
+            .decode()
+            .map_err(|unreadable| Error::Usage(format!("{unreadable}; correct this field")))
     }
 
     /// Sends a request about Proxies or ProxyPools. `--request-timeout` limits each attempt.
@@ -175,7 +210,7 @@ impl Session {
 
     fn describe(&self, error: kube::Error, resource: &str, verb: &str) -> Error {
         let group = match resource {
-            PROXIES => Some(names::GROUP),
+            PROXIES | POOLS => Some(names::GROUP),
             AUTOSCALERS => Some(AUTOSCALE_GROUP),
             _ => None,
         };
@@ -215,7 +250,9 @@ impl KubeFlags {
             server: host_and_port(&config.cluster_url),
             request_timeout: (self.request_timeout > 0)
                 .then(|| Duration::from_secs(self.request_timeout.into())),
-            client: Client::try_from(config).map_err(ConfigError::BuildClient)?,
+            client: Client::try_from(config)
+                .map(managed_fields::ignore_unreadable)
+                .map_err(ConfigError::BuildClient)?,
         })
     }
 

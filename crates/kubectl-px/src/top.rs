@@ -5,15 +5,13 @@ use std::process::ExitCode;
 
 use crawl_api::names::LABEL_POOL;
 use crawl_api::proxy_metrics::{ProxyMetrics, RequestTotals};
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 
 use crate::error::Error;
 use crate::session::{KubeFlags, Session};
 use crate::table::render_table;
 use crate::terminal::{exit_code, print, print_to_stderr};
-
-const PLURAL: &str = "proxymetrics";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Top {
@@ -58,13 +56,11 @@ impl Top {
     }
 
     async fn read(&self, session: &Session) -> Result<Vec<ProxyMetrics>, Error> {
-        let api: Api<ProxyMetrics> = session.api();
         let mut params = ListParams::default();
         if let Some(pool) = &self.pool {
             params = params.labels(&format!("{LABEL_POOL}={pool}"));
         }
-        let list = session.request_for(PLURAL, "list", async || api.list(&params).await);
-        Ok(list.await?.items)
+        Ok(session.list(&params).await?.skip_unreadable())
     }
 }
 

@@ -11,6 +11,8 @@ use kube::{Client, Config};
 use prometheus::{IntCounterVec, Opts, Registry};
 use tower::{Layer, Service};
 
+use crate::managed_fields;
+
 /// The label `code` of a request without a response. client-go uses the same.
 const NO_RESPONSE: &str = "<error>";
 
@@ -29,12 +31,13 @@ impl ApiRequests {
         Ok(Self(counter))
     }
 
-    /// Builds a client whose requests are counted.
+    /// Builds a client whose requests are counted, and which ignores unreadable managedFields.
     ///
     /// # Errors
     /// The certificates, keys or credential plugins of the configuration are invalid.
     pub fn client(&self, config: Config) -> Result<Client, kube::Error> {
-        Ok(ClientBuilder::try_from(config)?.with_layer(self).build())
+        let client = ClientBuilder::try_from(config)?.with_layer(self).build();
+        Ok(managed_fields::ignore_unreadable(client))
     }
 
     fn count(&self, method: &Method, code: Option<StatusCode>) {

@@ -14,6 +14,8 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 
+use crate::decode::{Decoded, RawObject};
+
 /// What one watch covers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Scope {
@@ -70,6 +72,34 @@ where
         events.map(move |event| (scope.clone(), event)).boxed()
     });
     futures::stream::select_all(watches)
+}
+
+/// Like [`events`], but an unreadable object is logged and passed on, and the watch continues. `unneeded` are top-level
+/// fields that are not decoded.
+pub fn decoded_events<K, B>(
+    watches: Vec<(Scope, Api<RawObject<K>>)>,
+    config: &watcher::Config,
+    unneeded: &'static [&'static str],
+) -> impl Stream<Item = (Scope, watcher::Result<Event<Decoded<K>>>)> + Send + Unpin + use<K, B>
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    B: Backoff + Default + 'static,
+{
+    events::<_, B>(watches, config).map(move |(scope, event)| {
+        let decode = |object: RawObject<K>| object.without(unneeded).decode();
+        let logged = |object| {
+            decode(object)
+                .inspect_err(|unreadable| tracing::warn!("{unreadable}; correct this field"))
+        };
+        let event = event.map(|event| match event {
+            Event::Init => Event::Init,
+            Event::InitApply(object) => Event::InitApply(logged(object)),
+            Event::InitDone => Event::InitDone,
+            Event::Apply(object) => Event::Apply(logged(object)),
+            Event::Delete(object) => Event::Delete(decode(object)),
+        });
+        (scope, event)
+    })
 }
 
 /// Collects the lists of several watches, to find out which objects were deleted while they were not watched.

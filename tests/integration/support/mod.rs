@@ -235,6 +235,15 @@ pub(crate) async fn program(name: &str) -> PathBuf {
 
 /// Starts lease-apiserver and registers it.
 async fn start_lease_apiserver(cluster: &Cluster) -> Process {
+    start_lease_apiserver_with(cluster, "lease-apiserver", "memory").await
+}
+
+/// `name` is that of the process and its log. `store` is the value of `--store`.
+pub(crate) async fn start_lease_apiserver_with(
+    cluster: &Cluster,
+    name: &str,
+    store: &str,
+) -> Process {
     kubectl(
         cluster,
         &["apply", "-f", "config/rbac/lease-apiserver.yaml"],
@@ -256,7 +265,7 @@ async fn start_lease_apiserver(cluster: &Cluster) -> Process {
             "--secure-port",
             &port.to_string(),
         ])
-        .args(["--store", "memory", "--admin-address"])
+        .args(["--store", store, "--admin-address"])
         .arg(format!("127.0.0.1:{}", cluster.free_port().unwrap()))
         .arg("--tls-cert-file")
         .arg(&registered.files.cert)
@@ -264,7 +273,7 @@ async fn start_lease_apiserver(cluster: &Cluster) -> Process {
         .arg(&registered.files.key)
         .arg("--kubeconfig")
         .arg(kubeconfig);
-    let process = cluster.spawn("lease-apiserver", command).unwrap();
+    let process = cluster.spawn(name, command).unwrap();
     cluster
         .wait_apiservice_available(LEASE_GROUP, LEASE_VERSION)
         .await

@@ -18,7 +18,7 @@ use kube::{
     runtime::{WatchStreamExt, watcher},
 };
 use parking_lot::RwLock;
-use runtime_kit::chain;
+use runtime_kit::{chain, decode::RawObject};
 use thiserror::Error;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -63,7 +63,8 @@ enum Phase {
 }
 
 impl Phase {
-    fn of(namespace: &Namespace) -> Self {
+    fn of(namespace: RawObject<Namespace>) -> Self {
+        let namespace = namespace.readable_part().unwrap_or_default();
         let terminating = namespace.metadata.deletion_timestamp.is_some()
             || namespace
                 .status
@@ -87,7 +88,7 @@ impl Phase {
 
 /// The names and phases of the cluster's namespaces, from a watch.
 pub struct KubeNamespaces {
-    api: Api<Namespace>,
+    api: Api<RawObject<Namespace>>,
     known: RwLock<HashMap<String, Phase>>,
     changes: watch::Sender<u64>,
     synced: AtomicBool,
@@ -139,15 +140,15 @@ impl KubeNamespaces {
             match event {
                 watcher::Event::Init => listing = HashMap::new(),
                 watcher::Event::InitApply(namespace) => {
-                    listing.insert(namespace.name_any(), Phase::of(&namespace));
+                    listing.insert(namespace.name_any(), Phase::of(namespace));
                 },
                 watcher::Event::InitDone => {
                     *self.known.write() = std::mem::take(&mut listing);
                     self.synced.store(true, Ordering::Release);
                 },
                 watcher::Event::Apply(namespace) => {
-                    let phase = Phase::of(&namespace);
-                    self.known.write().insert(namespace.name_any(), phase);
+                    let (name, phase) = (namespace.name_any(), Phase::of(namespace));
+                    self.known.write().insert(name, phase);
                 },
                 watcher::Event::Delete(namespace) => {
                     self.known.write().remove(&namespace.name_any());
@@ -185,7 +186,7 @@ impl KubeNamespaces {
             cause: cause.into(),
         };
         match timeout(READ_TIMEOUT, self.api.get_opt(namespace)).await {
-            Ok(Ok(Some(found))) => Ok(Phase::of(&found)),
+            Ok(Ok(Some(found))) => Ok(Phase::of(found)),
             Ok(Ok(None)) => Err(NamespaceError::NotFound(namespace.to_owned())),
             Ok(Err(err)) => Err(unavailable(chain(&err).to_string())),
             Err(_) => Err(unavailable(

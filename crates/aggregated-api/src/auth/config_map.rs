@@ -12,6 +12,7 @@ use kube::{
     Api, Client,
     runtime::{WatchStreamExt, watcher},
 };
+use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, chain};
 use tokio::{sync::watch, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -107,7 +108,7 @@ impl DelegatedConfig {
     /// Follows the ConfigMap until `stop`. Continues when the cluster forbids it, because somebody may grant the
     /// permission; [`DelegatedConfig::state`] reports it.
     pub async fn run(&self, client: Client, stop: CancellationToken) {
-        let api: Api<ConfigMap> = Api::namespaced(client, NAMESPACE);
+        let api: Api<RawObject<ConfigMap>> = Api::namespaced(client, NAMESPACE);
         // The Role grants access to this name only, so list and watch need a field selector.
         let only_ours = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
         let mut events = watcher(api.clone(), only_ours).default_backoff().boxed();
@@ -123,7 +124,7 @@ impl DelegatedConfig {
                     Some(Ok(watcher::Event::Init)) => listed = false,
                     Some(Ok(watcher::Event::InitApply(map) | watcher::Event::Apply(map))) => {
                         listed = true;
-                        self.load(&map);
+                        self.load(&map.readable_part().unwrap_or_default());
                     },
                     Some(Ok(watcher::Event::InitDone)) if listed => {},
                     Some(Ok(watcher::Event::InitDone | watcher::Event::Delete(_))) => {
@@ -132,7 +133,7 @@ impl DelegatedConfig {
                     Some(Err(err)) => self.set_failed(&err, watch_is_forbidden(&err)),
                 },
                 _ = reread.tick() => match api.get_opt(NAME).await {
-                    Ok(Some(map)) => self.load(&map),
+                    Ok(Some(map)) => self.load(&map.readable_part().unwrap_or_default()),
                     Ok(None) => self.set_absent(),
                     Err(err) => self.set_failed(&err, is_forbidden(&err)),
                 },

@@ -128,9 +128,8 @@ impl AutoscalerCommand {
 impl Selected {
     async fn explain(&self) -> Result<(), Error> {
         let session = self.kube.session().await?;
-        let api: Api<AutoScaler> = session.api();
-        let scaler = session.request_for(AUTOSCALERS, "get", async || api.get(&self.name).await);
-        print(&why::render(&scaler.await?, SystemClock::new().now()))
+        let scaler = session.get(&self.name).await?;
+        print(&why::render(&scaler, SystemClock::new().now()))
     }
 
     /// Changes fields of the spec, and prints what happens now.

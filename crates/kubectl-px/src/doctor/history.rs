@@ -3,21 +3,21 @@
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 
 use super::next_step::NextStep;
+use crate::listing::Listing;
 use crate::session::Session;
 
 const MAX_EVENTS: usize = 10;
 
 /// Returns the last events of an object, the newest last; none if the user may not list events.
 pub(super) async fn read_events(session: &Session, object: &impl ResourceExt) -> Vec<Event> {
-    let api: Api<Event> = session.api();
     let uid = object.uid().unwrap_or_default();
     let params = ListParams::default().fields(&format!("regarding.uid={uid}"));
-    let events = session.request("list", async || api.list(&params).await);
-    let mut events = events.await.map(|list| list.items).unwrap_or_default();
+    let events = session.list(&params).await;
+    let mut events = events.map(Listing::skip_unreadable).unwrap_or_default();
     events.sort_by_key(last_seen);
     let first = events.len().saturating_sub(MAX_EVENTS);
     events.split_off(first)

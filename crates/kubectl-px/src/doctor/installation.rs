@@ -12,12 +12,14 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock, chain};
 
 use super::admin_api::{self, AdminApi};
 use super::finding::{Finding, Level};
 use super::next_step::{ROLLOUT_REMEDY, provisioning_remedy, withheld_remedy};
 use crate::error::Error;
+use crate::listing::Listing;
 use crate::session::Session;
 
 pub(crate) async fn check(
@@ -36,6 +38,13 @@ pub(crate) async fn check(
         let message = format!("you may read namespace {} only", session.namespace);
         findings.push(Finding::new(Level::Note, "scope", message));
     }
+    let unreadable = proxies.unreadable.iter().map(ToString::to_string);
+    let unreadable = unreadable.chain(pools.unreadable.iter().map(ToString::to_string));
+    findings.extend(unreadable.map(|message| {
+        Finding::new(Level::Fail, "unreadable", message)
+            .remedy("correct the field with kubectl edit, see docs/troubleshooting.md")
+    }));
+    let (proxies, pools) = (proxies.readable, pools.readable);
     findings.extend(check_providers(&proxies));
     findings.extend(check_proxies(&proxies));
     findings.extend(check_pools(&pools));
@@ -83,7 +92,7 @@ fn not_readable(subject: &str, error: &Error) -> Finding {
 
 /// Lists the objects of the whole cluster (`true`), or only those of the namespace if the user may not
 /// do that (`false`).
-async fn list_readable<K>(session: &Session) -> Result<(Vec<K>, bool), Error>
+async fn list_readable<K>(session: &Session) -> Result<(Listing<K>, bool), Error>
 where
     K: kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>
         + Clone
@@ -91,14 +100,12 @@ where
         + serde::de::DeserializeOwned,
 {
     let params = ListParams::default();
-    let cluster: Api<K> = Api::all(session.client.clone());
+    let cluster: Api<RawObject<K>> = Api::all(session.client.clone());
     let list = session.request("list", async || cluster.list(&params).await);
     match list.await {
-        Ok(list) => Ok((list.items, true)),
+        Ok(list) => Ok((Listing::of(list), true)),
         Err(Error::Request(kube::Error::Api(status))) if status.code == 403 => {
-            let namespace: Api<K> = session.api();
-            let list = session.request("list", async || namespace.list(&params).await);
-            Ok((list.await?.items, false))
+            Ok((session.list(&params).await?, false))
         },
         Err(error) => Err(error),
     }

@@ -168,6 +168,7 @@ pub(crate) fn withheld_remedy(reason: &str) -> &'static str {
         },
         c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",
         c::REASON_CREATES_FAILING => "find out why other creates failed. The operator tries again",
+        c::REASON_MEMBER_UNREADABLE => "correct the field of the member that the message names",
         c::REASON_REPLICA_LIMIT => "raise limits.replicas, or lower replicas",
         c::REASON_PRICE_LIMIT => "raise limits.pricePerHour, or add cheaper placements",
         c::REASON_LEASE_API_UNAVAILABLE => "check that lease-apiserver runs",

@@ -7,8 +7,8 @@ use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use k8s_openapi::api::events::v1::Event;
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::history::{read_events, render_history};
@@ -28,15 +28,11 @@ pub(crate) struct PoolState {
 const MAX_MEMBERS: usize = 20;
 
 pub(crate) async fn read(session: &Session, name: &str) -> Result<PoolState, Error> {
-    let pools: Api<ProxyPool> = session.api();
-    let pool = session.request("get", async || pools.get(name).await);
-    let pool = pool.await?;
+    let pool: ProxyPool = session.get(name).await?;
     let label = format!("{}={name}", names::LABEL_POOL);
     let params = ListParams::default().labels(&label);
-    let proxies = session.proxies();
-    let members = session.request("list", async || proxies.list(&params).await);
     Ok(PoolState {
-        members: members.await?.items,
+        members: session.list(&params).await?.skip_unreadable(),
         events: read_events(session, &pool).await,
         next: next_pool_step(&pool),
         pool,

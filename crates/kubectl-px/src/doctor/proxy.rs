@@ -32,9 +32,7 @@ pub(crate) async fn read(
     name: &str,
     operator_url: Option<&str>,
 ) -> Result<ProxyState, Error> {
-    let proxies = session.proxies();
-    let proxy = session.request("get", async || proxies.get(name).await);
-    let proxy = proxy.await?;
+    let proxy: Proxy = session.get(name).await?;
     let endpoints: Api<ProxyEndpoint> = session.api();
     let endpoint = session.request("get", async || endpoints.get(name).await);
     let endpoint = endpoint.await;

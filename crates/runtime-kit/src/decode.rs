@@ -1,0 +1,100 @@
+//! Decodes each object of a list or watch by itself, so that an unreadable one does not hide the others.
+//!
+//! kube's `DeserializeGuard` is not enough: it fails on unreadable metadata, and does not name the field.
+
+mod raw_object;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use kube::Resource;
+use kube::api::ObjectMeta;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_path_to_error::{Path, Segment};
+
+pub use self::raw_object::RawObject;
+
+pub type Decoded<K> = Result<K, Box<Unreadable<K>>>;
+
+/// Metadata with at least the name, namespace, uid and resourceVersion.
+pub fn identity<K: Resource>(object: &Decoded<K>) -> &ObjectMeta {
+    match object {
+        Ok(object) => object.meta(),
+        Err(unreadable) => &unreadable.identity,
+    }
+}
+
+/// An object that exists, but has a value that its type cannot hold.
+#[derive(Clone, Debug)]
+pub struct Unreadable<K> {
+    /// Only the name, namespace, uid and resourceVersion.
+    pub identity: ObjectMeta,
+    /// The first unreadable field, and why it is.
+    pub problem: String,
+    /// The object without those fields of its metadata, spec and status that contain an unreadable value. They are empty
+    /// or have their defaults, so it must never be written back. `None` if one of them is required.
+    pub readable_part: Option<K>,
+}
+
+impl<K: Resource<DynamicType = ()>> fmt::Display for Unreadable<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ", K::kind(&()))?;
+        if let Some(namespace) = &self.identity.namespace {
+            write!(f, "{namespace}/")?;
+        }
+        let name = self.identity.name.as_deref().unwrap_or_default();
+        write!(f, "{name} cannot be read: {}", self.problem)
+    }
+}
+
+impl<K: DeserializeOwned> RawObject<K> {
+    /// Leaves out top-level fields that the caller does not need, so that they cannot make the object unreadable.
+    pub fn without(mut self, fields: &[&str]) -> Self {
+        self.fields.retain(|name, _| !fields.contains(&&**name));
+        self
+    }
+
+    pub fn decode(self) -> Decoded<K> {
+        let mut json = Value::Object(self.fields);
+        let mut first_problem = None;
+        let readable_part = loop {
+            match serde_path_to_error::deserialize(&json) {
+                Ok(object) if first_problem.is_none() => return Ok(object),
+                Ok(part) => break Some(part),
+                Err(error) => {
+                    first_problem.get_or_insert_with(|| error.to_string());
+                    if remove_field(&mut json, error.path()).is_none() {
+                        break None;
+                    }
+                },
+            }
+        };
+        Err(Box::new(Unreadable {
+            identity: self.identity,
+            problem: first_problem.unwrap_or_default(),
+            readable_part,
+        }))
+    }
+
+    /// The object, or its [readable part](Unreadable::readable_part). For callers that need only plain strings, such as
+    /// a uid or a phase.
+    pub fn readable_part(self) -> Option<K> {
+        self.decode()
+            .map_or_else(|unreadable| unreadable.readable_part, Some)
+    }
+}
+
+/// Removes `spec.boost` for the path `spec.boost.until`. Half of a selector or of a list could mean something else.
+fn remove_field(json: &mut Value, path: &Path) -> Option<Value> {
+    let mut segments = path.iter();
+    let Segment::Map { key: section } = segments.next()? else {
+        return None;
+    };
+    let (parent, field) = match segments.next() {
+        Some(Segment::Map { key }) => (json.get_mut(section)?, key),
+        Some(_) | None => (json, section),
+    };
+    parent.as_object_mut()?.remove(field)
+}

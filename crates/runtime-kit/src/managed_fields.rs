@@ -1,0 +1,149 @@
+//! Keeps `metadata.managedFields` from making a response unreadable.
+//!
+//! Whoever may write an object may write this field, and no schema covers it. kube-apiserver stores there what our
+//! decoders refuse: times at the end of the year 9999, JSON of any depth, and bytes that are not UTF-8.
+
+use bytes::Bytes;
+use http::{Request, Response, header};
+use http_body_util::BodyExt;
+use http_body_util::combinators::UnsyncBoxBody;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
+use kube::Client;
+use kube::client::Body;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// Wraps a client, so that objects with unreadable managedFields arrive without any. If such an object is written back,
+/// the API server keeps those that it has.
+///
+/// In a watch, only invalid UTF-8 is replaced. [`RawObject`](crate::decode::RawObject) skips the field.
+pub fn ignore_unreadable(client: Client) -> Client {
+    let (namespace, valid_until) = (client.default_namespace().to_owned(), *client.valid_until());
+    let service = tower::service_fn(move |request| send(client.clone(), request));
+    Client::new(service, namespace).with_valid_until(valid_until)
+}
+
+async fn send(
+    client: Client,
+    request: Request<Body>,
+) -> kube::Result<Response<UnsyncBoxBody<Bytes, kube::Error>>> {
+    let query = request.uri().query().unwrap_or_default();
+    let is_watch = query.split('&').any(|pair| pair == "watch=true");
+    let (mut head, body) = client.send(request).await?.into_parts();
+    let content_type = head.headers.get(header::CONTENT_TYPE);
+    if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/json")) {
+        return Ok(Response::from_parts(head, body.boxed_unsync()));
+    }
+    head.headers.remove(header::CONTENT_LENGTH);
+    let body = if is_watch {
+        let mut text = LossyUtf8::default();
+        body.map_frame(move |frame| frame.map_data(|chunk| text.push(&chunk)))
+            .boxed_unsync()
+    } else {
+        let bytes = body.collect().await?.to_bytes();
+        let json = without_unreadable(&String::from_utf8_lossy(&bytes));
+        Body::from(json.into_bytes()).boxed_unsync()
+    };
+    Ok(Response::from_parts(head, body))
+}
+
+/// Replaces invalid UTF-8 in a stream of JSON.
+#[derive(Default)]
+struct LossyUtf8 {
+    /// The bytes after the last ASCII character. The next chunk may complete them.
+    pending: Vec<u8>,
+}
+
+impl LossyUtf8 {
+    fn push(&mut self, chunk: &[u8]) -> Bytes {
+        let last_ascii = chunk.iter().rposition(u8::is_ascii);
+        let end = last_ascii.map_or(0, |index| self.pending.len() + index + 1);
+        self.pending.extend_from_slice(chunk);
+        let text = String::from_utf8_lossy(&self.pending[..end]).into_owned();
+        self.pending = self.pending.split_off(end);
+        text.into()
+    }
+}
+
+/// An object, or a list of objects.
+#[derive(Deserialize)]
+struct Document<'a> {
+    #[serde(borrow)]
+    metadata: Option<Metadata<'a>>,
+    items: Option<Vec<Self>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata<'a> {
+    #[serde(borrow)]
+    managed_fields: Option<&'a RawValue>,
+}
+
+fn without_unreadable(json: &str) -> String {
+    let Ok(document) = serde_json::from_str::<Document<'_>>(json) else {
+        return json.to_owned(); // The caller's decoder says what is wrong, if anything is.
+    };
+    let objects = document.items.iter().flatten().chain([&document]);
+    objects
+        .filter_map(|object| object.metadata.as_ref()?.managed_fields)
+        .filter(|fields| !is_readable(fields))
+        .fold(json.to_owned(), |json, fields| {
+            json.replace(fields.get(), "null")
+        })
+}
+
+fn is_readable(fields: &RawValue) -> bool {
+    // serde_json limits the depth, and in a list the field lies four levels deep.
+    type AsInList = [[[[Vec<ManagedFieldsEntry>; 1]; 1]; 1]; 1];
+    serde_json::from_str::<AsInList>(&format!("[[[[{fields}]]]]")).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Secret;
+    use kube::ResourceExt;
+    use kube::core::ObjectList;
+
+    use super::*;
+
+    fn object(entry: &str) -> String {
+        format!(r#"{{"metadata":{{"name":"a","managedFields":[{{{entry}}}]}}}}"#)
+    }
+
+    #[test]
+    fn objects_and_lists_become_readable_and_others_keep_their_managed_fields() {
+        let nested = |depth| {
+            let (open, close) = (r#"{"f:a":"#.repeat(depth), "}".repeat(depth));
+            format!(r#""fieldsV1":{open}{{}}{close}"#)
+        };
+        let odd = [
+            r#""time":"9999-12-31T23:59:59Z""#,
+            r#""fieldsV1":{"f:\ud800":{}}"#,
+        ];
+        let usual = object(r#""manager":"kubectl","time":"2026-01-01T00:00:00Z""#);
+        for entry in (115..135).map(nested).chain(odd.map(str::to_owned)) {
+            let odd = object(&entry);
+            let alone: Secret = serde_json::from_str(&without_unreadable(&odd)).unwrap();
+            assert_eq!(alone.name_any(), "a");
+            let list = format!(r#"{{"metadata":{{}},"items":[{odd},{usual}]}}"#);
+            let list: ObjectList<Secret> =
+                serde_json::from_str(&without_unreadable(&list)).unwrap();
+            assert_eq!(list.items[1].managed_fields().len(), 1);
+        }
+        assert_eq!(without_unreadable(&usual), usual);
+    }
+
+    #[test]
+    fn characters_that_span_chunks_stay_whole() {
+        let stream = ["\"ü€😀".as_bytes(), b"\xff\"\n"].concat();
+        for size in 1..=stream.len() {
+            let mut text = LossyUtf8::default();
+            let chunks = stream.chunks(size).flat_map(|chunk| text.push(chunk));
+            assert_eq!(
+                String::from_utf8(chunks.collect()).unwrap(),
+                "\"ü€😀\u{fffd}\"\n"
+            );
+        }
+    }
+}
