@@ -1,23 +1,10 @@
 //! Measures what 1,000 AutoScalers cost proxy-operator, while the metric source of some of them hangs.
 //! `docs/benchmarks.md` explains the rows; `make bench BENCH=autoscale` runs this.
 
-#[path = "../crates/aggregated-api/benches/common/machine.rs"]
-#[expect(dead_code, reason = "there are no rounds to take the median of")]
-mod machine;
 #[path = "common/prepare.rs"]
 mod prepare;
-#[path = "../crates/aggregated-api/benches/common/process.rs"]
-#[expect(dead_code, reason = "another benchmark measures the peak of memory")]
-mod process;
-#[path = "../crates/aggregated-api/benches/common/progress.rs"]
-mod progress;
-#[path = "../crates/aggregated-api/benches/common/run.rs"]
-mod run;
 #[path = "common/scrape.rs"]
 mod scrape;
-#[path = "../crates/aggregated-api/benches/common/table.rs"]
-#[expect(dead_code, reason = "there is no peer")]
-mod table;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -27,6 +14,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use axum::Router;
 use axum::routing::post;
+use bench_support::progress::Progress;
+use bench_support::table::Row;
+use bench_support::{machine, process, run, table};
 use clap::Parser as _;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::metric_profile::MetricProfile;
@@ -41,9 +31,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use crate::prepare::{NAMESPACE, OPERATOR, create};
-use crate::progress::Progress;
 use crate::scrape::Scrape;
-use crate::table::Row;
 
 const TIMEOUT: Duration = Duration::from_mins(5);
 const CLIENTS: usize = 16;

@@ -9,7 +9,7 @@ failed=0
 own_dependencies() {
     cargo tree --quiet --locked --package "$1" --edges normal --prefix none --format '{p}' |
         awk '{print $1}' | sort -u |
-        grep -xE 'aggregated-api|crawl-api|devcluster|fake-clouds|kubectl-px|lease-apiserver|mock-cloud|proxy-operator|replay|runtime-kit|scaling' |
+        grep -xE 'aggregated-api|bench-support|crawl-api|devcluster|fake-clouds|kubectl-px|lease-apiserver|mock-cloud|proxy-operator|replay|runtime-kit|scaling' |
         grep -vx "$1" || true
 }
 
@@ -31,6 +31,7 @@ allow runtime-kit
 allow scaling
 allow aggregated-api runtime-kit
 allow devcluster
+allow bench-support devcluster runtime-kit
 allow mock-cloud runtime-kit
 allow fake-clouds mock-cloud runtime-kit
 allow replay crawl-api runtime-kit scaling
@@ -78,7 +79,7 @@ direct_features() {
 # compile alone. If its dependencies have the same features alone, this cannot happen. crawl-api is an exception, because
 # it uses kube without the client; hack/lint.sh compiles it alone.
 workspace_features=$(direct_features --workspace)
-for package in aggregated-api devcluster fake-clouds kubectl-px lease-apiserver mock-cloud proxy-operator replay runtime-kit; do
+for package in aggregated-api bench-support devcluster fake-clouds kubectl-px lease-apiserver mock-cloud proxy-operator replay runtime-kit; do
     different=$(comm -23 <(direct_features --package "$package") <(echo "$workspace_features"))
     while read -r name version features; do
         [ -n "$name" ] || continue

@@ -6,28 +6,21 @@
 mod environment;
 #[path = "../common/external_metrics.rs"]
 mod external_metrics;
-#[path = "../../crates/aggregated-api/benches/common/machine.rs"]
-#[expect(dead_code, reason = "only the pools are measured")]
-mod machine;
 mod pool;
 #[path = "../common/prepare.rs"]
 mod prepare;
-#[path = "../../crates/aggregated-api/benches/common/progress.rs"]
-mod progress;
-#[path = "../../crates/aggregated-api/benches/common/run.rs"]
-mod run;
 mod scalers;
 #[path = "../common/scrape.rs"]
 #[expect(dead_code, reason = "only the pools are measured")]
 mod scrape;
-#[path = "../../crates/aggregated-api/benches/common/table.rs"]
-#[expect(dead_code, reason = "there are no goals")]
-mod table;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::progress::Progress;
+use bench_support::table::Row;
+use bench_support::{machine, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options, wait_for};
 use futures::future::try_join_all;
@@ -38,8 +31,6 @@ use serde_json::json;
 
 use crate::environment::Environment;
 use crate::pool::{MAX_LEASES, MIN_PROXIES, Observation, Pool, ROWS, observe_until};
-use crate::progress::Progress;
-use crate::table::Row;
 
 /// The pool of the AutoScaler, and that of the HorizontalPodAutoscaler.
 const POOLS: [&str; 2] = ["autoscaler", "hpa"];

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bench_support::connect::Server;
+use bench_support::load::{self, Connections, Load, NAME, Target};
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
 use http::{HeaderMap, HeaderValue};
 use serde_json::json;
 
-use crate::connect::Server;
 use crate::environment::Environment;
-use crate::load::{self, Connections, Load, NAME, Target};
 use crate::prepare::NAMESPACE;
 
 pub(crate) const POOL: &str = "eu";

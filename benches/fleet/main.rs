@@ -1,40 +1,26 @@
 //! Measures what 1,000 proxies cost proxy-operator and lease-apiserver, on a real control plane with
 //! mock-cloud. `docs/benchmarks.md` explains the rows; `make bench` runs this.
 
-#[path = "../../crates/aggregated-api/benches/common/connect.rs"]
-mod connect;
 #[path = "../common/environment.rs"]
 mod environment;
 mod flags;
 mod leases;
-#[path = "../../crates/aggregated-api/benches/common/load.rs"]
-#[expect(dead_code, reason = "another benchmark measures the speed of creates")]
-mod load;
-#[path = "../../crates/aggregated-api/benches/common/machine.rs"]
-#[expect(dead_code, reason = "there are no rounds to take the median of")]
-mod machine;
 mod peer;
 mod phases;
 #[path = "../common/prepare.rs"]
 mod prepare;
-#[path = "../../crates/aggregated-api/benches/common/process.rs"]
-mod process;
-#[path = "../../crates/aggregated-api/benches/common/progress.rs"]
-mod progress;
-#[path = "../../crates/aggregated-api/benches/common/run.rs"]
-mod run;
 #[path = "../common/scrape.rs"]
 mod scrape;
 mod span;
-#[path = "../../crates/aggregated-api/benches/common/table.rs"]
-#[expect(dead_code, reason = "its goals are upper bounds")]
-mod table;
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use bench_support::progress::Progress;
+use bench_support::table::Row;
+use bench_support::{machine, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
 use runtime_kit::Clock;
@@ -43,8 +29,6 @@ use runtime_kit::clock::SystemClock;
 use crate::environment::Environment;
 use crate::flags::{Flags, Plan};
 use crate::phases::Bench;
-use crate::progress::Progress;
-use crate::table::Row;
 
 /// kube-controller-manager deletes the members of a pool. Its default of 20 requests per second
 /// would be the bottleneck.

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::machine;
+use bench_support::progress::Progress;
+use bench_support::table::{Goal, Row};
 use crawl_api::conditions;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
@@ -19,11 +22,8 @@ use serde_json::json;
 use crate::environment::{Environment, Operator};
 use crate::flags::Plan;
 use crate::leases::{self, POOL};
-use crate::machine;
 use crate::peer::PeerResult;
-use crate::progress::Progress;
 use crate::span::{Measurement, Span};
-use crate::table::{Goal, Row};
 
 const TIMEOUT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

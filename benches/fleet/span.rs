@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
+use bench_support::process;
 use runtime_kit::Clock;
 use tokio::task::JoinHandle;
 
 use crate::environment::{Environment, Operator};
-use crate::process;
 use crate::scrape::{Histogram, Scrape};
 
 const COUNT_INTERVAL: Duration = Duration::from_millis(200);

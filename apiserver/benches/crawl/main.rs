@@ -11,26 +11,22 @@
 
 mod leases;
 mod policies;
-#[path = "../../../crates/aggregated-api/benches/common/progress.rs"]
-mod progress;
 mod report;
 mod simulation;
 mod sites;
-#[path = "../../../crates/aggregated-api/benches/common/table.rs"]
-#[expect(dead_code, reason = "other benchmarks use the rest")]
-mod table;
 
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::progress::Progress;
+use bench_support::{progress, table};
 use clap::Parser;
 use runtime_kit::clock::SystemClock;
 
 use crate::leases::Leases;
 use crate::policies::{Policy, RandomRotation, StopOnRefusal};
-use crate::progress::Progress;
 use crate::report::Report;
 
 /// Simulates a crawl of sites that ban by request rate.

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bench_support::table::{Goal, Row, number};
+
 use crate::simulation::Counts;
 use crate::sites::SITES;
-use crate::table::{Goal, Row, number};
 
 /// Name of the policy that uses lease-apiserver.
 pub(crate) const OURS: &str = "leases";

@@ -9,28 +9,15 @@
 //! report            compares the results, and writes target/bench/creates.json
 //! ```
 
-#[path = "../../../crates/aggregated-api/benches/common/connect.rs"]
-mod connect;
 mod flags;
 mod instant;
-#[path = "../../../crates/aggregated-api/benches/common/load.rs"]
-mod load;
-#[path = "../../../crates/aggregated-api/benches/common/machine.rs"]
-mod machine;
 mod memory;
-#[path = "../../../crates/aggregated-api/benches/common/progress.rs"]
-mod progress;
 mod report;
 mod rounds;
-#[path = "../../../crates/aggregated-api/benches/common/run.rs"]
-mod run;
 mod servers;
 mod setup;
 mod subjects;
 mod sync;
-#[path = "../../../crates/aggregated-api/benches/common/table.rs"]
-#[expect(dead_code, reason = "other benchmarks use the rest")]
-mod table;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -38,6 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::progress::Progress;
+use bench_support::{load, machine, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
 use runtime_kit::Clock;
@@ -45,7 +34,6 @@ use runtime_kit::clock::SystemClock;
 
 use crate::flags::{Flags, Plan, Role};
 use crate::memory::Resident;
-use crate::progress::Progress;
 use crate::subjects::{Parts, Route, ServerKind, Subject};
 
 #[tokio::main]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::load::{self, Load};
+use bench_support::machine;
 use devcluster::{Cluster, Process};
 use runtime_kit::Clock;
 
-use crate::load::{self, Load};
-use crate::machine;
 use crate::servers;
 use crate::subjects::Subject;
 

@@ -1,9 +1,10 @@
 //! Compares the results with each other and with the goals.
 
+use bench_support::table::{Goal, Row, number};
+
 use crate::memory::Resident;
 use crate::rounds::Measured;
 use crate::subjects::{CLIENTS, Route, ServerKind};
-use crate::table::{Goal, Row, number};
 
 /// Milliseconds that a create may take longer than the instant peer, besides one sync.
 const ALLOWANCE: f64 = 0.15;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::load::{self, Load, Sample};
+use bench_support::machine;
+use bench_support::progress::Progress;
 use devcluster::Cluster;
 use runtime_kit::Clock;
 
 use crate::flags::Plan;
-use crate::load::{self, Load, Sample};
-use crate::machine;
-use crate::progress::Progress;
 use crate::subjects::{CLIENTS, Route, ServerKind, Subject};
 use crate::sync;
 

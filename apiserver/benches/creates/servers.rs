@@ -5,14 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::connect::Server;
+use bench_support::load;
 use bytes::Bytes;
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
 use devcluster::{Cluster, Process};
 use http::Method;
 
-use crate::connect::Server;
 use crate::instant;
-use crate::load;
 
 /// A server that is registered and available.
 pub(crate) struct Served {

@@ -1,14 +1,14 @@
 //! The subjects of the benchmark: servers, the routes of requests to them, and how their objects are deleted.
 
 use anyhow::{Context as _, Result};
+use bench_support::connect::Server;
+use bench_support::load::{self, Connections, NAME, Target};
 use devcluster::{Cluster, SampleApiserver};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::json;
 
-use crate::connect::Server;
 use crate::instant;
-use crate::load::{self, Connections, NAME, Target};
 use crate::setup::{CRAWLERS, CRD_GROUP, NAMESPACE, POOL};
 
 /// kube-apiserver sends all requests for one backend through one connection, as observed with 1 to 64 clients.

@@ -6,9 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use bench_support::machine;
 use runtime_kit::Clock;
-
-use crate::machine;
 
 const SYNCS: usize = 100;
 

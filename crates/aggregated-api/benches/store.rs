@@ -7,9 +7,6 @@
 #[path = "../tests/common/mod.rs"]
 #[expect(dead_code, reason = "for tests, most of it")]
 mod common;
-#[path = "common/table.rs"]
-#[expect(dead_code, reason = "there are no goals")]
-mod table;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -19,6 +16,8 @@ use std::time::Duration;
 use aggregated_api::store::etcd::{self, EtcdStore};
 use aggregated_api::store::redb::{self, RedbStore};
 use aggregated_api::store::{Compare, Op, Store};
+use bench_support::table;
+use bench_support::table::Row;
 use bytes::Bytes;
 use common::{COLLECTION, Server};
 use devcluster::binaries::{Binaries, Binary};
@@ -26,8 +25,6 @@ use devcluster::ports::ReservedPort;
 use devcluster::{ProcessGroup, wait_for};
 use serde_json::json;
 use tokio::time::Instant;
-
-use crate::table::Row;
 
 const CALLERS: [usize; 3] = [1, 16, 64];
 const ROUNDS: usize = 3;

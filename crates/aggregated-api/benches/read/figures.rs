@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::machine;
+use bench_support::machine;
+use bench_support::table::{Goal, Row, number};
+
 use crate::subjects::Who;
-use crate::table::{Goal, Row, number};
 
 /// All figures of a run, in the order in which they first appeared.
 #[derive(Default)]

@@ -8,26 +8,13 @@
 //! figures                     rows, goals, table, target/bench/read.json
 //! ```
 
-#[path = "../common/connect.rs"]
-mod connect;
 mod figures;
 mod flags;
-#[path = "../common/machine.rs"]
-mod machine;
 mod objects;
-#[path = "../common/process.rs"]
-mod process;
-#[path = "../common/progress.rs"]
-mod progress;
 mod reads;
-#[path = "../common/run.rs"]
-mod run;
 mod serve;
 mod starts;
 mod subjects;
-#[path = "../common/table.rs"]
-#[expect(dead_code, reason = "its goal is an upper bound of a ratio")]
-mod table;
 #[path = "../../examples/wardle/wardle/mod.rs"]
 mod wardle;
 mod watches;
@@ -41,6 +28,8 @@ use aggregated_api::store::Store;
 use aggregated_api::store::etcd::{self, EtcdStore};
 use aggregated_api::store::redb::{self, RedbStore};
 use anyhow::{Context as _, Result, bail};
+use bench_support::progress::Progress;
+use bench_support::{machine, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
 use runtime_kit::Clock;
@@ -48,7 +37,6 @@ use runtime_kit::clock::SystemClock;
 
 use crate::figures::Figures;
 use crate::flags::{Flags, Plan, Role};
-use crate::progress::Progress;
 use crate::subjects::{Data, Place, Who};
 
 const ALL: [Who; 3] = [Who::Redb, Who::Sample, Who::Etcd];

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use bench_support::machine::percentile;
 use futures::future::try_join_all;
 use http::HeaderValue;
 use http::header::ACCEPT_ENCODING;
@@ -12,7 +13,6 @@ use hyper::client::conn::http2::SendRequest;
 use serde_json::Value;
 
 use crate::figures::Figures;
-use crate::machine::percentile;
 use crate::objects;
 use crate::subjects::{PAGE, Place, Running, Who};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use bench_support::machine;
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 
 use crate::figures::Figures;
-use crate::machine;
 use crate::subjects::{Data, PAGE, Place, Running, Who};
 
 const SETTLING: Duration = Duration::from_secs(4);

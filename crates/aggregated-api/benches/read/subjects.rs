@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bench_support::connect::{Server, send};
+use bench_support::machine;
+use bench_support::process;
 use bytes::Bytes;
 use devcluster::binaries::{Binaries, Binary};
 use devcluster::{CertFiles, Cluster, Process};
@@ -21,10 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::connect::{Server, send};
-use crate::machine;
 use crate::objects::{GROUP, NAMESPACE};
-use crate::process;
 
 /// Caller of all requests; not an administrator, so that it has to be authorized.
 const USER: &str = "bench:reader";

@@ -24,7 +24,7 @@ const CLEANERS: usize = 32;
 
 /// How many connections the clients have.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Connections {
+pub enum Connections {
     /// One each.
     PerClient,
     /// This many for all.
@@ -33,56 +33,56 @@ pub(crate) enum Connections {
 
 /// What is created, where, and as whom.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub struct Target {
     /// Where requests go.
-    pub(crate) server: Server,
+    pub server: Server,
     /// How.
-    pub(crate) connections: Connections,
+    pub connections: Connections,
     /// Path of the collection.
-    pub(crate) path: String,
+    pub path: String,
     /// Sent with every request: credentials.
-    pub(crate) headers: HeaderMap,
+    pub headers: HeaderMap,
     /// Values of `X-Remote-User` that requests take in turn; empty: what `headers` say.
-    pub(crate) identities: Vec<HeaderValue>,
+    pub identities: Vec<HeaderValue>,
     /// The object, with [`NAME`] where the name goes.
-    pub(crate) body: String,
+    pub body: String,
 }
 
 /// Stands for the name in [`Target::body`].
-pub(crate) const NAME: &str = "$NAME";
+pub const NAME: &str = "$NAME";
 
 /// How long and how much.
 #[derive(Debug, Clone)]
-pub(crate) struct Load {
+pub struct Load {
     /// Requests in flight.
-    pub(crate) clients: usize,
+    pub clients: usize,
     /// Not counted.
-    pub(crate) warm_up: Duration,
+    pub warm_up: Duration,
     /// Counted.
-    pub(crate) measured: Duration,
+    pub measured: Duration,
     /// Creates at most, warm-up included.
-    pub(crate) limit: usize,
+    pub limit: usize,
     /// What all names begin with; unique per measurement.
-    pub(crate) prefix: String,
+    pub prefix: String,
 }
 
 /// One measurement.
 #[derive(Debug, Clone)]
-pub(crate) struct Sample {
+pub struct Sample {
     /// Creates per second.
-    pub(crate) rate: f64,
+    pub rate: f64,
     /// Milliseconds that half of the creates took at most.
-    pub(crate) p50: f64,
+    pub p50: f64,
     /// Milliseconds that 99 of 100 creates took at most.
-    pub(crate) p99: f64,
+    pub p99: f64,
 }
 
 /// A measurement, and what it left behind.
-pub(crate) struct Outcome {
+pub struct Outcome {
     /// The figure, or why there is none.
-    pub(crate) sample: Result<Sample>,
+    pub sample: Result<Sample>,
     /// Names of everything that may have been created.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
 }
 
 struct Client {
@@ -152,7 +152,7 @@ impl Client {
 }
 
 /// Sends one request on a connection of its own; anything but 200 is an error.
-pub(crate) async fn ask(server: &Server, method: Method, path: &str, body: Bytes) -> Result<Bytes> {
+pub async fn ask(server: &Server, method: Method, path: &str, body: Bytes) -> Result<Bytes> {
     let mut sender = server.connect().await?;
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;
@@ -161,14 +161,14 @@ pub(crate) async fn ask(server: &Server, method: Method, path: &str, body: Bytes
 }
 
 /// Creates one object and returns the answer.
-pub(crate) async fn create_one(target: &Target, name: &str) -> Result<Bytes> {
+pub async fn create_one(target: &Target, name: &str) -> Result<Bytes> {
     let target = Arc::new(target.clone());
     let sender = target.server.connect().await?;
     Client::new(sender, &target)?.create(name, 0).await
 }
 
 /// Measures one target.
-pub(crate) async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result<Outcome> {
+pub async fn run(target: &Target, load: &Load, clock: &Arc<dyn Clock>) -> Result<Outcome> {
     let target = Arc::new(target.clone());
     let connections = match target.connections {
         Connections::PerClient => load.clients,
@@ -285,7 +285,7 @@ fn sample_of(tallies: Vec<Tally>, counted_from: Duration) -> Result<Sample> {
 
 /// Deletes `names` from the collection `target.path` with the credentials of `target`; what is not there
 /// is fine.
-pub(crate) async fn clean(target: &Target, names: Vec<String>) -> Result<()> {
+pub async fn clean(target: &Target, names: Vec<String>) -> Result<()> {
     if names.is_empty() {
         return Ok(());
     }

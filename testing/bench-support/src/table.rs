@@ -8,7 +8,7 @@ use serde::Serialize;
 /// One line of the table, one object of the JSON file.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Row {
+pub struct Row {
     /// What is measured.
     name: String,
     /// Unit of `ours` and `peer`.
@@ -29,7 +29,7 @@ pub(crate) struct Row {
 
 /// A bound on a ratio.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Goal {
+pub enum Goal {
     /// The more the better.
     AtLeast(f64),
     /// The less the better.
@@ -38,7 +38,7 @@ pub(crate) enum Goal {
 
 impl Row {
     /// A figure by itself.
-    pub(crate) fn new(name: String, unit: &'static str, ours: Option<f64>) -> Self {
+    pub fn new(name: String, unit: &'static str, ours: Option<f64>) -> Self {
         Self {
             name,
             unit,
@@ -52,12 +52,7 @@ impl Row {
     }
 
     /// The same beside that of a peer.
-    pub(crate) fn beside(
-        self,
-        peer: Option<f64>,
-        peer_name: &'static str,
-        goal: Option<Goal>,
-    ) -> Self {
+    pub fn beside(self, peer: Option<f64>, peer_name: &'static str, goal: Option<Goal>) -> Self {
         let ratio = self.ours.zip(peer).map(|(ours, peer)| ours / peer);
         Self {
             peer: peer.map(rounded),
@@ -70,7 +65,7 @@ impl Row {
     }
 
     /// Says that there should be none of it at all.
-    pub(crate) fn none_wanted(self) -> Self {
+    pub fn none_wanted(self) -> Self {
         Self {
             met: self.ours.map(|ours| ours.abs() < f64::EPSILON),
             goal: Some("none".to_owned()),
@@ -101,7 +96,7 @@ impl Goal {
 }
 
 /// Writes the rows as a JSON array.
-pub(crate) fn write(rows: &[Row], path: &Path) -> Result<()> {
+pub fn write(rows: &[Row], path: &Path) -> Result<()> {
     let text = serde_json::to_string_pretty(rows)? + "\n";
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
@@ -111,7 +106,7 @@ pub(crate) fn write(rows: &[Row], path: &Path) -> Result<()> {
     clippy::print_stdout,
     reason = "the table is what the benchmark is for"
 )]
-pub(crate) fn print(rows: &[Row]) {
+pub fn print(rows: &[Row]) {
     println!(
         "\n{:<66} {:>9} {:>9} {:>4}  {:>6} {:>8}  met  peer",
         "", "ours", "peer", "", "ratio", "goal"
@@ -142,7 +137,7 @@ pub(crate) fn print(rows: &[Row]) {
 }
 
 /// A figure as tables have it.
-pub(crate) fn number(value: Option<f64>) -> String {
+pub fn number(value: Option<f64>) -> String {
     match value {
         None => "failed".to_owned(),
         Some(value) if value.abs() >= 100.0 => format!("{value:.0}"),

@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow};
 use crate::progress;
 
 /// Runs a benchmark, and prints why it failed.
-pub(crate) async fn run<T: Termination>(benchmark: impl Future<Output = Result<T>>) -> ExitCode {
+pub async fn run<T: Termination>(benchmark: impl Future<Output = Result<T>>) -> ExitCode {
     let outcome = tokio::select! {
         outcome = benchmark => outcome,
         // Returns, so that processes are stopped and data is deleted.

@@ -14,7 +14,7 @@ const QUIET_INTERVAL: Duration = Duration::from_millis(100);
 const QUIET_SHARE: f64 = 0.25;
 
 /// The middle of a list; of two middles, the mean.
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     let at = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
@@ -26,7 +26,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Of a sorted list.
-pub(crate) fn percentile(sorted: &[f64], percent: usize) -> f64 {
+pub fn percentile(sorted: &[f64], percent: usize) -> f64 {
     sorted
         .get(sorted.len() * percent / 100)
         .or_else(|| sorted.last())
@@ -35,12 +35,12 @@ pub(crate) fn percentile(sorted: &[f64], percent: usize) -> f64 {
 }
 
 /// Resident memory of a process, MiB.
-pub(crate) fn resident_mib(pid: i32) -> Result<f64> {
+pub fn resident_mib(pid: i32) -> Result<f64> {
     status_mib(pid, "VmRSS:")
 }
 
 /// A line of `/proc/<pid>/status` that counts kibibytes, in MiB.
-pub(crate) fn status_mib(pid: i32, name: &str) -> Result<f64> {
+pub fn status_mib(pid: i32, name: &str) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let kib = line
@@ -50,7 +50,7 @@ pub(crate) fn status_mib(pid: i32, name: &str) -> Result<f64> {
 }
 
 /// Refuses a folder in memory: a durable write would cost nothing there.
-pub(crate) fn require_disk(folder: &Path) -> Result<()> {
+pub fn require_disk(folder: &Path) -> Result<()> {
     let kind = statfs(folder).context("cannot find out what file system the store is on")?;
     ensure!(
         kind.filesystem_type() != TMPFS_MAGIC,
@@ -62,7 +62,7 @@ pub(crate) fn require_disk(folder: &Path) -> Result<()> {
 
 /// Waits until the machine is idle, `patience` at most: what watchers and collectors still do for the last
 /// subject must not slow the next.
-pub(crate) async fn wait_until_quiet(patience: Duration, clock: &Arc<dyn Clock>) -> Result<()> {
+pub async fn wait_until_quiet(patience: Duration, clock: &Arc<dyn Clock>) -> Result<()> {
     let end = clock.elapsed() + patience;
     let mut before = processor_times()?;
     while clock.elapsed() < end {

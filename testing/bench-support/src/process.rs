@@ -7,19 +7,19 @@ use anyhow::{Context as _, Result};
 use crate::machine;
 
 /// The most memory that was resident since [`forget_peak`], MiB.
-pub(crate) fn peak_mib(pid: i32) -> Result<f64> {
+pub fn peak_mib(pid: i32) -> Result<f64> {
     machine::status_mib(pid, "VmHWM:")
 }
 
 /// Lets [`peak_mib`] begin anew.
-pub(crate) fn forget_peak(pid: i32) -> Result<()> {
+pub fn forget_peak(pid: i32) -> Result<()> {
     // 5: "reset the peak resident set size", proc_pid_clear_refs(5).
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
         .context("cannot reset the peak of memory")
 }
 
 /// Processor time that a process has used, user and system.
-pub(crate) fn processor_time(pid: i32) -> Result<Duration> {
+pub fn processor_time(pid: i32) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The name, in parentheses, may have blanks; utime and stime are fields 14 and 15.
     let (_, fields) = stat.rsplit_once(')').context("no name in /proc stat")?;

@@ -22,16 +22,16 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server on loopback, and how to speak TLS with it.
 #[derive(Clone)]
-pub(crate) struct Server {
+pub struct Server {
     /// Its port.
-    pub(crate) port: u16,
+    pub port: u16,
     /// Certificates.
-    pub(crate) tls: Arc<ClientConfig>,
+    pub tls: Arc<ClientConfig>,
 }
 
 impl Server {
     /// A server whose certificate `ca` signed, shown the certificate `client` if given. PEM.
-    pub(crate) fn new(port: u16, ca: &str, client: Option<&CertPair>) -> Result<Self> {
+    pub fn new(port: u16, ca: &str, client: Option<&CertPair>) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).context("cannot read a CA")?)?;
         let builder = ClientConfig::builder().with_root_certificates(roots);
@@ -51,7 +51,7 @@ impl Server {
     }
 
     /// A connection of its own.
-    pub(crate) async fn connect(&self) -> Result<SendRequest<Full<Bytes>>> {
+    pub async fn connect(&self) -> Result<SendRequest<Full<Bytes>>> {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let stream = TcpStream::connect(address)
             .await
@@ -73,7 +73,7 @@ impl Server {
 }
 
 /// Sends a request and reads the answer; a status that is not `good` is an error.
-pub(crate) async fn send(
+pub async fn send(
     sender: &mut SendRequest<Full<Bytes>>,
     request: Request<Full<Bytes>>,
     good: &[StatusCode],

@@ -1,0 +1,9 @@
+//! What the benchmarks of all packages share: a load generator, measurements of processes, and tables of results.
+
+pub mod connect;
+pub mod load;
+pub mod machine;
+pub mod process;
+pub mod progress;
+pub mod run;
+pub mod table;
