@@ -36,6 +36,7 @@ mod probing;
 mod provider_contract;
 mod proxy_servers;
 mod python_client;
+mod released;
 mod replay;
 mod reports;
 mod restore;

@@ -123,7 +123,7 @@ fn objects_of_the_last_release_stay_valid() {
     }
     assert!(
         breaks.is_empty(),
-        "objects in clusters would break, see \"Changes of the API\" in CONTRIBUTING.md:\n{}",
+        "objects in clusters would break, see \"Compatibility\" in CONTRIBUTING.md:\n{}",
         breaks.join("\n")
     );
 }

@@ -84,7 +84,7 @@ async fn create_account_folder(env: &Environment) -> PathBuf {
     folder
 }
 
-fn python_folder() -> PathBuf {
+pub(crate) fn python_folder() -> PathBuf {
     let output = Command::new(repository().join("hack/python.sh"))
         .output()
         .unwrap();
