@@ -31,6 +31,10 @@ test-demo: ## Run the demo, paste the commands that it prints into a clean shell
 test-stress: ## Run all tests several times on busy cores (TIMES=5)
 	@./hack/test-stress.sh $(TIMES)
 
+.PHONY: test-outage
+test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver
+	@TEST_OUTAGE_SECONDS=300 ./hack/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
+
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional

@@ -3,11 +3,18 @@
 use std::process::Command;
 
 use crate::support::crawler::Crawler;
-use crate::support::{Environment, cluster_with_lease_apiserver, repository};
+use crate::support::{Environment, repository, start_cluster, start_lease_apiserver_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_python_client_and_the_recipes_for_crawlers_work() {
-    let env = Environment::on(cluster_with_lease_apiserver().await, "recipes").await;
+    // The tests restart lease-apiserver, so they share it with no others.
+    let cluster = &*Box::leak(Box::new(start_cluster().await));
+    let store = format!("redb://{}", cluster.dir().join("leases.redb").display());
+    let server = start_lease_apiserver_with(cluster, "lease-apiserver", &store).await;
+    let pids = cluster.dir().join("test-pids");
+    std::fs::create_dir(&pids).unwrap();
+    std::fs::write(pids.join("lease-apiserver"), server.pid().to_string()).unwrap();
+    let env = Environment::on(cluster, "recipes").await;
     let _operator = env.operator();
     let crawler = Crawler::start(&env).await;
     let path = std::env::var_os("PATH").unwrap();
@@ -22,6 +29,7 @@ async fn the_python_client_and_the_recipes_for_crawlers_work() {
         .env("KUBECACHEDIR", env.cluster.dir().join("kubectl-cache"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("TEST_ACCOUNT", &crawler.account)
+        .env("TEST_PIDS", pids)
         .env("TEST_SERVER", env.cluster.url())
         .env("TEST_TARGET", &crawler.target)
         .env("TEST_TARGET_CA", &crawler.target_ca)

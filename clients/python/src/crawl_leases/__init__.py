@@ -8,9 +8,9 @@ with lease("eu", target="shop.example.com") as proxy:
         proxy.banned()  # The next request uses another exit.
 """
 
-from ._holding import Exit
+from ._exit import Exit
 from ._lease import AsyncProxy, Client, Proxy, alease, lease
-from .errors import ApiError, ApiUnreachable, ConfigurationError, LeaseError, NoProxyAvailable
+from .errors import ApiError, ApiUnreachable, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
 __all__ = [
     "ApiError",
@@ -21,6 +21,7 @@ __all__ = [
     "Exit",
     "LeaseError",
     "NoProxyAvailable",
+    "PageRefused",
     "Proxy",
     "alease",
     "lease",

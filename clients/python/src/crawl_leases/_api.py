@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import math
 import random
 import ssl
 from collections.abc import Mapping
@@ -22,10 +23,12 @@ GROUP_VERSION = "leases.crawl.example.com/v1alpha1"
 REQUEST_TIMEOUT = 30
 #: A request is repeated for so many seconds. All requests of this module may be repeated.
 PATIENCE = 30
-FIRST_DELAY, MAX_DELAY = 0.1, 5.0
+FIRST_DELAY, MAX_DELAY = 0.1, 3.0
 #: Status codes of an API server that may answer soon.
 TEMPORARY = frozenset({429, 500, 502, 503, 504})
 DEFAULT_RETRY_AFTER = 5
+#: For so many seconds after an outage, kube-apiserver may not know its roles and aggregated APIs yet.
+STARTUP_SECONDS = 120
 
 
 @dataclass(frozen=True)
@@ -55,11 +58,24 @@ class Api:
         self._cluster = cluster
         self._http = Http(cluster)
         self._path = f"/apis/{GROUP_VERSION}/namespaces/{quote(self.namespace)}/proxyleases"
+        #: Why the last request failed, if the API server is not available.
+        self.outage: LeaseError | None = None
+        self._last_outage = -math.inf
 
-    async def create(self, metadata: Mapping[str, Any], spec: Mapping[str, Any], *, dry_run: bool = False) -> Lease:
+    async def create(
+        self, metadata: Mapping[str, Any], spec: Mapping[str, Any], *, dry_run: bool = False, patience: float = PATIENCE
+    ) -> Lease:
         """A name or a requestID is needed: without them, a repeated create would take two proxies."""
         body = {"kind": "ProxyLease", "metadata": metadata, "spec": spec}
-        return Lease.parse(await self._call("POST", "?dryRun=All" if dry_run else "", body))
+        return Lease.parse(await self._call("POST", "?dryRun=All" if dry_run else "", body, patience))
+
+    async def denial(self, spec: Mapping[str, Any]) -> NoProxyAvailable | None:
+        """A lease that waits does not say why. The response to a create without a wait does."""
+        try:
+            await self.create({"generateName": "crawler-"}, {**spec, "waitSeconds": 0}, dry_run=True)
+        except NoProxyAvailable as denial:
+            return denial
+        return None
 
     async def get(self, name: str) -> Lease:
         return Lease.parse(await self._call("GET", f"/{name}"))
@@ -69,9 +85,9 @@ class Api:
         answer = await self._call("POST", f"/{name}/renew", {"kind": "LeaseRenewal", "spec": counts}, patience)
         return dict(answer["status"])
 
-    async def report(self, name: str, spec: Mapping[str, Any]) -> Mapping[str, Any]:
+    async def report(self, name: str, spec: Mapping[str, Any], patience: float = PATIENCE) -> Mapping[str, Any]:
         """Returns the status of the report."""
-        answer = await self._call("POST", f"/{name}/report", {"kind": "LeaseReport", "spec": spec})
+        answer = await self._call("POST", f"/{name}/report", {"kind": "LeaseReport", "spec": spec}, patience)
         return answer.get("status") or {}
 
     async def credentials(self, name: str) -> str:
@@ -126,6 +142,7 @@ class Api:
                 pause = 0.0
                 failure = ApiUnreachable(f"no answer from {self._cluster.server}: {error!r}")
             else:
+                self.outage = None
                 if response.status < 300:
                     return json.loads(response.body)
                 if response.status == 401 and not token_renewed:
@@ -133,9 +150,13 @@ class Api:
                     self._cluster.credentials.renew()
                     continue
                 failure = refusal(response)
-                if response.status not in TEMPORARY:
+                is_starting = clock() < self._last_outage + STARTUP_SECONDS and _may_be_starting(failure)
+                if not is_outage(failure) and not is_starting:
                     raise failure
                 pause = seconds(response.headers.get("Retry-After"), 0)
+            self.outage = failure
+            if is_outage(failure):
+                self._last_outage = clock()
             # Random, so that many clients do not come back at the same moment.
             pause = max(pause, delay * random.uniform(0.5, 1))
             delay = min(2 * delay, MAX_DELAY)
@@ -143,6 +164,19 @@ class Api:
                 raise failure
             log.debug("%s %s is repeated in %.1f s: %s", method, path or "proxyleases", pause, failure)
             await asyncio.sleep(pause)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Without lease-apiserver, kube-apiserver responds with 503. Without kube-apiserver, nothing responds."""
+    return isinstance(error, ApiUnreachable) or (isinstance(error, ApiError) and error.status in TEMPORARY)
+
+
+def exceeds_quota(error: BaseException | None) -> bool:
+    return isinstance(error, ApiError) and error.status == 403 and "exceeded quota" in str(error)
+
+
+def _may_be_starting(error: ApiError) -> bool:
+    return error.status in (401, 403, 404) and error.reason != "NotFound" and not exceeds_quota(error)
 
 
 def refusal(response: Response) -> ApiError:
@@ -162,6 +196,6 @@ def refusal(response: Response) -> ApiError:
 
 def seconds(value: Any, default: float) -> float:
     try:
-        return float(value)
+        return float(value) if math.isfinite(float(value)) else default
     except (TypeError, ValueError):
         return default

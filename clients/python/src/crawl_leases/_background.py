@@ -19,6 +19,15 @@ def submit(coroutine: Coroutine[Any, Any, T]) -> "Future[T]":
     return asyncio.run_coroutine_threadsafe(coroutine, loop())
 
 
+def wait(future: "Future[T]") -> T:
+    try:
+        return future.result()
+    except BaseException:
+        # KeyboardInterrupt, for example.
+        future.cancel()
+        raise
+
+
 def loop() -> asyncio.AbstractEventLoop:
     global _loop
     with _lock:

@@ -6,18 +6,17 @@ import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
 from types import TracebackType
-from typing import TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from . import _background, _cluster
 from ._api import Api
-from ._holding import Exit, Holding, Wanted
+from ._classifier import retry_after_seconds
+from ._exit import Exit
+from ._holding import Holding
+from ._wanted import Wanted, session_name, whole_seconds
 from .errors import LeaseError
-
-T = TypeVar("T")
 
 
 class Client:
@@ -66,16 +65,17 @@ class _Lease:
         pool: str | None = None,
         *,
         target: str | None = None,
-        session: str | None = None,
-        wait: int = 60,
-        ttl: int = 300,
+        session: str | int | None = None,
+        wait: float = 60,
+        ttl: float = 300,
         name: str | None = None,
         selector: Mapping[str, str] | None = None,
         schemes: Sequence[str] = ("http", "https"),
         client: Client | None = None,
     ) -> None:
         self._client = client or _default_client
-        self._wanted = Wanted(pool, target, selector, tuple(schemes), ttl, wait, name, session)
+        ttl, wait = whole_seconds("ttl", ttl), whole_seconds("wait", wait)
+        self._wanted = Wanted(pool, target, selector, tuple(schemes), ttl, wait, name, session_name(session))
         self._holding: Holding | None = None
         self._process = 0
         #: The exit that a thread or task has read last. Its reports are about this one.
@@ -101,6 +101,11 @@ class _Lease:
     def playwright(self) -> dict[str, str]:
         """For the argument `proxy` of Playwright."""
         return self.exit.playwright
+
+    @property
+    def aiohttp(self) -> dict[str, Any]:
+        """Keyword arguments for a request of aiohttp."""
+        return self.exit.aiohttp
 
     @property
     def exit_ip(self) -> str | None:
@@ -151,7 +156,13 @@ class Proxy(_Lease):
     __doc__ = _Lease.__doc__
 
     def __enter__(self) -> "Proxy":
-        _wait(self._start())
+        acquiring = self._start()
+        try:
+            _background.wait(acquiring)
+        except (KeyboardInterrupt, SystemExit):
+            # The process may end before the background loop has deleted the waiting lease.
+            self.__exit__(None, None, None)
+            raise
         return self
 
     def __exit__(
@@ -161,29 +172,35 @@ class Proxy(_Lease):
 
     def banned(self, *, status: int | None = None) -> None:
         """The site has banned the exit. Lets it rest for this site, and continues on another one."""
-        _wait(self._replace("Banned", httpStatus=status))
+        _background.wait(self._replace("Banned", httpStatus=status))
 
     def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None) -> None:
         """The site wants fewer requests. Continues on another exit; `retry_after` may be the header of the answer."""
-        _wait(self._replace("RateLimited", httpStatus=status, retryAfterSeconds=retry_after_seconds(retry_after)))
+        _background.wait(
+            self._replace("RateLimited", httpStatus=status, retryAfterSeconds=retry_after_seconds(retry_after))
+        )
 
     def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
-        _wait(self._replace("OK"))
+        _background.wait(self._replace("OK"))
 
     def _current(self) -> Exit:
         holding = self._held()
         if not holding.is_changing:
             with suppress(LeaseError):
                 return holding.exit
-        return _wait(_background.submit(holding.next_exit()))
+        return _background.wait(_background.submit(holding.next_exit()))
 
 
 class AsyncProxy(_Lease):
     __doc__ = _Lease.__doc__
 
     async def __aenter__(self) -> "AsyncProxy":
-        await asyncio.wrap_future(self._start())
+        try:
+            await asyncio.wrap_future(self._start())
+        except asyncio.CancelledError:
+            await self.__aexit__(None, None, None)
+            raise
         return self
 
     async def __aexit__(
@@ -214,15 +231,6 @@ lease = Proxy
 alease = AsyncProxy
 
 
-def _wait(future: "Future[T]") -> T:
-    try:
-        return future.result()
-    except BaseException:
-        # KeyboardInterrupt, for example.
-        future.cancel()
-        raise
-
-
 def _caller() -> object:
     """The task or thread that calls."""
     try:
@@ -230,17 +238,3 @@ def _caller() -> object:
     except RuntimeError:
         task = None
     return task or threading.current_thread()
-
-
-def retry_after_seconds(retry_after: float | str | None) -> int | None:
-    """`Retry-After` is a number of seconds or a date."""
-    if retry_after is None:
-        return None
-    try:
-        value = float(retry_after)
-    except ValueError:
-        try:
-            value = (parsedate_to_datetime(str(retry_after)) - datetime.now(UTC)).total_seconds()
-        except (ValueError, TypeError):
-            return None
-    return min(max(0, round(value)), 86_400)

@@ -1,181 +1,313 @@
 """Leases for one site that many requests share. Everything here runs in the background loop."""
 
 import asyncio
-import logging
+import math
 from collections import deque
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, Protocol
 
 from . import _background
-from ._api import Api
-from ._holding import Exit, Holding, Wanted
-from .errors import ApiUnreachable, LeaseError, NoProxyAvailable
+from ._api import Api, exceeds_quota, is_outage
+from ._exit import Exit
+from ._holding import Bound, Holding, Lost
+from ._wanted import Wanted
+from .errors import ApiError, LeaseError, NoProxyAvailable
 
-log = logging.getLogger("crawl_leases")
-
-#: Leases without requests are released after so many seconds.
-IDLE_SECONDS = 30.0
 #: Seconds between two leases that got no proxy.
 PAUSE_SECONDS = 1.0
-#: Seconds until the next attempt after a refusal, such as that of a quota.
-REFUSED_PAUSE_SECONDS = 10.0
-#: After an error, the next request waits at most so many seconds for a new password or another exit.
-ERROR_PAUSE_SECONDS = 2.0
+#: When requests have waited so many seconds, the server is asked why.
+EXPLAIN_AFTER = 2.0
+#: Seconds for which its explanation is used.
+EXPLANATION_SECONDS = 5.0
+#: Seconds that a retry waits for an exit that this crawler uses for another site.
+HANDOVER_SECONDS = 2.0
+#: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
+OUTAGE_SECONDS = 3600.0
+
+#: Causes of a denial that a release can end, that time ends, and that nothing ends.
+CAPACITY = frozenset({"AtCapacity", "AtTargetCapacity", "ReservedForWaiters", "AboveFairShare"})
+COOLDOWN = frozenset({"InCooldown", "Paced"})
+PERMANENT = frozenset({"TargetNotAllowed", "SchemeMismatch", "RotatingExit"})
+
+
+@dataclass(eq=False)
+class ExitHistory:
+    """How the site has treated the present exit of a lease. The threads of the crawler write it."""
+
+    has_worked: bool = False
+    #: About the last request.
+    has_failed: bool = False
+    was_refused: bool = False
+    #: Pages that failed here and then came through another exit, since the last success.
+    strikes: int = 0
+    #: Changes when open connections must not be used again.
+    generation: int = 0
+    #: Until then the lease is kept, so that the server gives a retry another exit.
+    keep_until: float = 0.0
 
 
 @dataclass(eq=False)
 class Member:
     holding: Holding
+    #: The last exit of the holding.
+    exit: Exit
+    history: ExitHistory = field(default_factory=ExitHistory)
     #: Requests that use it now.
     requests: int = 0
-    last_used: float = 0
+    last_used: float = field(default_factory=monotonic)
 
 
 @dataclass(frozen=True)
 class Use:
     """One request's use of a lease."""
 
+    leases: "LeaseSet"
     member: Member
     exit: Exit
+    history: ExitHistory
+
+    @property
+    def route(self) -> str:
+        """Requests with the same route may share connections. The hash of a string is salted."""
+        route = (self.exit.url, self.leases.wanted.session or self.exit.name, self.history.generation)
+        return f"{abs(hash(route)):x}"
+
+
+@dataclass(frozen=True)
+class Tried:
+    """The exits through which a page has failed, by name."""
+
+    exits: Collection[str]
+    #: Those of them that may be broken.
+    with_error: Collection[str]
+    #: When the last attempt ended.
+    at: float
+    #: None of them is tried again before this time.
+    not_before: float
+
+
+@dataclass(eq=False)
+class Waiter:
+    future: "asyncio.Future[Use | None]"
+    tried: Tried | None
+    gives_up: Callable[[], bool]
+
+
+class Owner(Protocol):
+    """What a set needs from the crawler's other sets."""
+
+    api: Api
+    #: The pools that have granted a lease.
+    working_pools: set[str | None]
+
+    def update_soon(self) -> None: ...
+    def track(self, task: asyncio.Task[Any] | None) -> None: ...
+    def has_other_proxy(self, leases: "LeaseSet") -> bool: ...
+    async def wait_for_release(self, seconds: float) -> None: ...
 
 
 class LeaseSet:
     """Grows while requests wait, as far as proxies can be leased. So the number of requests at a time follows the
     number of free proxies."""
 
-    def __init__(self, api: Api, wanted: Wanted, max_leases: int, requests_per_lease: int) -> None:
-        self._api = api
-        self._wanted = wanted
+    def __init__(self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int) -> None:
+        self._owner = owner
+        self.wanted = wanted
         self._max_leases = max_leases
         self._requests_per_lease = requests_per_lease
-        self._members: list[Member] = []
-        #: Before the first lease, a failure is probably a wrong configuration.
-        self._has_leased = False
-        self._waiting: deque[asyncio.Future[Member]] = deque()
-        self._growing: asyncio.Task[None] | None = None
+        self.members: list[Member] = []
+        #: Retries come first.
+        self.waiters: deque[Waiter] = deque()
+        #: When a request last got a lease, or none waited.
+        self.last_progress = monotonic()
+        self._last_demand = monotonic()
+        #: Why there are no more leases.
+        self.denial: LeaseError | None = None
+        self._denied_at = -math.inf
+        #: The lease that is being created, and its task. One at most waits for a proxy.
+        self._growing: tuple[Holding, asyncio.Task[Any]] | None = None
+        self._explaining: asyncio.Task[Any] | None = None
 
-    async def take(self, patience: float) -> Use | None:
-        """Waits for a lease that has room for another request. Returns None after `patience` seconds."""
-        try:
-            async with asyncio.timeout(patience):
-                return await self._take()
-        except TimeoutError:
-            return None
+    @property
+    def ready(self) -> list[Member]:
+        return [member for member in self.members if isinstance(member.holding.state, Bound)]
 
-    async def _take(self) -> Use:
-        while True:
-            member = await self._take_member()
-            try:
-                return Use(member, await member.holding.next_exit())
-            except LeaseError as error:
-                log.info("a lease has no proxy any more: %s", error)
-                self._drop(member)
-            except BaseException:
-                self._put_back(member)
-                raise
+    @property
+    def is_unused(self) -> bool:
+        return not (self.members or self.waiters or self._growing)
 
-    async def finish(self, use: Use, result: str) -> None:
-        """The request has ended, and its answer came or did not."""
-        counting = _background.keep_running(use.member.holding.count(result, use.exit))
-        try:
-            if result == "Error":
-                await asyncio.wait([counting], timeout=ERROR_PAUSE_SECONDS)
-        finally:
-            self._put_back(use.member)
+    @property
+    def is_blocked(self) -> bool:
+        """Whether a request cannot continue with the present leases, however long it waits for its turn."""
+        return bool(self.waiters) and (not self.ready or bool(self._retries_without_exit()))
 
-    async def replace(self, use: Use, report: Mapping[str, Any]) -> None:
-        """The request has ended, and the lease needs another exit."""
-        try:
-            await use.member.holding.replace(use.exit, report)
-        except LeaseError as error:
-            log.info("no other exit: %s", error)
-            self._drop(use.member)
-        else:
-            self._put_back(use.member)
+    @property
+    def needs_slot(self) -> bool:
+        """Whether the release of another lease may help."""
+        causes = self._causes()
+        may_be_full = self._is_pending() and (not causes or bool(causes & CAPACITY))
+        return bool(self.waiters) and (may_be_full or exceeds_quota(self.denial))
 
-    async def close(self) -> None:
-        if self._growing is not None:
-            self._growing.cancel()
-        members, self._members = self._members, []
-        await asyncio.gather(*(member.holding.release() for member in members))
+    def update(self) -> None:
+        """Gives free places to requests, and leases another proxy if some are left."""
+        for member in list(self.members):
+            state = member.holding.state
+            if isinstance(state, Lost):
+                self.drop(member)
+            elif isinstance(state, Bound):
+                if state.exit != member.exit:
+                    member.history = ExitHistory()
+                member.exit = state.exit
+        self._serve()
+        now = monotonic()
+        if not self.waiters:
+            self.last_progress = now
+        retries = self._retries_without_exit()
+        is_short = self.waiters or any(member.requests > 1 for member in self.members)
+        if (is_short and len(self.members) < self._max_leases) or any(map(self._may_grow_for, retries)):
+            self._last_demand = now
+            if self._growing is None:
+                holding = Holding(self._owner.api, self.wanted, self._owner.update_soon, OUTAGE_SECONDS)
+                self._growing = holding, _background.keep_running(self._add_member(holding))
+        elif now > self._last_demand + PAUSE_SECONDS:
+            self._stop_growing()
+        wants_reason = self._is_pending() and (retries or now > self.last_progress + EXPLAIN_AFTER)
+        if wants_reason and self._explaining is None and now > self._denied_at + EXPLANATION_SECONDS:
+            self._explaining = _background.keep_running(self._explain())
 
-    # --- Members -------------------------------------------------------------------------------
+    def drop(self, member: Member) -> None:
+        self.members.remove(member)
+        self._owner.track(member.holding.start_release())
 
-    async def _take_member(self) -> Member:
-        free = [member for member in self._members if member.requests < self._requests_per_lease]
-        best = min(free, key=lambda member: (member.requests, member.last_used), default=None)
-        if best is None or best.requests:
-            self._grow()
-        if best is not None:
-            best.requests += 1
-            return best
-        waiter: asyncio.Future[Member] = asyncio.get_running_loop().create_future()
-        self._waiting.append(waiter)
-        try:
-            return await waiter
-        except asyncio.CancelledError:
-            if waiter.done() and not waiter.cancelled() and waiter.exception() is None:
-                self._put_back(waiter.result())
-            raise
+    def drop_surplus(self) -> None:
+        """Retries may have leased more than the maximum."""
+        idle = [member for member in reversed(self.members) if not member.requests]
+        idle.sort(key=lambda member: (not member.holding.is_changing, not member.history.has_failed))
+        if not self._retries():
+            for member in idle[: max(0, len(self.members) - self._max_leases)]:
+                self.drop(member)
 
-    def _put_back(self, member: Member) -> None:
-        """Gives the place to a request that waits."""
-        while self._waiting:
-            waiter = self._waiting.popleft()
-            if not waiter.done():
-                waiter.set_result(member)
-                return
-        loop = asyncio.get_running_loop()
-        member.requests -= 1
-        member.last_used = loop.time()
-        loop.call_later(IDLE_SECONDS, self._release_idle)
+    def close(self) -> None:
+        self._fail(LeaseError("the leases were released while this request waited for one"))
+        self._stop_growing()
+        if self._explaining is not None:
+            self._explaining.cancel()
+        for member in list(self.members):
+            self.drop(member)
 
-    def _release_idle(self) -> None:
-        idle_since = asyncio.get_running_loop().time() - IDLE_SECONDS
-        for member in list(self._members):
-            if member.requests == 0 and member.last_used <= idle_since:
-                self._drop(member)
+    # --- Which lease a request gets ------------------------------------------------------------
 
-    def _drop(self, member: Member) -> None:
-        if member in self._members:
-            self._members.remove(member)
-            _background.keep_running(member.holding.release())
-        if self._waiting:
-            self._grow()
-
-    def _grow(self) -> None:
-        if self._growing is None or self._growing.done():
-            self._growing = asyncio.create_task(self._add_members())
-
-    async def _add_members(self) -> None:
-        """Leases one proxy after the other while requests wait. One lease at most waits for a proxy."""
-        while len(self._members) < self._max_leases:
-            member = Member(Holding(self._api, self._wanted))
-            try:
-                await member.holding.acquire()
-            except NoProxyAvailable as error:
-                log.info("%d requests wait: %s", len(self._waiting), error)
-                # The server has waited already, so the next attempt may wait there again.
-                await asyncio.sleep(PAUSE_SECONDS)
-            except LeaseError as error:
-                if isinstance(error, ApiUnreachable) and self._has_leased:
-                    log.warning("%d requests wait: %s", len(self._waiting), error)
-                    await asyncio.sleep(PAUSE_SECONDS)
-                    continue
-                if not self._members:
-                    for waiter in self._waiting:
-                        if not waiter.done():
-                            waiter.set_exception(error)
-                    self._waiting.clear()
-                    return
-                log.warning("requests share %d leases, because there are no more: %s", len(self._members), error)
-                await asyncio.sleep(REFUSED_PAUSE_SECONDS)
+    def _serve(self) -> None:
+        position = 0
+        while position < len(self.waiters):
+            waiter = self.waiters[position]
+            free = [member for member in self._suitable(waiter.tried) if member.requests < self._requests_per_lease]
+            if waiter.future.done():
+                del self.waiters[position]
+            elif free:
+                best = min(free, key=lambda member: (member.requests, member.last_used))
+                best.requests += 1
+                self.last_progress = monotonic()
+                waiter.future.set_result(Use(self, best, best.exit, best.history))
+            elif waiter.tried:
+                position += 1
             else:
-                self._has_leased = True
-                self._members.append(member)
-                for _ in range(self._requests_per_lease):
-                    member.requests += 1
-                    self._put_back(member)
-            if not self._waiting:
                 return
+
+    def _suitable(self, tried: Tried | None) -> list[Member]:
+        ready = self.ready
+        if tried is None:
+            return ready[: self._max_leases]
+        members = [member for member in ready if member.exit.name not in tried.exits]
+        if not members and self._must_repeat_exit(tried):
+            members = ready
+            if self._causes() & COOLDOWN:
+                # Better exits will return. Until then, a broken one must not use up the retries.
+                members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
+        proven = [member for member in members if member.history.has_worked]
+        return [member for member in proven if not member.history.has_failed] or proven or members
+
+    def _must_repeat_exit(self, tried: Tried) -> bool:
+        if monotonic() < tried.not_before:
+            return False
+        if not self._may_grow_for(tried):
+            return True
+        expects_handover = monotonic() < tried.at + HANDOVER_SECONDS and self._owner.has_other_proxy(self)
+        return self.denial is not None and self._owner.api.outage is None and not expects_handover
+
+    def _may_grow_for(self, tried: Tried) -> bool:
+        return self.wanted.session is None and len(self.ready) < self._max_leases + len(tried.exits)
+
+    def _retries(self) -> list[Tried]:
+        retries = []
+        for waiter in self.waiters:
+            if waiter.tried is None:
+                break
+            retries.append(waiter.tried)
+        return retries
+
+    def _retries_without_exit(self) -> list[Tried]:
+        return [tried for tried in self._retries() if all(member.exit.name in tried.exits for member in self.ready)]
+
+    # --- More leases ---------------------------------------------------------------------------
+
+    async def _add_member(self, holding: Holding) -> None:
+        try:
+            await holding.acquire()
+        except LeaseError as error:
+            self._record_denial(error)
+            await self._owner.wait_for_release(PAUSE_SECONDS)
+        else:
+            self._owner.working_pools.add(self.wanted.pool)
+            self.members.append(Member(holding, holding.exit))
+            self.denial, self._denied_at = None, -math.inf
+        self._growing = None
+        self._owner.update_soon()
+
+    def _stop_growing(self) -> None:
+        if self._growing is not None:
+            holding, task = self._growing
+            task.cancel()
+            self._owner.track(holding.start_release())
+            self._growing = None
+        if not self._is_pending():
+            self.denial, self._denied_at = None, -math.inf
+
+    async def _explain(self) -> None:
+        denial: LeaseError | None
+        try:
+            denial = await self._owner.api.denial(self.wanted.spec())
+        except LeaseError as error:
+            denial = error
+        self._explaining = None
+        if self._is_pending():
+            self._record_denial(denial)
+
+    def _record_denial(self, denial: LeaseError | None) -> None:
+        self.denial, self._denied_at = None if denial and is_outage(denial) else denial, monotonic()
+        if self.denial is not None and not self.members and self._is_permanent(self.denial):
+            self._fail(self.denial)
+        self._owner.update_soon()
+
+    def _is_permanent(self, denial: LeaseError) -> bool:
+        if isinstance(denial, NoProxyAvailable):
+            return bool(denial.causes) and denial.causes.keys() <= PERMANENT
+        if isinstance(denial, ApiError) and denial.status in (400, 422):
+            return True
+        # Before the first lease, the configuration is wrong. Later, somebody may mend the cluster.
+        has_ended = isinstance(denial, ApiError) and denial.reason.startswith("Lease")
+        return not exceeds_quota(denial) and not has_ended and self.wanted.pool not in self._owner.working_pools
+
+    def _fail(self, error: LeaseError) -> None:
+        while self.waiters:
+            if not (future := self.waiters.popleft().future).done():
+                future.set_exception(error)
+
+    def _is_pending(self) -> bool:
+        is_growing = self._growing is not None and self._growing[0].is_pending
+        return is_growing or any(member.holding.is_pending for member in self.members)
+
+    def _causes(self) -> set[str]:
+        return set(self.denial.causes) if isinstance(self.denial, NoProxyAvailable) else set()

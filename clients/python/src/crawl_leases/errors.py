@@ -1,14 +1,23 @@
 """Exceptions of this package. All of them are a `LeaseError`."""
 
 from collections.abc import Mapping
+from typing import Any
 
 
 class LeaseError(Exception):
     """A lease cannot be created or kept."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, pickle calls the constructor with the message alone.
+        return _restore, (type(self), self.args), self.__dict__
+
+
+def _restore(kind: type[LeaseError], args: tuple[Any, ...]) -> LeaseError:
+    return kind.__new__(kind, *args)
+
 
 class ConfigurationError(LeaseError):
-    """It is unknown how to reach the API server, or the kubeconfig cannot be used."""
+    """It is unknown how to reach the API server, or the kubeconfig or a setting cannot be used."""
 
 
 class ApiUnreachable(LeaseError):
@@ -35,3 +44,12 @@ class NoProxyAvailable(ApiError):
         self.causes = dict(causes)
         #: Seconds after which another attempt may succeed.
         self.retry_after = retry_after
+
+
+class PageRefused(LeaseError):
+    """The last attempt got a ban page whose status code is not an error, such as a captcha with status 200."""
+
+    def __init__(self, url: str, status: int) -> None:
+        super().__init__(f"{url} was refused with status {status}, and no retry is left")
+        self.url = url
+        self.status = status

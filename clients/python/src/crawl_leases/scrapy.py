@@ -9,158 +9,324 @@ docs/crawlers.md lists all settings.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import logging
+import uuid
+from collections import OrderedDict
+from collections.abc import Awaitable
 from concurrent.futures import Future
 from contextlib import suppress
-from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from time import monotonic
+from typing import Self, TypeVar
 from urllib.parse import urlsplit
+from weakref import WeakSet
 
-from scrapy import signals
-from scrapy.downloadermiddlewares.httpcompression import HttpCompressionMiddleware
+from scrapy import Request, signals
+from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
+from scrapy.http import Response
+from scrapy.http.request import NO_CALLBACK
+from scrapy.utils.defer import deferred_from_coro
 from scrapy.utils.misc import load_object
 from tldextract import TLDExtract
 from twisted.internet.defer import Deferred
 
 from . import _background
-from ._holding import Wanted
-from ._lease import Client, retry_after_seconds
-from ._lease_set import LeaseSet, Use
+from ._classifier import REFUSALS, Evidence, Outcome, Result
+from ._crawl import Crawl, Page, at_least, wanted_for
+from ._exit import hide_password
+from ._lease import Client
+from ._lease_manager import LeaseManager
+from ._lease_set import Use
+from ._scrapy_browser import is_navigation_error, without_actions
+from ._scrapy_download import EXIT_IP, REFRESH, Download, Downloads
+from ._wanted import session_name
+from .errors import ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
-if TYPE_CHECKING:
-    from scrapy import Request
-    from scrapy.crawler import Crawler
-    from scrapy.http import Response
+log = logging.getLogger("crawl_leases")
 
 T = TypeVar("T")
 
-#: Key in `meta`. It also marks requests whose proxy is ours: Scrapy copies `meta` when it retries and redirects.
-EXIT_IP = "lease_exit_ip"
-RETRIES = "lease_retries"
-#: A request that has waited so many seconds for a proxy goes back to the scheduler. So requests to other sites get
-#: their turn, and a spider can be stopped.
+#: Keys in `meta`: the number of retries, the ID of the earlier attempts, and the priority before the first retry.
+RETRIES, ATTEMPTS, PRIORITY = "lease_retries", "lease_attempts", "lease_priority"
+#: A request that has waited so many seconds for a proxy goes back to the scheduler, so that other sites get their turn.
 PATIENCE = 10.0
+#: The same while the spider closes.
+CLOSING_PATIENCE = 1.0
+#: The attempts of so many scheduled retries are remembered. A shared scheduler may never give them back.
+MAX_SCHEDULED = 10_000
 
 # The list of public suffixes comes with the package. Nothing is downloaded.
 _split_domain = TLDExtract(suffix_list_urls=(), include_psl_private_domains=True)
 
 
+class _IgnoredPage(PageRefused, IgnoreRequest):
+    """Scrapy calls the errback, and logs no traceback."""
+
+
 class LeaseMiddleware:
-    def __init__(self, crawler: "Crawler") -> None:
+    def __init__(self, crawler: Crawler) -> None:
         settings = crawler.settings
-        self._stats = crawler.stats
+
+        def number(name: str, default: int, minimum: int) -> int:
+            return at_least(minimum, name, settings.getint(name, default))
+
+        self._crawler = crawler
         self._pool: str | None = settings.get("CRAWL_LEASES_POOL")
-        self._ttl = settings.getint("CRAWL_LEASES_TTL", 300)
-        self._max_leases = settings.getint("CRAWL_LEASES_MAX", settings.getint("CONCURRENT_REQUESTS"))
-        self._requests_per_lease = settings.getint("CRAWL_LEASES_REQUESTS_PER_PROXY", 1)
-        self._retry_times = settings.getint("CRAWL_LEASES_RETRY_TIMES", 5)
+        self._ttl = number("CRAWL_LEASES_TTL", 300, 1)
+        self._max_leases = number("CRAWL_LEASES_MAX", settings.getint("CONCURRENT_REQUESTS") or 16, 1)
+        self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", 1, 1)
+        self._retry_times = number("CRAWL_LEASES_RETRY_TIMES", 5, 0)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
-        retried = settings.getlist("RETRY_EXCEPTIONS") if settings.getbool("RETRY_ENABLED") else []
-        self._network_errors = tuple(map(load_object, retried))
-        self._results = dict.fromkeys(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403])), "Banned")
-        limited = settings.getlist("CRAWL_LEASES_RATE_LIMITED_STATUS", [429])
-        self._results |= dict.fromkeys(map(int, limited), "RateLimited")
-        rule = settings.get("CRAWL_LEASES_RULE")
-        self._rule: Callable[[Response], str | None] = load_object(rule) if rule else lambda response: None
-        # Without this, the rule would get compressed bodies: Scrapy's own middleware comes after this one.
-        decompresses = rule and settings.getbool("COMPRESSION_ENABLED")
-        self._decompression = HttpCompressionMiddleware(crawler=crawler) if decompresses else None
+        self._retries_errors = settings.getbool("RETRY_ENABLED")
+        self._network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
+        self._is_offline = settings.getbool("HTTPCACHE_IGNORE_MISSING")
         self._client = Client()
-        self._sets: dict[tuple[str | None, str, str | None], LeaseSet] = {}
-        self._uses: dict[Request, tuple[LeaseSet, Use]] = {}
+        self._crawl: Crawl[Request] | None = None
+        self._downloads = Downloads(crawler)
+        self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
+        #: Whether the spider closes, and no request gets a lease any more.
+        self._has_stopped = False
+        self._turned_back: WeakSet[Request] = WeakSet()
         crawler.signals.connect(self.spider_closed, signal=signals.spider_closed)
 
     @classmethod
-    def from_crawler(cls, crawler: "Crawler") -> Self:
+    def from_crawler(cls, crawler: Crawler) -> Self:
         return cls(crawler)
 
-    async def process_request(self, request: "Request") -> "Request | None":
-        if "proxy" in request.meta and EXIT_IP not in request.meta:
-            return None  # The spider has chosen a proxy, or none.
-        host = urlsplit(request.url).hostname or ""
-        site = _split_domain(host).top_domain_under_public_suffix or host
-        leases = self._lease_set(request.meta.get("lease_pool", self._pool), site, request.meta.get("lease_account"))
-        use = await _without_blocking(leases.take(PATIENCE))
+    async def process_request(self, request: Request) -> Request | None:
+        self._put_back_lost_leases()
+        if (earlier := self._downloads.active.get(request)) and earlier.page is None:
+            return None  # A control request has its lease.
+        if not self._needs_lease(request):
+            return None
+        account = session_name(request.meta.get("lease_account"))
+        pool = request.meta.get("lease_pool", self._pool)
+        try:
+            page = self._page(request, pool, account)
+            use = await self._take(page)
+        except LeaseError as error:
+            if pool != self._pool or _is_about_one_request(error):
+                raise
+            self._close_spider(error)
+            return self._turn_back(request)
         if use is None:
-            return request.replace(dont_filter=True)
-        self._uses[request] = (leases, use)
-        # With a slot for each exit, DOWNLOAD_DELAY and CONCURRENT_REQUESTS_PER_DOMAIN count for each exit.
-        slot = f"{site} through {use.exit.exit_ip or use.exit.proxy_uid}"
-        request.meta.update({"proxy": use.exit.url, "download_slot": slot, EXIT_IP: use.exit.exit_ip})
+            return self._turn_back(request) if self._is_closing() else self._reschedule(request, page)
+        if request in self._downloads.active:
+            # The spider has yielded one object twice.
+            page.abandon(use)
+            return self._reschedule(request, page)
+        self._downloads.start(request, use, page)
         return None
 
-    def process_response(self, request: "Request", response: "Response") -> "Request | Response":
-        if request not in self._uses:
+    def process_response(
+        self, request: Request, response: Response
+    ) -> Request | Response | Awaitable[Request | Response]:
+        """Returns an awaitable only if the verdict needs a control request."""
+        download = self._downloads.finish(request)
+        if download is None or (page := download.page) is None:
             return response
-        leases, use = self._uses.pop(request)
-        if response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
-            _background.submit(leases.finish(use, "Error"))
-            return self._retry(request) or response
-        try:
-            if self._decompression is not None:
-                # If the body is broken, the status code decides.
-                with suppress(Exception):
-                    response = cast("Response", self._decompression.process_response(request, response))
-            result = self._rule(response) or self._results.get(response.status, "OK")
-        except BaseException:
-            _background.submit(leases.finish(use, "OK"))
-            raise
-        if result == "OK":
-            _background.submit(leases.finish(use, "OK"))
-            return response
-        report: dict[str, Any] = {"result": result, "httpStatus": response.status}
-        header = response.headers.get("Retry-After")
-        if header and (seconds := retry_after_seconds(header.decode("latin-1"))) is not None:
-            report["retryAfterSeconds"] = seconds
-        _background.submit(leases.replace(use, report))
-        self._count(result)
-        return self._retry(request) or response
+        outcome = download.outcome
+        if not isinstance(outcome, Outcome):
+            page.abandon(download.use)
+            if outcome is not None:
+                raise outcome
+            return self._check_cached(request, response, page)
+        if outcome.result in REFUSALS:
+            self._count(outcome.result)
+        page.remember(request.method, outcome, lambda: _control_request(request))
+        evidence, control = page.observe(download.use, outcome, may_retry=self._may_retry(request, page, outcome))
+        if control is None:
+            return self._decide(request, download, evidence, None) or response
 
-    def process_exception(self, request: "Request", exception: Exception) -> "Request | None":
-        if request not in self._uses:
+        async def decide_after_control() -> Request | Response:
+            return (
+                self._decide(request, download, evidence, await self._send_control(control, download.use)) or response
+            )
+
+        return decide_after_control()
+
+    def process_exception(self, request: Request, exception: Exception) -> Request | None:
+        if (download := self._downloads.finish(request)) is None:
             return None
-        leases, use = self._uses.pop(request)
-        _background.submit(leases.finish(use, "OK" if isinstance(exception, IgnoreRequest) else "Error"))
-        if not isinstance(exception, self._network_errors):
+        hide_password(exception, download.use.exit)
+        if (page := download.page) is None:
             return None
-        retry = self._retry(request)
-        if retry is None:
-            # Otherwise RetryMiddleware would add its own retries.
-            request.meta["dont_retry"] = True
-        return retry
+        if not download.was_sent or isinstance(exception, IgnoreRequest):
+            page.abandon(download.use)
+            return None
+        outcome = Outcome(Result.ERROR)
+        is_network_error = isinstance(exception, self._network_errors) or is_navigation_error(exception)
+        may_retry = is_network_error and self._may_retry(request, page, outcome)
+        evidence, _ = page.observe(download.use, outcome, may_retry=may_retry)
+        return self._decide(request, download, evidence, None)
 
     async def spider_closed(self) -> None:
-        for leases in self._sets.values():
-            await _without_blocking(leases.close())
+        if self._crawl is not None:
+            await _without_blocking(_background.submit(self._crawl.leases.close()))
 
-    def _lease_set(self, pool: str | None, site: str, account: str | None) -> LeaseSet:
-        key = (pool, site, account)
-        if key not in self._sets:
-            wanted = Wanted(pool, site, None, ("http", "https"), self._ttl, 60, None, account)
-            # The requests of an account use one exit.
-            max_leases = 1 if account else self._max_leases
-            self._sets[key] = LeaseSet(self._client.api(), wanted, max_leases, self._requests_per_lease)
-        return self._sets[key]
+    # --- Before the download -------------------------------------------------------------------
 
-    def _retry(self, request: "Request") -> "Request | None":
-        """These retries do not count as RETRY_TIMES: the page is not to blame."""
-        times = request.meta.get(RETRIES, 0) + 1
-        if times > self._retry_times or request.meta.get("dont_retry"):
-            self._count("gave_up")
+    def _needs_lease(self, request: Request) -> bool:
+        """Raises an exception if the request would leave without a proxy, unless the spider wants that."""
+        meta, scheme = request.meta, urlsplit(request.url).scheme
+        handlers, contexts = self._downloads.handlers, self._downloads.contexts
+        in_browser = handlers.browser(request) is not None
+        if not handlers.exists(scheme) or (
+            contexts.has_own_proxy(request) if in_browser else scheme in ("data", "file")
+        ):
+            return False
+        # HttpProxyMiddleware sets `_scheme_proxy` for a proxy from the environment.
+        if "proxy" in meta and EXIT_IP not in meta and "_scheme_proxy" not in meta:
+            if in_browser and meta["proxy"]:
+                raise ConfigurationError("a browser ignores meta['proxy']: set proxy in playwright_context_kwargs")
+            return False
+        handlers.check(scheme)
+        if in_browser:
+            contexts.check(request)
+        return True
+
+    def _page(self, request: Request, pool: str | None, account: str | None) -> Page[Request]:
+        if self._crawl is None:
+            leases = LeaseManager(self._client.api(), self._max_leases, self._requests_per_lease)
+            self._crawl = Crawl(leases, lambda verdict: self._count(f"verdict/{verdict.name.lower()}"))
+        attempts = request.meta.pop(ATTEMPTS, None)
+        if page := self._scheduled.pop(attempts, None):
+            return page
+        # Redirects and the spider copy `meta` to other pages, which have all their retries.
+        is_retry = attempts is not None or "retry_times" in request.meta
+        host = urlsplit(request.url).hostname or ""
+        wanted = wanted_for(pool, _split_domain(host).top_domain_under_public_suffix or host, account, self._ttl)
+        return Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0)
+
+    async def _take(self, page: Page[Request]) -> Use | None:
+        if self._has_stopped:
             return None
-        retry = request.replace(dont_filter=True, priority=request.priority + self._retry_priority)
-        retry.meta[RETRIES] = times
-        return retry
+        started = monotonic()
+        taken = page.take(lambda: monotonic() - started > (CLOSING_PATIENCE if self._is_closing() else PATIENCE))
+        try:
+            return await _without_blocking(taken)
+        except BaseException:
+            page.cancel(taken)
+            raise
 
-    def _count(self, result: str) -> None:
-        if self._stats is not None:
-            self._stats.inc_value(f"crawl_leases/{result}")
+    def _put_back_lost_leases(self) -> None:
+        """If a later middleware replaces a request or rejects its response, Scrapy does not call this one again."""
+        for request in self._downloads.active.keys() - self._crawler.engine.downloader.active:
+            download = self._downloads.active[request]
+            if download.page is not None:
+                self._downloads.finish(request)
+                download.page.abandon(download.use)
+
+    # --- After the download --------------------------------------------------------------------
+
+    def _check_cached(self, request: Request, response: Response, page: Page[Request]) -> Request | Response:
+        """The response says nothing about the exit. A ban page from an earlier crawl is fetched again."""
+        if "cached" not in response.flags or self._is_offline or request.meta.get(REFRESH):
+            return response
+        if self._downloads.read(request, response).result == Result.OK:
+            return response
+        request.meta[REFRESH] = True
+        return self._reschedule(request, page)
+
+    def _may_retry(self, request: Request, page: Page[Request], outcome: Outcome) -> bool:
+        is_enabled = self._retries_errors or outcome.result != Result.ERROR or outcome.status == 407
+        return is_enabled and page.retries < self._retry_times and not request.meta.get("dont_retry")
+
+    async def _send_control(self, control: Request, use: Use) -> Outcome:
+        """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
+        request = control.copy()
+        download = self._downloads.start(request, use, None)
+        self._count("control_requests")
+        with suppress(Exception):
+            await self._crawler.engine.download_async(request)
+        self._downloads.finish(request)
+        return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
+
+    def _decide(
+        self, request: Request, download: Download, evidence: Evidence, control: Outcome | None
+    ) -> Request | None:
+        """Returns the retry, if there is one."""
+        page, outcome = download.page, evidence.outcome
+        assert page is not None
+        priority = request.meta.pop(PRIORITY, request.priority)
+        if page.decide(download.use, evidence, control):
+            if download.browser is not None:
+                self._downloads.contexts.close_page(download.browser, request)
+            retry = self._reschedule(request, page)
+            retry.meta.update({RETRIES: page.retries, PRIORITY: priority})
+            # The exit gets more requests until the retry has decided. But a site that is down needs time.
+            is_urgent = page.is_undecided and (outcome.result != Result.ERROR or page.retries == 1)
+            retry.priority = priority + (1 if is_urgent else page.retries * self._retry_priority)
+            return retry
+        request.meta.pop(REFRESH, None)
+        if outcome.result == Result.OK:
+            return None
+        self._count("gave_up")
+        if outcome.looks_like_success:
+            raise _IgnoredPage(page.url, outcome.status or 0)
+        if outcome.result == Result.ERROR and not outcome.is_proxy_failure:
+            # It is the site's own error, so a higher RETRY_TIMES applies.
+            request.meta["retry_times"] = max(request.meta.get("retry_times", 0), page.retries)
+        else:
+            # Otherwise RetryMiddleware would add its own retries.
+            request.meta["dont_retry"] = True
+        return None
+
+    def _reschedule(self, request: Request, page: Page[Request]) -> Request:
+        again = request.replace(dont_filter=True)
+        again.headers.pop("Proxy-Authorization", None)
+        if EXIT_IP in again.meta:
+            # The scheduler has a queue for each slot.
+            again.meta.pop("download_slot", None)
+        again.meta[ATTEMPTS] = uuid.uuid4().hex
+        self._scheduled[again.meta[ATTEMPTS]] = page
+        if len(self._scheduled) > MAX_SCHEDULED:
+            self._scheduled.popitem(last=False)
+        return again
+
+    def _count(self, what: str) -> None:
+        if self._crawler.stats is not None:
+            self._crawler.stats.inc_value(f"crawl_leases/{what}")
+
+    # --- Closing -------------------------------------------------------------------------------
+
+    def _is_closing(self) -> bool:
+        # Scrapy sends no signal until all requests have left the middlewares.
+        slot = getattr(self._crawler.engine, "_slot", None)
+        return self._has_stopped or getattr(slot, "closing", None) is not None
+
+    def _close_spider(self, error: LeaseError) -> None:
+        if not self._has_stopped:
+            self._has_stopped = True
+            log.error(
+                "the spider is closed, because it cannot lease proxies (CRAWL_LEASES_POOL=%r): %s", self._pool, error
+            )
+            deferred_from_coro(self._crawler.engine.close_spider_async(reason="crawl_leases_error"))
+
+    def _turn_back(self, request: Request) -> Request:
+        """Gives the request to the scheduler, which saves it in the job folder."""
+        self._has_stopped = True
+        if request.callback is NO_CALLBACK or request in self._turned_back:
+            # Such as robots.txt: it has no scheduler, and would come back at once.
+            raise IgnoreRequest("the spider closes")
+        again = request.replace(dont_filter=True)
+        self._turned_back.add(again)
+        return again
 
 
-async def _without_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Awaits a coroutine of the background loop, in whichever event loop Scrapy uses."""
-    future = _background.submit(coroutine)
+def _is_about_one_request(error: LeaseError) -> bool:
+    if isinstance(error, NoProxyAvailable):
+        return error.causes.keys() != {"SchemeMismatch"}
+    return "spec.target" in str(error) or "spec.session" in str(error)
+
+
+def _control_request(request: Request) -> Request:
+    meta = without_actions(request.meta) | dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect"], True)
+    return request.replace(meta=meta, callback=NO_CALLBACK, errback=None, cb_kwargs={}, cookies={})
+
+
+async def _without_blocking(future: "Future[T]") -> T:
+    """Awaits a future of the background loop, in whichever event loop Scrapy uses."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:

@@ -7,18 +7,18 @@ import asyncio
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
+from crawling.system import objects, pools, wait_for
+from crawling.web import Web
 
 from crawl_leases import Client, _background
 from crawl_leases._api import Api
 
 T = TypeVar("T")
-TIMEOUT = 60
 REPOSITORY = Path(__file__).resolve().parents[4]
 
 
@@ -60,14 +60,17 @@ def site() -> Iterator[str]:
         process.terminate()
 
 
-def wait_for(what: str, check: Callable[[], T]) -> T:
-    """Polls until `check` returns something true."""
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        if found := check():
-            return found
-        time.sleep(0.05)
-    raise AssertionError(f"not within {TIMEOUT} s: {what}")
+@pytest.fixture(scope="session")
+def web():
+    with Web() as web, pools(web):
+        yield web
+
+
+@pytest.fixture
+def shop(web):
+    """A site with an address of its own, so that the cooldowns of other tests do not matter."""
+    yield web.site()
+    wait_for("the release of all leases", lambda: not objects("proxyleases"))
 
 
 async def wait_for_async(what: str, check: Callable[[], T]) -> T:

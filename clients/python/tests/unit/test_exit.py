@@ -4,7 +4,7 @@ from email.utils import format_datetime
 import pytest
 
 from crawl_leases import Exit
-from crawl_leases._lease import retry_after_seconds
+from crawl_leases._classifier import retry_after_seconds
 
 
 def test_an_exit_has_the_forms_that_libraries_want() -> None:
@@ -16,7 +16,20 @@ def test_an_exit_has_the_forms_that_libraries_want() -> None:
 
 @pytest.mark.parametrize(
     ("header", "seconds"),
-    [(None, None), ("120", 120), (1.6, 2), ("soon", None), ("-5", 0), ("9999999", 86_400)],
+    [
+        (None, None),
+        ("120", 120),
+        (1.6, 2),
+        ("soon", None),
+        ("-5", 0),
+        ("9999999", 86_400),
+        ("inf", None),
+        ("nan", None),
+        ("1e999", None),
+        ("", None),
+        ("Sun Nov  6 08:49:37 1994", 0),
+        ("Fri, 31 Dec 99999999999 23:59:59 GMT", None),
+    ],
 )
 def test_retry_after_is_a_number(header: float | str | None, seconds: int | None) -> None:
     assert retry_after_seconds(header) == seconds

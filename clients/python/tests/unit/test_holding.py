@@ -2,13 +2,14 @@
 
 import asyncio
 import json
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from crawling.system import wait_for
 from fake_server import BOUND, fake_server
 
 from crawl_leases import Client, Exit, LeaseError, _background, lease
@@ -31,7 +32,7 @@ def test_another_proxy_is_leased_only_if_the_lease_has_ended(
         await holding.acquire()
         with suppress(LeaseError):
             await holding._renew(holding.exit)
-        assert holding.exit.token == token
+        assert (await holding.next_exit()).token == token
         await holding.release()
 
     refusal = {"message": "no", "reason": reason}
@@ -40,12 +41,13 @@ def test_another_proxy_is_leased_only_if_the_lease_has_ended(
 
 
 def test_other_threads_wait_while_the_exit_changes(tmp_path: Path) -> None:
-    async def begin(holding: Holding) -> None:
-        await holding._changing.acquire()
+    granted: Future[Exit] = Future()
 
-    async def end(holding: Holding, exit: Exit) -> None:
-        holding._exit = exit
-        holding._changing.release()
+    async def get_exit() -> Exit:
+        return await asyncio.wrap_future(granted)
+
+    async def begin(holding: Holding) -> None:
+        holding._change(get_exit, previous=holding.exit)
 
     with fake_server((201, BOUND)) as server, ThreadPoolExecutor() as threads:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
@@ -55,5 +57,30 @@ def test_other_threads_wait_while_the_exit_changes(tmp_path: Path) -> None:
             reading = threads.submit(lambda: proxy.exit)
             with pytest.raises(TimeoutError):
                 reading.result(timeout=0.2)
-            _background.submit(end(proxy._held(), other)).result()
+            granted.set_result(other)
             assert reading.result() == other
+
+
+def test_renewals_continue_after_a_response_that_makes_no_sense(tmp_path, monkeypatch):
+    monkeypatch.setattr("crawl_leases._holding.RETRY_SECONDS", 0.5)
+    with fake_server((201, BOUND), (200, {})) as server:
+        client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
+        with lease("eu", name="worker-0", client=client):
+            wait_for("two renewals", lambda: sum(path.endswith("/renew") for _, path, _ in server.requests) > 1)
+
+
+@pytest.mark.parametrize(("session", "sent"), [(7, "7"), (0, "0"), ("", None)])
+def test_sessions_may_be_numbers_and_seconds_may_have_fractions(tmp_path, session, sent):
+    with fake_server((201, BOUND)) as server:
+        client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
+        with lease("eu", session=session, wait=2.5, ttl=60.0, client=client):
+            spec = server.requests[0][2]["spec"]
+    assert json.dumps([spec.get("session"), spec["waitSeconds"], spec["ttlSeconds"]]) == json.dumps([sent, 3, 60])
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("session", object()), ("wait", float("nan")), ("wait", -1), ("ttl", "5m")]
+)
+def test_a_wrong_argument_is_refused_by_name(name, value):
+    with pytest.raises(LeaseError, match=name):
+        lease("eu", **{name: value})

@@ -62,3 +62,12 @@ def test_a_plugin_is_asked_again_when_its_token_is_refused(tmp_path: Path) -> No
         with lease("eu", client=Client(config)):
             pass
     assert server.tokens == ["Bearer t1", "Bearer t2", "Bearer t2"]
+
+
+def test_a_release_outlasts_the_start_of_kube_apiserver(tmp_path):
+    """It refuses everybody until it has read the roles."""
+    with fake_server((201, BOUND), LOST, refusal(403, "Forbidden")) as server:
+        client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
+        with lease("eu", client=client):
+            pass
+    assert [method for method, _, _ in server.requests] == ["POST", "DELETE", "DELETE", "DELETE"]

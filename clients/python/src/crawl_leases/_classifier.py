@@ -1,0 +1,156 @@
+"""Tells a bad page from a banned exit and from a broken proxy. No I/O and no state.
+
+One response cannot tell them apart. Two comparisons can: the same page through another exit, and a control request,
+which fetches a page that worked before through the same exit.
+"""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from enum import StrEnum
+
+from .errors import ConfigurationError
+
+MAX_RETRY_AFTER = 86_400
+
+
+class Result(StrEnum):
+    """What one response looks like. The values are those of a report."""
+
+    OK = "OK"
+    BANNED = "Banned"
+    RATE_LIMITED = "RateLimited"
+    ERROR = "Error"
+
+
+REFUSALS = (Result.BANNED, Result.RATE_LIMITED)
+
+
+class Verdict(StrEnum):
+    OK = "ok"
+    BAD_PAGE = "bad page"
+    BANNED_EXIT = "banned exit"
+    BROKEN_PROXY = "broken proxy"
+    UNDECIDED = "undecided"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    result: Result
+    #: None if no response came.
+    status: int | None = None
+    retry_after: int | None = None
+
+    @property
+    def is_proxy_failure(self) -> bool:
+        """Whether it is certain that nothing came from the site."""
+        return self.result == Result.ERROR and self.status in (None, 407)
+
+    @property
+    def looks_like_success(self) -> bool:
+        return self.status is not None and self.status < 400
+
+
+@dataclass(frozen=True)
+class StatusCodes:
+    banned: Collection[int]
+    rate_limited: Collection[int]
+
+    def read(self, url: str, status: int, retry_after: str | None, ruling: object = None) -> Outcome:
+        """`ruling` is what the user's rule has returned."""
+        if ruling and ruling not in list(Result):
+            raise ConfigurationError(
+                f'a rule must return "Banned", "RateLimited", "Error", "OK" or None, but it returned {ruling!r}'
+            )
+        if status == 407:
+            result = Result.ERROR
+        elif ruling:
+            result = Result(str(ruling))
+        elif status in self.rate_limited:
+            result = Result.RATE_LIMITED
+        elif status in self.banned:
+            result = Result.BANNED
+        elif url.startswith("http:") and (status == 402 or 500 <= status < 600):
+            # Without TLS, a proxy can respond in place of the site.
+            result = Result.ERROR
+        else:
+            result = Result.OK
+        return Outcome(result, status, retry_after_seconds(retry_after))
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """What is known after an attempt to fetch a page."""
+
+    outcome: Outcome
+    #: 1 for the first one.
+    attempt: int = 1
+    is_last_attempt: bool = False
+    is_robots_txt: bool = False
+    #: Whether this page was refused before, and no ban explains it.
+    page_was_refused: bool = False
+    #: Whether that was through this exit, because no other one could be had.
+    is_same_exit: bool = False
+    #: Whether the site has refused the previous request of this exit, too.
+    exit_was_refused: bool = False
+    #: False if the next request may come from another address, as with a gateway.
+    has_fixed_address: bool = True
+
+
+def needs_control(evidence: Evidence) -> bool:
+    """A single 403 needs none: the retry usually decides."""
+    result = evidence.outcome.result
+    if result not in REFUSALS or evidence.is_robots_txt:
+        return False
+    is_new_limit = result == Result.RATE_LIMITED and not evidence.page_was_refused
+    return is_new_limit or evidence.exit_was_refused or evidence.is_last_attempt or _is_forbidden_again(evidence)
+
+
+def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
+    """Returns the verdict and its reason. `control` is None if no control request was sent."""
+    result = evidence.outcome.result
+    if result == Result.OK:
+        return Verdict.OK, ""
+    if result in REFUSALS and evidence.is_robots_txt:
+        verdict = Verdict.BAD_PAGE if evidence.page_was_refused else Verdict.UNDECIDED
+        return verdict, "robots.txt is never reported"
+    if control in REFUSALS:
+        return Verdict.BANNED_EXIT, "a page that worked before is refused, too"
+    if result == Result.RATE_LIMITED and control is None and evidence.attempt == 1:
+        return Verdict.BANNED_EXIT, "the site asks for fewer requests"
+    if _is_forbidden_again(evidence) and control == Result.OK:
+        return Verdict.BAD_PAGE, "it was refused twice, and another page works"
+    has_tried_all = _is_forbidden_again(evidence) and evidence.is_same_exit and control is None
+    if has_tried_all or (evidence.is_last_attempt and evidence.attempt > 1):
+        return Verdict.BAD_PAGE, "it failed through every exit that was tried"
+    return Verdict.UNDECIDED, "the cause may be the page or the exit"
+
+
+def classify_in_hindsight(evidence: Evidence) -> Verdict:
+    """The verdict on an undecided attempt, once the page has come through another exit."""
+    if evidence.outcome.result == Result.ERROR:
+        return Verdict.BROKEN_PROXY
+    return Verdict.UNDECIDED if evidence.is_robots_txt else Verdict.BANNED_EXIT
+
+
+def _is_forbidden_again(evidence: Evidence) -> bool:
+    """Rate limits, captchas and the exits of a gateway come and go, so two of their refusals prove nothing."""
+    is_forbidden = evidence.outcome.result == Result.BANNED and not evidence.outcome.looks_like_success
+    return is_forbidden and evidence.page_was_refused and evidence.has_fixed_address
+
+
+def retry_after_seconds(retry_after: float | str | None, now: datetime | None = None) -> int | None:
+    """`Retry-After` is a number of seconds or a date. Anything else is ignored."""
+    if retry_after is None:
+        return None
+    try:
+        value = float(retry_after)
+    except (ValueError, OverflowError):
+        try:
+            date = parsedate_to_datetime(str(retry_after))
+            value = (date.replace(tzinfo=date.tzinfo or UTC) - (now or datetime.now(UTC))).total_seconds()
+        except (ValueError, TypeError, OverflowError):
+            return None
+    return min(max(0, round(value)), MAX_RETRY_AFTER) if math.isfinite(value) else None

@@ -1,0 +1,165 @@
+"""What happens between the last middleware and the download handler, by Scrapy's signals.
+
+A request has the password only there. So no cache, job folder or other middleware gets it. A response is read there,
+too, so that the cache stores no ban page.
+"""
+
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from scrapy import Request, signals
+from scrapy.crawler import Crawler
+from scrapy.downloadermiddlewares.httpcompression import HttpCompressionMiddleware
+from scrapy.http import Response
+from scrapy.utils.misc import load_object
+
+from ._classifier import Outcome, Result, StatusCodes
+from ._crawl import Page
+from ._exit import Exit
+from ._lease_set import Use
+from ._scrapy_browser import BrowserContexts
+from ._scrapy_handlers import Handlers
+
+#: Key in `meta`. It also marks requests whose proxy is ours: Scrapy copies `meta` when it retries and redirects.
+EXIT_IP = "lease_exit_ip"
+#: Key in `meta` of a request for which the cache has a ban page.
+REFRESH = "lease_refresh"
+_ABSENT = object()
+
+
+@dataclass
+class Download:
+    use: Use
+    #: None for a control request.
+    page: Page[Request] | None
+    was_sent: bool = False
+    #: What the response looks like, or what the rule has raised.
+    outcome: Outcome | Exception | None = None
+    #: The handler of scrapy-playwright, if it has the request.
+    browser: Any = None
+    #: The spider's values of the keys in `meta` that are changed for the moment.
+    saved: dict[str, Any] = field(default_factory=dict)
+
+    def override(self, request: Request, values: dict[str, Any]) -> None:
+        for key, value in values.items():
+            self.saved.setdefault(key, request.meta.get(key, _ABSENT))
+            request.meta[key] = value
+
+    def restore(self, request: Request) -> None:
+        while self.saved:
+            key, value = self.saved.popitem()
+            if value is _ABSENT:
+                request.meta.pop(key, None)
+            else:
+                request.meta[key] = value
+
+
+class Downloads:
+    def __init__(self, crawler: Crawler) -> None:
+        settings = crawler.settings
+        self.handlers = Handlers(crawler)
+        self.contexts = BrowserContexts(settings)
+        self.active: dict[Request, Download] = {}
+        self._codes = StatusCodes(
+            set(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403]))),
+            set(map(int, settings.getlist("CRAWL_LEASES_RATE_LIMITED_STATUS", [429]))),
+        )
+        rule = settings.get("CRAWL_LEASES_RULE")
+        self._rule: Callable[[Response], object] | None = load_object(rule) if rule else None
+        decompresses = rule and settings.getbool("COMPRESSION_ENABLED")
+        self._decompression = HttpCompressionMiddleware(crawler=crawler) if decompresses else None
+        if self._decompression is not None:
+            # Scrapy's own middleware counts the response later.
+            self._decompression.stats = None
+        self._encoding = (
+            settings["HTTPPROXY_AUTH_ENCODING"] if settings.getpriority("HTTPPROXY_AUTH_ENCODING") else None
+        )
+        #: Proxies whose connections may lead to a banned exit, and cannot be closed.
+        self._without_keep_alive: set[str] = set()
+        crawler.signals.connect(self._add_login, signal=signals.request_reached_downloader)
+        crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
+        crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
+
+    def start(self, request: Request, use: Use, page: Page[Request] | None) -> Download:
+        download = self.active[request] = Download(use, page)
+        exit = use.exit
+        # With a slot for each exit, DOWNLOAD_DELAY and CONCURRENT_REQUESTS_PER_DOMAIN count for each exit. The sessions
+        # of a gateway differ in their login.
+        name = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.url)):x}"
+        slot = f"{use.leases.wanted.target} through {name}"
+        request.meta.update({"proxy": exit.server, "download_slot": slot, EXIT_IP: exit.exit_ip})
+        if request.meta.get(REFRESH):
+            download.override(request, {"dont_cache": True})
+        return download
+
+    def finish(self, request: Request) -> Download | None:
+        if download := self.active.pop(request, None):
+            download.restore(request)
+        return download
+
+    def read(self, request: Request, response: Response) -> Outcome:
+        ruling = None
+        if self._rule is not None and response.status not in (304, 407):
+            # A copy, because decompression changes the headers.
+            readable = response.replace(request=request)
+            if self._decompression is not None:
+                # If the body is broken, the status code decides.
+                with suppress(Exception):
+                    readable = cast("Response", self._decompression.process_response(request, readable))
+            ruling = self._rule(readable)
+        retry_after = response.headers.get("Retry-After") or b""
+        return self._codes.read(request.url, response.status, retry_after.decode("latin-1") or None, ruling)
+
+    def _add_login(self, request: Request) -> None:
+        if (download := self.active.get(request)) is None:
+            return
+        download.was_sent = True
+        # The cache was skipped, but it may store the response.
+        download.restore(request)
+        exit = download.use.exit
+        request.meta["proxy"] = exit.server
+        request.headers.pop("Proxy-Authorization", None)
+        download.browser = self.handlers.browser(request)
+        if download.browser is not None:
+            # A browser would send the header to the site.
+            download.override(request, self.contexts.enter(download.browser, request, download.use))
+            return
+        if authorization := self._authorization(exit):
+            request.headers["Proxy-Authorization"] = authorization
+        if exit.proxy_uid in self._without_keep_alive:
+            request.headers["Connection"] = "close"
+
+    def _read_response(self, request: Request, response: Response) -> None:
+        if (download := self.active.get(request)) is None:
+            return
+        try:
+            download.outcome = self.read(request, response)
+        except Exception as error:
+            download.outcome = error
+            return
+        exit = download.use.exit
+        # A rotating gateway changes the exit only with the connection.
+        may_rotate = download.outcome.result != Result.OK and exit.exit_ip is None
+        if may_rotate and not self.handlers.close_idle_connections(request):
+            self._without_keep_alive.add(exit.proxy_uid)
+
+    def _remove_login(self, request: Request) -> None:
+        if (download := self.active.get(request)) is None:
+            return
+        request.headers.pop("Proxy-Authorization", None)
+        if download.browser is not None:
+            self.contexts.leave(download.browser, request)
+        download.restore(request)
+        outcome = download.outcome
+        if isinstance(outcome, Exception) or (outcome is not None and outcome.result != Result.OK):
+            request.meta.pop("cached_response", None)
+            download.override(request, {"dont_cache": True})
+
+    def _authorization(self, exit: Exit) -> str | None:
+        if self._encoding is None or exit.authorization is None:
+            return exit.authorization
+        login = "{username}:{password}".format_map(exit.playwright)
+        return f"Basic {b64encode(login.encode(self._encoding)).decode()}"

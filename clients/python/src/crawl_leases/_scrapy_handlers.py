@@ -1,0 +1,67 @@
+"""Which of Scrapy's download handlers use a proxy."""
+
+from typing import Any
+from urllib.parse import urlsplit
+
+from scrapy import Request
+from scrapy.crawler import Crawler
+from scrapy.utils.misc import load_object
+
+from .errors import ConfigurationError
+
+PLAYWRIGHT = "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"
+#: These use `meta["proxy"]`; the first one only for requests without a browser.
+KNOWN = {
+    PLAYWRIGHT,
+    "scrapy.core.downloader.handlers.http11.HTTP11DownloadHandler",
+    "scrapy.core.downloader.handlers._aiohttp.AiohttpDownloadHandler",
+    "scrapy.core.downloader.handlers._httpx.HttpxDownloadHandler",
+    "scrapy.core.downloader.handlers.s3.S3DownloadHandler",
+}
+#: A subclass with one of these methods may send requests in its own way.
+SENDING_METHODS = {"download_request", "_download_request", "_make_request"}
+
+
+class Handlers:
+    def __init__(self, crawler: Crawler) -> None:
+        self._crawler = crawler
+        self._paths = crawler.settings.getwithbase("DOWNLOAD_HANDLERS")
+        self._allowed = set(map(load_object, crawler.settings.getlist("CRAWL_LEASES_ALLOWED_HANDLERS")))
+        self.check("http")
+        self.check("https")
+
+    def exists(self, scheme: str) -> bool:
+        return bool(self._paths.get(scheme))
+
+    def check(self, scheme: str) -> None:
+        """Raises an exception if requests with this scheme might leave without a proxy."""
+        if not self.exists(scheme) or (handler := load_object(self._paths[scheme])) in self._allowed:
+            return
+        for kind in getattr(handler, "__mro__", ()):
+            if _path(kind) in KNOWN:
+                return
+            if SENDING_METHODS & vars(kind).keys():
+                break
+        raise ConfigurationError(
+            f"the download handler for {scheme} might send requests without a proxy. If it uses meta['proxy'], "
+            f"add {_path(handler)!r} to CRAWL_LEASES_ALLOWED_HANDLERS"
+        )
+
+    def browser(self, request: Request) -> Any:
+        """The handler of scrapy-playwright, if it will open the request in a browser."""
+        handler = self._instance(request) if request.meta.get("playwright") else None
+        return handler if PLAYWRIGHT in map(_path, type(handler).__mro__) else None
+
+    def close_idle_connections(self, request: Request) -> bool:
+        """Returns false if the handler has no way to do that."""
+        close = getattr(getattr(self._instance(request), "_pool", None), "closeCachedConnections", None)
+        if close is not None:
+            close()
+        return close is not None
+
+    def _instance(self, request: Request) -> Any:
+        return self._crawler.engine.downloader.handlers._get_handler(urlsplit(request.url).scheme)
+
+
+def _path(kind: Any) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"

@@ -1,0 +1,95 @@
+"""A client middleware for aiohttp. It sends each request through a leased proxy, reports bans and retries.
+
+async with lease_session(LeaseMiddleware("eu")) as session, session.get("https://shop.example.com/") as response:
+    page = await response.text()
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from copy import copy
+from typing import Any, Unpack
+
+import aiohttp
+from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
+from yarl import URL
+
+from ._adapter import Adapter, Library, Options
+from ._exit import Exit
+from ._lease_set import Use
+from .errors import ConfigurationError
+
+#: A total timeout would include the wait for a proxy.
+TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=30, sock_read=180)
+
+_Request = tuple[ClientRequest, ClientHandlerType]
+_Transport = tuple[URL, Exit]
+
+
+class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
+    network_errors = (aiohttp.ClientConnectionError, aiohttp.ClientResponseError, aiohttp.ClientPayloadError)
+
+    def __init__(self, options: Options) -> None:
+        self._reads_body = options.get("rule") is not None
+
+    def open(self, use: Use) -> _Transport:
+        # aiohttp keeps connections apart by the URL of the proxy, and does not send the fragment.
+        return URL(use.exit.server).with_fragment(use.route), use.exit
+
+    async def close(self, transport: _Transport) -> None:
+        """The session owns the connections."""
+
+    async def send(self, transport: _Transport, request: _Request) -> ClientResponse:
+        (url, exit), (original, handler) = transport, request
+        # aiohttp adds the login to the headers, where the next proxy must not find it.
+        attempt = copy(original)
+        attempt.headers = original.headers.copy()
+        attempt.update_proxy(url, None, exit.aiohttp["proxy_headers"])
+        response = await handler(attempt)
+        if self._reads_body:
+            await response.read()
+        return response
+
+    def head(self, response: ClientResponse) -> tuple[int, str | None]:
+        return response.status, response.headers.get("Retry-After")
+
+    async def discard(self, response: ClientResponse) -> None:
+        response.close()
+
+    def was_not_sent(self, error: Exception) -> bool:
+        return isinstance(
+            error, aiohttp.ClientConnectorError | aiohttp.ClientHttpProxyError | aiohttp.ConnectionTimeoutError
+        )
+
+
+class LeaseMiddleware:
+    def __init__(self, pool: str | None = None, **options: Unpack[Options]) -> None:
+        self._adapter = Adapter(_Aiohttp(options), pool, **options)
+
+    async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
+        in_memory = isinstance(request.body, bytes | aiohttp.BytesPayload)
+        return await self._adapter.fetch((request, handler), request.method, str(request.url), can_resend=in_memory)
+
+    async def close(self) -> None:
+        """Releases the leases."""
+        await self._adapter.close()
+
+
+class _ProxiedRequest(ClientRequest):
+    @property
+    def connection_key(self) -> Any:
+        """aiohttp reads it before it connects."""
+        if self.proxy is None:
+            raise ConfigurationError("this request would leave without a proxy: add LeaseMiddleware to its middlewares")
+        return super().connection_key
+
+
+@asynccontextmanager
+async def lease_session(leases: LeaseMiddleware, **arguments: Any) -> AsyncIterator[aiohttp.ClientSession]:
+    """A `ClientSession` with these arguments that uses the leases, and releases them in the end."""
+    arguments = {"timeout": TIMEOUT, "request_class": _ProxiedRequest, **arguments}
+    arguments["middlewares"] = (*arguments.get("middlewares", ()), leases)
+    try:
+        async with aiohttp.ClientSession(**arguments) as session:
+            yield session
+    finally:
+        await leases.close()

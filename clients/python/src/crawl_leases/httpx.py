@@ -1,0 +1,118 @@
+"""Transports for httpx. They send each request through a leased proxy, report bans and retry.
+
+with httpx.Client(transport=LeaseTransport("eu")) as client:
+    response = client.get("https://shop.example.com/")
+"""
+
+import ssl
+from datetime import timedelta
+from time import monotonic
+from typing import Any, TypeVar, Unpack
+
+import httpx
+
+from ._adapter import Adapter, Library, Options, run_blocking
+from ._lease_set import Use
+
+T = TypeVar("T")
+
+
+class _Httpx(Library[httpx.Request, httpx.Response, T]):
+    network_errors = (httpx.NetworkError, httpx.TimeoutException, httpx.ProxyError, httpx.RemoteProtocolError)
+
+    def __init__(self, verify: ssl.SSLContext | bool, http2: bool, options: Options) -> None:
+        # To load the CAs takes long, so all exits share them.
+        self._arguments: dict[str, Any] = {"verify": httpx.create_ssl_context(verify), "http2": http2}
+        self._reads_body = options.get("rule") is not None
+
+    def head(self, response: httpx.Response) -> tuple[int, str | None]:
+        return response.status_code, response.headers.get("Retry-After")
+
+    def was_not_sent(self, error: Exception) -> bool:
+        return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)
+
+    def is_streaming(self, response: httpx.Response) -> bool:
+        return not response.is_closed
+
+
+class _Blocking(_Httpx[httpx.HTTPTransport]):
+    blocks = True
+
+    def open(self, use: Use) -> httpx.HTTPTransport:
+        return httpx.HTTPTransport(proxy=use.exit.url, **self._arguments)
+
+    async def close(self, transport: httpx.HTTPTransport) -> None:
+        transport.close()
+
+    async def send(self, transport: httpx.HTTPTransport, request: httpx.Request) -> httpx.Response:
+        started = monotonic()
+        response = transport.handle_request(request)
+        response.request = request
+        if self._reads_body:
+            response.read()
+            response.elapsed = timedelta(seconds=monotonic() - started)
+        return response
+
+    async def discard(self, response: httpx.Response) -> None:
+        response.close()
+
+
+class _Async(_Httpx[httpx.AsyncHTTPTransport]):
+    def open(self, use: Use) -> httpx.AsyncHTTPTransport:
+        return httpx.AsyncHTTPTransport(proxy=use.exit.url, **self._arguments)
+
+    async def close(self, transport: httpx.AsyncHTTPTransport) -> None:
+        await transport.aclose()
+
+    async def send(self, transport: httpx.AsyncHTTPTransport, request: httpx.Request) -> httpx.Response:
+        started = monotonic()
+        response = await transport.handle_async_request(request)
+        response.request = request
+        if self._reads_body:
+            await response.aread()
+            response.elapsed = timedelta(seconds=monotonic() - started)
+        return response
+
+    async def discard(self, response: httpx.Response) -> None:
+        await response.aclose()
+
+
+class LeaseTransport(httpx.BaseTransport):
+    def __init__(
+        self,
+        pool: str | None = None,
+        *,
+        verify: ssl.SSLContext | bool = True,
+        http2: bool = False,
+        **options: Unpack[Options],
+    ) -> None:
+        self._adapter = Adapter(_Blocking(verify, http2, options), pool, **options)
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        return run_blocking(_fetch(self._adapter, request))
+
+    def close(self) -> None:
+        run_blocking(self._adapter.close())
+
+
+class AsyncLeaseTransport(httpx.AsyncBaseTransport):
+    def __init__(
+        self,
+        pool: str | None = None,
+        *,
+        verify: ssl.SSLContext | bool = True,
+        http2: bool = False,
+        **options: Unpack[Options],
+    ) -> None:
+        self._adapter = Adapter(_Async(verify, http2, options), pool, **options)
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        return await _fetch(self._adapter, request)
+
+    async def aclose(self) -> None:
+        await self._adapter.close()
+
+
+async def _fetch(adapter: Adapter[httpx.Request, httpx.Response, Any], request: httpx.Request) -> httpx.Response:
+    in_memory = isinstance(request.stream, httpx.ByteStream)
+    return await adapter.fetch(request, request.method, str(request.url), can_resend=in_memory)

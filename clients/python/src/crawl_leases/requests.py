@@ -1,0 +1,94 @@
+"""A session for requests. It sends each request through a leased proxy, reports bans and retries.
+
+with LeaseSession("eu") as session:
+    response = session.get("https://shop.example.com/")
+"""
+
+from typing import Any, Unpack
+
+from requests import PreparedRequest, Response, Session, exceptions
+from requests.adapters import BaseAdapter, HTTPAdapter
+
+from ._adapter import Adapter, Library, Options, run_blocking
+from ._exit import Exit
+from ._lease_set import Use
+from .errors import ConfigurationError
+
+#: Seconds for a request without a timeout. Otherwise a proxy that never responds would stop the crawl.
+TIMEOUT = 180
+
+_Request = tuple[PreparedRequest, dict[str, Any]]
+_Transport = tuple[HTTPAdapter, Exit]
+
+
+class _Requests(Library[_Request, Response, _Transport]):
+    blocks = True
+    network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ChunkedEncodingError)
+
+    def open(self, use: Use) -> _Transport:
+        return HTTPAdapter(), use.exit
+
+    async def close(self, transport: _Transport) -> None:
+        transport[0].close()
+
+    async def send(self, transport: _Transport, request: _Request) -> Response:
+        (adapter, exit), (prepared, arguments) = transport, request
+        response = adapter.send(prepared, proxies=exit.requests, **arguments)
+        if not arguments["stream"]:
+            _ = response.content  # A body that breaks off is retried, too.
+        return response
+
+    def head(self, response: Response) -> tuple[int, str | None]:
+        return response.status_code, response.headers.get("Retry-After")
+
+    async def discard(self, response: Response) -> None:
+        response.close()
+
+    def was_not_sent(self, error: Exception) -> bool:
+        # ProxyError also stands for a proxy that closes the connection after it has got the request.
+        signs = ("NewConnectionError", "NameResolutionError", "ConnectTimeoutError", "Tunnel connection failed")
+        return any(sign in str(error).rpartition("(Caused by ")[2] for sign in signs)
+
+
+class LeaseAdapter(BaseAdapter):
+    """For a session of your own. Mount it for both `http://` and `https://`."""
+
+    def __init__(self, pool: str | None = None, **options: Unpack[Options]) -> None:
+        super().__init__()
+        self._adapter = Adapter(_Requests(), pool, **options)
+
+    def send(
+        self,
+        request: PreparedRequest,
+        stream: bool = False,
+        timeout: Any = None,
+        verify: bool | str = True,
+        cert: Any = None,
+        proxies: Any = None,
+    ) -> Response:
+        """The lease takes the place of `proxies`, which the session fills from the environment."""
+        arguments = {"stream": stream, "timeout": timeout or TIMEOUT, "verify": verify, "cert": cert}
+        request.headers.pop("Proxy-Authorization", None)
+        in_memory = isinstance(request.body, bytes | str | None)
+        method, url = request.method or "GET", request.url or ""
+        response = run_blocking(self._adapter.fetch((request, arguments), method, url, can_resend=in_memory))
+        # Digest authentication sends its second request here. The inner adapter would send it without a proxy.
+        response.connection = self  # type: ignore[assignment]
+        return response
+
+    def close(self) -> None:
+        run_blocking(self._adapter.close())
+
+
+class LeaseSession(Session):
+    def __init__(self, pool: str | None = None, **options: Unpack[Options]) -> None:
+        super().__init__()
+        adapter = LeaseAdapter(pool, **options)
+        self.mount("http://", adapter)
+        self.mount("https://", adapter)
+
+    def get_adapter(self, url: str) -> BaseAdapter:
+        adapter = super().get_adapter(url)
+        if isinstance(adapter, HTTPAdapter):
+            raise ConfigurationError("a mounted HTTPAdapter would send requests without a proxy: mount a LeaseAdapter")
+        return adapter

@@ -1,0 +1,229 @@
+"""The same cases for requests, httpx, aiohttp and Crawlee."""
+
+import asyncio
+import logging
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, contextmanager
+
+import aiohttp
+import httpx
+import pytest
+import requests
+from crawlee.crawlers import BasicCrawler, HttpCrawler
+from crawlee.storage_clients import MemoryStorageClient
+from crawling.run import pages
+from crawling.system import cooldowns, wait_for
+from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, SECRETS
+
+from crawl_leases import ConfigurationError, NoProxyAvailable, PageRefused, alease
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
+from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+each_library = pytest.mark.parametrize("library", ["requests", "httpx", "async httpx", "aiohttp", "crawlee"])
+
+
+def captcha(response):
+    return "Banned" if "captcha" in response.text else None
+
+
+async def async_captcha(response):
+    return "Banned" if b"captcha" in await response.read() else None
+
+
+@contextmanager
+def client(library, pool):
+    """Yields a function that sends a request, and returns the status code."""
+    with asyncio.Runner() as runner:
+        stack = AsyncExitStack()
+        match library:
+            case "requests":
+                session = LeaseSession(pool, rule=captcha)
+            case "httpx":
+                session = httpx.Client(transport=LeaseTransport(pool, verify=False, rule=captcha))
+            case "async httpx":
+                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, rule=captcha))
+            case "aiohttp":
+                session = lease_session(LeaseMiddleware(pool, rule=async_captcha))
+            case "crawlee":
+                session = LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha)
+        blocks = library in ("requests", "httpx")
+        session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
+
+        async def fetch(method, url, body):
+            match library:
+                case "requests":
+                    return session.request(method, url, data=body, verify=False).status_code
+                case "httpx":
+                    return session.request(method, url, content=body).status_code
+                case "async httpx":
+                    return (await session.request(method, url, content=body)).status_code
+                case "aiohttp":
+                    return (await session.request(method, url, data=body, ssl=False)).status
+                case "crawlee":
+                    return (await session.send_request(url, method=method, payload=body)).status_code
+
+        try:
+            yield lambda url, body=None: runner.run(fetch("POST" if body else "GET", url, body))
+        finally:
+            runner.run(stack.aclose())
+
+
+def shows_password(error, log=""):
+    text = repr(error) + "".join(traceback.format_exception(error)) + log
+    return any(secret in text for secret in SECRETS)
+
+
+@each_library
+def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch):
+    monkeypatch.setenv("NO_PROXY", f"*,{shop.host}")
+    shop.break_first(502)
+    shop.ban_first(1, CAPTCHA)
+    with client(library, "six") as fetch:
+        assert fetch(f"{shop.https}/form", b"order") == 200
+        assert [visit.body for visit in shop.visits] == [b"order"] * 2
+        assert [fetch(url) for url in pages(shop.http, 3)] == [200] * 3
+        assert [fetch(url) for url in pages(shop.https, 3, "forbidden")] == [403] * 3
+        with pytest.raises(PageRefused):
+            fetch(f"{shop.http}/captcha")
+        shop.proxy_error = lambda exit: None
+        assert fetch(f"{shop.http}/crash", b"payment") == 500
+    assert sum(visit.body == b"payment" for visit in shop.visits) == 1
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+    assert DIRECT not in shop.addresses()
+    assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
+
+
+@each_library
+@pytest.mark.parametrize("pool", ["rotating", "sessions"])
+def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
+    shop.ban_first(3)
+    with client(library, pool) as fetch:
+        assert fetch(shop.https) == 200
+
+
+@each_library
+def test_errors_and_logs_have_no_password(library, shop, caplog):
+    caplog.set_level(logging.DEBUG)
+    shop.proxy_error = lambda exit: 503
+    with client(library, "six") as fetch, pytest.raises(Exception) as failure:
+        fetch(shop.https)
+    assert shop.proxy_errors >= 6
+    assert not shows_password(failure.value, caplog.text)
+
+
+def test_a_plain_lease_gives_aiohttp_the_login_apart(shop):
+    async def main():
+        async with alease("six") as proxy, aiohttp.ClientSession() as session:
+            assert proxy.exit_ip in await (await session.get(shop.http, **proxy.aiohttp)).text()
+            shop.proxy_error = lambda exit: 503
+            await session.get(shop.https, **proxy.aiohttp)
+
+    with pytest.raises(aiohttp.ClientHttpProxyError, match="503") as failure:
+        asyncio.run(main())
+    assert not shows_password(failure.value)
+
+
+def test_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
+    with LeaseSession("one", wait=0) as session:
+        paths = ["/forbidden/1", "/", "/forbidden/2"]
+        assert [session.get(shop.http + path).status_code for path in paths] == [403, 200, 403]
+        assert cooldowns(shop) == set()
+        shop.ban_first()
+        with pytest.raises(NoProxyAvailable, match="InCooldown"):
+            session.get(f"{shop.http}/next")
+    assert cooldowns(shop) == {EXITS[0]}
+
+
+def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
+    shop.proxy_error, shop.delay = {EXITS[0]: 502}.get, 0.1
+    with ThreadPoolExecutor(8) as threads, LeaseSession("six") as session:
+        wait_for(
+            "all exits", lambda: all(list(threads.map(session.get, pages(shop.http, 8)))) and len(shop.addresses()) == 5
+        )
+        shop.policy = lambda visit: FORBIDDEN
+        caplog.clear()
+        waiting = [threads.submit(session.get, url) for url in pages(shop.http, 8, "more")]
+        wait_for("all bans", lambda: cooldowns(shop) == set(EXITS[1:]))
+        wait_for("the reason", lambda: "InCooldown" in caplog.text)
+        assert not any(page.done() for page in waiting)
+
+
+def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop):
+    shop.ban_first()
+    with LeaseSession("six", session=shop.host) as session:
+        greeting = session.get(shop.http).text
+        assert session.get(f"{shop.http}/forbidden").status_code == 403
+        assert session.get(shop.http).text == greeting
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+
+
+def test_a_broken_proxy_is_left_even_without_retries(shop):
+    shop.break_first(402)
+    with LeaseSession("six", retries=0, max_leases=1) as session:
+        assert session.get(shop.http).status_code == 402
+        wait_for("another exit", lambda: session.get(shop.http).ok)
+    assert cooldowns(shop) == set()
+
+
+def test_a_rule_that_fails_does_not_keep_the_lease(shop):
+    with LeaseSession("one", rule=lambda response: len(shop.visits) == 1) as session:
+        with pytest.raises(ConfigurationError, match='"Banned".*True'):
+            session.get(shop.http)
+        assert session.get(shop.http).ok
+
+
+def test_no_side_door_leaves_without_a_proxy(shop):
+    challenge = (401, {"WWW-Authenticate": 'Digest realm="shop", nonce="1"'}, "")
+    shop.policy = lambda visit: None if "authorization" in visit.headers else challenge
+    with LeaseSession("six") as session:
+        assert session.get(shop.http, auth=requests.auth.HTTPDigestAuth("jane", "secret")).ok
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=3))
+        with pytest.raises(ConfigurationError):
+            session.get(shop.http)
+
+    async def without_middlewares():
+        async with lease_session(LeaseMiddleware("six")) as session:
+            await session.get(shop.http, middlewares=())
+
+    with pytest.raises(ConfigurationError):
+        asyncio.run(without_middlewares())
+    with pytest.raises(ConfigurationError):
+        lease_crawler(BasicCrawler, LeaseHttpClient("six"))
+    assert DIRECT not in shop.addresses()
+
+
+def test_cancelled_requests_give_their_places_back(shop):
+    async def main():
+        async with httpx.AsyncClient(transport=AsyncLeaseTransport("one", verify=False)) as session:
+            await session.get(shop.http)
+            for step in range(40):
+                await asyncio.gather(asyncio.wait_for(session.get(shop.http), step / 10_000), return_exceptions=True)
+            return await asyncio.wait_for(session.get(shop.http), 60)
+
+    assert asyncio.run(main()).status_code == 200
+
+
+def test_a_crawler_of_crawlee_gets_all_pages(shop):
+    shop.ban_first()
+    urls, handled = pages(shop.http, 5), []
+
+    async def handle(context):
+        handled.append(context.request.url)
+
+    async def main():
+        leases = LeaseHttpClient("six")
+        options = {"storage_client": MemoryStorageClient(), "configure_logging": False, "respect_robots_txt_file": True}
+        await lease_crawler(HttpCrawler, leases, request_handler=handle, **options).run(
+            [*urls, f"{shop.http}/forbidden"]
+        )
+        async with leases, leases.stream(shop.http) as response:
+            assert b"Hello" in b"".join([part async for part in response.read_stream()])
+
+    asyncio.run(main())
+    assert sorted(handled) == urls
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+    assert DIRECT not in shop.addresses()

@@ -1,0 +1,154 @@
+"""Whole crawls with Scrapy."""
+
+import random
+import shutil
+import signal
+
+import pytest
+from crawling.run import MIDDLEWARE, Run, crawl, pages
+from crawling.system import cooldowns, killed, objects, wait_for
+from crawling.web import DIRECT, EXITS, FORBIDDEN
+
+from crawl_leases import lease
+
+
+def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path):
+    bans = shop.make_hostile(allowance=25)
+    shop.delay = 0.02
+    good = pages(shop.http, 100) + pages(shop.https, 100)
+    bad = pages(shop.http, 10, "forbidden") + pages(shop.https, 2, "captcha")
+    urls = random.Random(1).sample(good + bad, len(good + bad))
+    settings = {"HTTPCACHE_ENABLED": True, "JOBDIR": "job", "ROBOTSTXT_OBEY": True}
+    with Run(tmp_path, urls, **settings) as run:
+        wait_for("a crawl at full speed", lambda: len(shop.addresses()) == 5)
+        shop.delay = 0.3
+        with killed("lease-apiserver"):
+            wait_for("a ban", lambda: "banned exit: " in run.log)
+        shop.delay = 0.02
+    assert run.parsed == set(good)
+    assert all("Hello" in run.results[url]["text"] for url in good)
+    assert all("error" in run.results[url] for url in bad)
+    assert "bad page: 403" in run.log and "broken proxy: 502" in run.log
+    assert len(bans) == 3 and cooldowns(shop) == set(bans)
+    assert DIRECT not in shop.addresses()
+    assert run.files_with_password() == []
+    cached = [file.read_text() for file in tmp_path.rglob("response_body")]
+    assert len(cached) == len(good) and all("Hello" in text for text in cached)
+
+
+def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
+    good = pages(shop.http, 10)
+    forbidden = pages(shop.http, 100, "forbidden")
+    urls = forbidden[:20] + good + forbidden[20:] + pages(shop.http, 3, "limited") + pages(shop.http, 3, "crash")
+    run = crawl(tmp_path, urls)
+    assert run.parsed == set(good) and set(run.results) == set(urls)
+    assert cooldowns(shop) == set()
+    assert sum(visit.path == "/limited/0" for visit in shop.visits) == 6, "Scrapy adds no retries"
+
+
+def test_a_ban_page_in_the_cache_is_fetched_again_and_not_reported(shop, tmp_path):
+    shop.policy = lambda visit: FORBIDDEN if len(shop.visits) == 1 else None
+    urls = pages(shop.http, 1)
+    crawl(tmp_path, urls, HTTPCACHE_ENABLED=True, DOWNLOADER_MIDDLEWARES={})
+    assert crawl(tmp_path, urls, HTTPCACHE_ENABLED=True).parsed == set(urls)
+    assert cooldowns(shop) == set()
+    assert ["Hello" in file.read_text() for file in tmp_path.rglob("response_body")] == [True]
+
+
+def test_gateways_change_the_exit_after_a_ban(web, shop, tmp_path):
+    sites = {"rotating": shop, "sessions": web.site()}
+    urls = [(url, {"lease_pool": pool}) for pool, site in sites.items() for url in pages(site.https, 10)]
+    bad = [(f"{site.https}/forbidden", {"lease_pool": pool}) for pool, site in sites.items()]
+    for site in sites.values():
+        site.ban_first(3)
+        site.delay = 0.1
+    run = crawl(tmp_path, urls + bad)
+    assert run.parsed == {url for url, _ in urls}
+    results = [run.results[url] for url in pages(sites["sessions"].https, 10)]
+    assert len({result["meta"]["download_slot"] for result in results}) == len({result["text"] for result in results})
+
+
+def test_more_sites_than_slots_lose_no_page_to_broken_exits(web, shop, tmp_path):
+    shop.proxy_error = {EXITS[0]: 402, EXITS[1]: 502}.get
+    shop.delay = 0.05
+    # If each site waited until a lease has been idle for 30 seconds, the crawl would not end in time.
+    urls = web.aliases(shop, 72)
+    assert crawl(tmp_path, urls).parsed == set(urls)
+
+
+def test_ctrl_c_ends_a_waiting_spider_and_the_job_continues_later(shop, tmp_path):
+    urls = pages(shop.http, 5)
+    settings = {"CRAWL_LEASES_POOL": "one", "JOBDIR": "job", "ROBOTSTXT_OBEY": True}
+    with lease("one"):
+        with Run(tmp_path, urls, **settings) as run:
+            wait_for("the reason", lambda: "AtCapacity" in run.log)
+            run.process.send_signal(signal.SIGINT)
+        assert len(objects("proxyleases")) == 1
+    assert run.results == {} and "Traceback" not in run.log
+    assert crawl(tmp_path, [], **settings).parsed == set(urls)
+
+
+def test_a_wrong_pool_closes_the_spider_with_one_message(shop, tmp_path):
+    run = crawl(tmp_path, pages(shop.http, 40), CRAWL_LEASES_POOL="sixx", ROBOTSTXT_OBEY=True)
+    (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
+    assert "sixx" in error and "Traceback" not in run.log
+    assert "Spider closed (crawl_leases_error)" in run.log
+    assert shop.visits == []
+
+
+def test_unusual_requests(web, shop, tmp_path):
+    broken = web.site()
+    broken.proxy_error = lambda exit: 502
+    accounts = pages(shop.http, 3, "inbox")
+    urls = [
+        "data:,text",
+        f"ftp://{shop.host}/",
+        broken.https,
+        (f"{shop.http}/direct", {"proxy": None}),
+        (f"{shop.http}/other-pool", {"lease_pool": "sixx"}),
+        *((url, {"lease_account": 0, "replace": True}) for url in accounts),
+    ]
+    middlewares = {**MIDDLEWARE, "crawling.spider.ReplacesOnce": 800}
+    run = crawl(tmp_path, urls, HTTPPROXY_ENABLED=False, RETRY_ENABLED=False, DOWNLOADER_MIDDLEWARES=middlewares)
+    assert "lease_exit_ip" not in run.results["data:,text"]["meta"]
+    assert "CRAWL_LEASES_ALLOWED_HANDLERS" in run.results[urls[1]]["error"]
+    assert "sixx" in run.results[f"{shop.http}/other-pool"]["error"]
+    assert broken.proxy_errors == 1
+    assert [visit.path for visit in shop.visits if visit.address == DIRECT] == ["/direct"]
+    assert len({run.results[url]["text"] for url in accounts}) == 1
+
+
+def test_scrapy_without_a_reactor_changes_exits_and_shows_no_password(web, shop, tmp_path):
+    broken = web.site()
+    broken.proxy_error = lambda exit: 503
+    shop.ban_first(2)
+    urls = [(shop.https, {"lease_pool": "rotating"}), broken.https]
+    run = crawl(tmp_path, urls, TWISTED_REACTOR_ENABLED=False)
+    assert run.parsed == {f"{shop.https}/"} and "503" in run.results[f"{broken.https}/"]["error"]
+    assert broken.proxy_errors == 6
+
+
+def test_a_browser_uses_the_leased_exits(shop, tmp_path):
+    if not (chromium := shutil.which("chromium")):
+        pytest.skip("chromium is not installed")
+    flags = "--disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update"
+    resolver = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"
+    shop.ban_first()
+    shop.break_first(502)
+    meta = {"playwright": True, "playwright_context_kwargs": {"ignore_https_errors": True}}
+    urls = [(url, {**meta, "playwright_include_page": True}) for url in pages(shop.https, 2)]
+    refused = [(f"{shop.https}/own", {**meta, "proxy": shop.http}), (f"{shop.https}/forbidden", meta)]
+    run = crawl(
+        tmp_path,
+        urls + refused,
+        CONCURRENT_REQUESTS=1,
+        DOWNLOAD_HANDLERS={"https": "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"},
+        PLAYWRIGHT_LAUNCH_OPTIONS={"executable_path": chromium, "args": [*flags.split(), "--disable-sync", resolver]},
+        PLAYWRIGHT_MAX_CONTEXTS=2,
+        HTTPCACHE_ENABLED=True,
+    )
+    assert DIRECT not in shop.addresses()
+    assert run.parsed == {url for url, _ in urls}
+    assert all(run.results[url]["meta"]["lease_exit_ip"] in run.results[url]["text"] for url in run.parsed)
+    assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
+    assert cooldowns(shop) == set(shop.addresses()[:1])

@@ -1,0 +1,47 @@
+"""Crawls while a server is down."""
+
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from crawling.run import Run, pages
+from crawling.system import cooldowns, killed, wait_for
+from crawling.web import DIRECT
+
+from crawl_leases.requests import LeaseSession
+
+SECONDS = int(os.environ.get("TEST_OUTAGE_SECONDS", 0))
+
+
+def test_crawlers_that_start_in_an_outage_say_so_and_wait_until_ctrl_c(shop, tmp_path):
+    with ThreadPoolExecutor() as threads, LeaseSession("six") as session:
+        with killed("lease-apiserver"), Run(tmp_path, [shop.http]) as run:
+            waiting = threads.submit(session.get, shop.http)
+            wait_for("the reason", lambda: "the lease API is not available" in run.log)
+            run.process.send_signal(signal.SIGINT)
+        assert waiting.result(90).status_code == 200
+    assert run.results == {} and len(shop.visits) == 1
+
+
+# `make test-outage` sets the variable.
+if SECONDS:
+
+    @pytest.mark.parametrize("server", ["lease-apiserver", "kube-apiserver"])
+    def test_a_long_outage_loses_no_page_and_no_ban(server, web, shop, tmp_path):
+        """The leases have their default TTL, so they expire meanwhile."""
+        shop.delay = 1
+        later = pages(web.site().https, 20)
+        urls = pages(shop.http, 100)
+        queue = "scrapy.pqueues.ScrapyPriorityQueue"
+        with Run(tmp_path, urls + later, JOBDIR="job", SCHEDULER_PRIORITY_QUEUE=queue) as run:
+            wait_for("all exits", lambda: len(shop.addresses()) == 6)
+            with killed(server):
+                shop.ban_first(2)
+                time.sleep(SECONDS)
+                assert "the lease API is not available" in run.log
+                assert run.parsed.isdisjoint(later)
+        assert run.parsed == set(urls + later)
+        assert cooldowns(shop) == set(shop.addresses()[:2])
+        assert DIRECT not in shop.addresses()

@@ -1,0 +1,77 @@
+"""Runs spider.py in a process of its own."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import crawl_leases
+
+from .web import SECRETS
+
+HERE = Path(__file__).resolve().parent
+MIDDLEWARE = {"crawl_leases.scrapy.LeaseMiddleware": 740}
+SETTINGS = {
+    "DOWNLOADER_MIDDLEWARES": MIDDLEWARE,
+    "CRAWL_LEASES_POOL": "six",
+    "CRAWL_LEASES_RULE": "crawling.spider.captcha",
+    "TELNETCONSOLE_ENABLED": False,
+    "REMOTE_CONTROL_ENABLED": False,
+}
+
+
+class Run:
+    def __init__(self, folder, urls, **settings):
+        """`urls` has URLs, or pairs of a URL and its `meta`."""
+        self._folder = folder
+        (folder / "urls.json").write_text(json.dumps([(url, {}) if isinstance(url, str) else url for url in urls]))
+        (folder / "settings.json").write_text(json.dumps(SETTINGS | settings))
+        (folder / "results.jsonl").write_text("")
+        paths = f"{Path(crawl_leases.__file__).resolve().parents[1]}:{HERE.parent}"
+        command = [sys.executable, "-m", "scrapy", "runspider", str(HERE / "spider.py")]
+        # The command chooses its event loop before it reads the spider.
+        command += [f"--set={name}={value}" for name, value in settings.items() if name.startswith("TWISTED_")]
+        with (folder / "log").open("w") as log:
+            self.process = subprocess.Popen(command, cwd=folder, env={**os.environ, "PYTHONPATH": paths}, stderr=log)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, *_):
+        """Waits for the end of the crawl."""
+        try:
+            if kind is None:
+                assert self.process.wait(300) == 0, self.log[-3000:]
+        finally:
+            self.process.kill()
+
+    @property
+    def log(self):
+        return (self._folder / "log").read_text()
+
+    @property
+    def results(self):
+        lines = (self._folder / "results.jsonl").read_text().split("\n")[:-1]
+        return {result["url"]: result for result in map(json.loads, lines)}
+
+    @property
+    def parsed(self):
+        return {url for url, result in self.results.items() if "text" in result}
+
+    def files_with_password(self):
+        files = (file for file in self._folder.rglob("*") if file.is_file())
+        return [file for file in files if any(secret.encode() in file.read_bytes() for secret in SECRETS)]
+
+
+def crawl(folder, urls, **settings):
+    """Also checks what holds for every crawl."""
+    with Run(folder, urls, **settings) as run:
+        pass
+    assert run.files_with_password() == []
+    assert "never retrieved" not in run.log and "Error caught on signal handler" not in run.log
+    return run
+
+
+def pages(base, count, kind="page"):
+    return [f"{base}/{kind}/{number}" for number in range(count)]

@@ -1,0 +1,43 @@
+"""A spider that fetches the URLs in urls.json, and writes a line to results.jsonl for each of them."""
+
+import json
+from pathlib import Path
+
+import scrapy
+
+
+def captcha(response):
+    assert "lease_exit_ip" in response.meta
+    return "Banned" if b"captcha" in response.body else None
+
+
+class ReplacesOnce:
+    """A middleware that takes a request away after it has got its lease."""
+
+    def process_request(self, request):
+        if request.meta.pop("replace", False):
+            return request.replace(dont_filter=True)
+        return None
+
+
+class ListSpider(scrapy.Spider):
+    name = "list"
+    urls = json.loads(Path("urls.json").read_text())
+    custom_settings = json.loads(Path("settings.json").read_text())
+
+    async def start(self):
+        for url, meta in self.urls:
+            yield scrapy.Request(url, meta=meta, errback=self.failed)
+
+    async def parse(self, response):
+        if page := response.meta.get("playwright_page"):
+            await page.close()
+        self.record(response.request, text=response.text)
+
+    def failed(self, failure):
+        self.record(failure.request, error=repr(failure.value))
+
+    def record(self, request, **result):
+        result |= {"url": request.url, "meta": request.meta, "headers": repr(request.headers)}
+        with Path("results.jsonl").open("a") as file:
+            print(json.dumps(result, default=repr), file=file)

@@ -1,0 +1,102 @@
+"""The running system. KUBECONFIG is that of a crawler, and TEST_ADMIN_KUBECONFIG that of the administrator. The folder
+TEST_PIDS has a file with the process ID of each server that may be restarted."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from crawl_leases import Client, _background
+from crawl_leases._api import GROUP_VERSION
+
+TIMEOUT = 90
+_client = Client()
+
+
+def wait_for(what, check, timeout=TIMEOUT):
+    """Polls until `check` returns something true."""
+    deadline = time.monotonic() + timeout
+    while time.monotonic() < deadline:
+        if found := check():
+            return found
+        time.sleep(0.05)
+    raise AssertionError(f"not within {timeout} s: {what}")
+
+
+def _list(resource):
+    api = _client.api()
+    path = f"/apis/{GROUP_VERSION}/namespaces/{api.namespace}/{resource}"
+    with suppress(OSError, EOFError):
+        response = _background.submit(api._http.request("GET", path)).result()
+        return response.status == 200 and json.loads(response.body)
+
+
+def objects(resource):
+    return wait_for("the lease API", lambda: _list(resource))["items"]
+
+
+def cooldowns(site):
+    """The exits that are in cooldown for the site."""
+    return {item["spec"]["exitIP"] for item in objects("proxycooldowns") if item["spec"].get("target") == site.host}
+
+
+@contextmanager
+def pools(web):
+    """`six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a gateway."""
+    session = {"usernameTemplate": "{{username}}-{{session}}"}
+    wanted = {
+        "six": (web.static, {"maxLeases": 1}),
+        "one": (web.static[:1], {"maxLeases": 1}),
+        "rotating": ([web.rotating], {"maxLeases": 1, "exit": {"mode": "Rotating"}}),
+        "sessions": ([web.sessions], {"maxLeases": 6, "exit": {"mode": "Session", "session": session}}),
+    }
+    items = []
+    for name, (urls, proxy) in wanted.items():
+        metadata, source = {"name": name}, {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
+        spec = {"external": source, "template": {"spec": {"mode": "External", **proxy}}}
+        items += [
+            {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"proxies": "\n".join(urls)}},
+            {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": metadata, "spec": spec},
+        ]
+
+    def kubectl(*arguments):
+        command = ["kubectl", "--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", _client.api().namespace]
+        manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items}).encode()
+        subprocess.run([*command, *arguments, "-f", "-"], input=manifest, stdout=subprocess.DEVNULL, check=True)
+
+    def accepting():
+        return {item["metadata"]["name"] for item in objects("proxyendpoints") if item["status"].get("accepting")}
+
+    others = accepting()
+    kubectl("create", "--validate=false")
+    try:
+        wait_for("proxies", lambda: len(accepting() - others) == sum(len(urls) for urls, _ in wanted.values()))
+        yield
+    finally:
+        kubectl("delete", "--wait=false")
+
+
+@contextmanager
+def killed(server):
+    """Kills a server of the test system, and starts it again after the block."""
+    file = Path(os.environ["TEST_PIDS"], server)
+    pid = int(file.read_text())
+    process = Path(f"/proc/{pid}")
+    command = (process / "cmdline").read_text().split("\0")[:-1]
+    assert server in command[0]
+    folder, log = (process / "cwd").readlink(), (process / "fd/1").readlink()
+    # The owner of the cluster ends it by its group, or by the file.
+    group = os.getpgid(pid) if os.getsid(pid) == os.getsid(0) and os.getpgid(pid) != pid else 0
+    os.kill(pid, signal.SIGKILL)
+    wait_for("the end of the server", lambda: not (process / "exe").exists())
+    try:
+        yield
+    finally:
+        with log.open("a") as output:
+            file.write_text(
+                str(subprocess.Popen(command, cwd=folder, stdout=output, stderr=output, process_group=group).pid)
+            )
+        wait_for(f"the start of {server}", lambda: _list("proxyleases"), timeout=300)

@@ -1,0 +1,222 @@
+"""Sites and proxies on loopback. Each exit connects from an address of its own."""
+
+import asyncio
+import itertools
+import os
+import ssl
+import tempfile
+import threading
+from base64 import b64decode, b64encode
+from collections import Counter, defaultdict
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+PASSWORD = "hunter2hunter2"
+#: What must never be in a log or a file.
+SECRETS = (PASSWORD, b64encode(f"me:{PASSWORD}".encode()).decode())
+EXITS = [f"127.0.1.{number}" for number in range(1, 7)]
+#: The sites see this address if a request uses no proxy.
+DIRECT = "127.0.0.1"
+CAPTCHA = (200, {}, "Solve this captcha")
+FORBIDDEN = (403, {}, "Forbidden")
+
+
+@dataclass
+class Visit:
+    address: str
+    method: str
+    path: str
+    headers: dict
+    body: bytes
+    was_refused: bool = False
+
+
+@dataclass
+class Site:
+    """Has every page, but /forbidden… gets 403, /captcha… a captcha, /limited… 429 and /crash… 500."""
+
+    host: str
+    http: str = ""
+    https: str = ""
+    #: Gets a visit, and returns None, or a status code, headers and a body.
+    policy: object = lambda visit: None
+    #: Gets an exit, and returns None, or the status code with which its proxy responds in place of the site.
+    proxy_error: object = lambda exit: None
+    delay: float = 0
+    visits: list = field(default_factory=list)
+    proxy_errors: int = 0
+
+    def respond(self, visit):
+        self.visits.append(visit)
+        always = {
+            "/forbidden": FORBIDDEN,
+            "/captcha": CAPTCHA,
+            "/limited": (429, {}, "Slow down"),
+            "/crash": (500, {}, "Oops"),
+        }
+        refusal = self.policy(visit) or next((always[start] for start in always if visit.path.startswith(start)), None)
+        visit.was_refused = refusal is not None
+        return refusal or (200, {}, f"Hello, {visit.address}.")
+
+    def addresses(self):
+        """In the order of their first visits."""
+        return list(dict.fromkeys(visit.address for visit in self.visits))
+
+    def ban_first(self, count=1, response=FORBIDDEN):
+        self.policy = lambda visit: response if visit.address in self.addresses()[:count] else None
+
+    def break_first(self, status):
+        """Breaks the first exit that is used."""
+        first = {}
+        self.proxy_error = lambda exit: status if first.setdefault("exit", exit) == exit else None
+
+    def make_hostile(self, allowance):
+        """One exit is broken. The first three to exceed the allowance are banned: by 403, by a captcha, and by 429 with
+        odd values of Retry-After. robots.txt is forbidden. Returns the bans, by address."""
+        requests, bans = Counter(), {}
+        odd = itertools.cycle(["inf", "nan", "-1", "soon", "1e999"])
+        kinds = [lambda: FORBIDDEN, lambda: CAPTCHA, lambda: (429, {"Retry-After": next(odd)}, "Slow down")]
+
+        def policy(visit):
+            requests[visit.address] += 1
+            if requests[visit.address] == allowance + 1 and kinds:
+                bans[visit.address] = kinds.pop()
+            if visit.address in bans:
+                return bans[visit.address]()
+            return FORBIDDEN if visit.path == "/robots.txt" else None
+
+        self.policy, self.proxy_error = policy, {EXITS[0]: 502}.get
+        return bans
+
+
+class Web:
+    def __enter__(self):
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._loop.run_forever, daemon=True).start()
+        self._servers, self._tasks, self._sites = [], set(), {}
+        self._hosts = (str(ip_address(f"127.{10 + os.getpid() % 200}.0.1") + number) for number in itertools.count())
+        self._tls = _self_signed()
+        addresses = (str(ip_address("127.2.0.1") + number) for number in itertools.count())
+        sessions = defaultdict(lambda: next(addresses))
+        #: URLs of proxies.
+        self.static = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]
+        self.rotating = self._proxy(lambda user: next(addresses))
+        self.sessions = self._proxy(sessions.__getitem__)
+        return self
+
+    def __exit__(self, *_):
+        for server in self._servers:
+            self._loop.call_soon_threadsafe(server.close)
+
+    def site(self):
+        site = Site(next(self._hosts))
+
+        async def serve(reader, writer):
+            while True:
+                method, path, headers, body = await _read(reader)
+                status, fields, text = site.respond(
+                    Visit(writer.get_extra_info("peername")[0], method, path, headers, body)
+                )
+                await asyncio.sleep(site.delay)
+                connection = headers.get("connection", "keep-alive")
+                _respond(writer, status, {**fields, "Connection": connection}, text)
+                if connection == "close":
+                    return
+
+        for scheme, tls in (("http", None), ("https", self._tls)):
+            port = self._listen(serve, site.host, tls)
+            self._sites[site.host, port] = site
+            setattr(site, scheme, f"{scheme}://{site.host}:{port}")
+        return site
+
+    def aliases(self, site, count):
+        """URLs with other hosts, which the proxies take to this site."""
+        port = urlsplit(site.http).port
+        hosts = list(itertools.islice(self._hosts, count))
+        self._sites |= {(host, port): site for host in hosts}
+        return [f"http://{host}:{port}/" for host in hosts]
+
+    def _proxy(self, exit_for, host="127.0.0.1"):
+        async def serve(reader, writer):
+            exits = {}
+            while True:
+                method, target, headers, body = await _read(reader)
+                user, _, password = b64decode(headers.pop("proxy-authorization", "")[6:]).decode().partition(":")
+                if password != PASSWORD:
+                    _respond(writer, 407, {"Proxy-Authenticate": 'Basic realm="proxy"'}, "Log in")
+                    continue
+                exit = exits[user] = exits.get(user) or exit_for(user)
+                url = urlsplit(f"//{target}" if method == "CONNECT" else target)
+                if not ip_address(url.hostname).is_loopback:
+                    return
+                site = self._sites.get((url.hostname, url.port))
+                if site and (status := site.proxy_error(exit)):
+                    site.proxy_errors += 1
+                    _respond(writer, status, {}, "The proxy is broken")
+                    continue
+                address = site.host if site else url.hostname
+                from_site, to_site = await asyncio.open_connection(address, url.port, local_addr=(exit, 0))
+                if method == "CONNECT":
+                    writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+                    await asyncio.gather(_copy(reader, to_site), _copy(from_site, writer))
+                    return
+                _write(to_site, f"{method} {url.path} HTTP/1.1", headers, body)
+                _, status, *response = await _read(from_site)
+                to_site.close()
+                _write(writer, f"HTTP/1.1 {status} Status", *response)
+
+        return f"http://me:{PASSWORD}@{host}:{self._listen(serve, host)}"
+
+    def _listen(self, serve, host, tls=None):
+        async def connection(reader, writer):
+            self._tasks.add(asyncio.current_task())
+            with suppress(OSError, EOFError, ValueError):
+                await serve(reader, writer)
+            writer.close()
+            self._tasks.discard(asyncio.current_task())
+
+        starting = asyncio.start_server(connection, host, 0, ssl=tls)
+        self._servers.append(asyncio.run_coroutine_threadsafe(starting, self._loop).result())
+        return self._servers[-1].sockets[0].getsockname()[1]
+
+
+async def _read(reader):
+    first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").strip().split("\r\n")
+    headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
+    return *first.split()[:2], headers, await reader.readexactly(int(headers.pop("content-length", 0)))
+
+
+def _write(writer, first, headers, body):
+    lines = [f"{name}: {value}" for name, value in {**headers, "Content-Length": len(body)}.items()]
+    writer.write("\r\n".join([first, *lines, "", ""]).encode("latin-1") + body)
+
+
+def _respond(writer, status, headers, text):
+    _write(writer, f"HTTP/1.1 {status} Status", {"Content-Type": "text/html", **headers}, text.encode())
+
+
+async def _copy(reader, writer):
+    with suppress(OSError):
+        while data := await reader.read(65536):
+            writer.write(data)
+    writer.close()
+
+
+def _self_signed():
+    key = ec.generate_private_key(ec.SECP256R1())
+    name, now = x509.Name.from_rfc4514_string("CN=site"), datetime.now()
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(2))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+        file.write(builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+        context.load_cert_chain(file.name)
+    return context

@@ -1,0 +1,50 @@
+"""The tables of docs/crawlers.md."""
+
+import pytest
+
+from crawl_leases._classifier import Evidence, StatusCodes, classify, needs_control
+
+CODES = StatusCodes([403], [429])
+AGAIN = {"attempt": 2, "page_was_refused": True}
+
+
+@pytest.mark.parametrize(
+    ("scheme", "status", "ruling", "result"),
+    [
+        ("http", 404, None, "OK"),
+        ("http", 402, None, "Error"),
+        ("http", 502, False, "Error"),
+        ("https", 502, None, "OK"),
+        ("http", 407, "OK", "Error"),
+        ("https", 403, "OK", "OK"),
+        ("https", 200, "Banned", "Banned"),
+    ],
+)
+def test_what_a_response_looks_like(scheme, status, ruling, result):
+    assert CODES.read(f"{scheme}://shop.example.com/", status, None, ruling).result == result
+
+
+@pytest.mark.parametrize(
+    ("status", "facts", "control", "verdict"),
+    [
+        (403, {}, "Banned", "undecided"),
+        (403, AGAIN, "OK", "bad page"),
+        (403, AGAIN, "Banned", "banned exit"),
+        (403, AGAIN, "Error", "undecided"),
+        (403, AGAIN, None, "undecided"),
+        (403, {**AGAIN, "is_same_exit": True}, None, "bad page"),
+        (403, {**AGAIN, "has_fixed_address": False}, "OK", "undecided"),
+        (403, {"exit_was_refused": True}, "RateLimited", "banned exit"),
+        (403, {"is_last_attempt": True}, "Banned", "banned exit"),
+        (403, {**AGAIN, "is_robots_txt": True}, "Banned", "bad page"),
+        (429, {"is_robots_txt": True}, None, "undecided"),
+        (429, {}, None, "banned exit"),
+        (429, {"attempt": 2}, None, "undecided"),
+        (429, AGAIN, "OK", "undecided"),
+        (502, {"attempt": 6, "is_last_attempt": True}, None, "bad page"),
+    ],
+)
+def test_verdicts(status, facts, control, verdict):
+    """`control` is what a control request would get."""
+    evidence = Evidence(CODES.read("http://shop.example.com/", status, None), **facts)
+    assert classify(evidence, control if needs_control(evidence) else None)[0] == verdict
