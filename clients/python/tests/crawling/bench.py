@@ -1,0 +1,111 @@
+"""The benchmarks `broad-crawl` and `hostile-site` of docs/benchmarks.md: python -m crawling.bench NAME [ROUNDS]"""
+
+import json
+import random
+import re
+import sys
+import tempfile
+from pathlib import Path
+from statistics import median
+
+from rotating_proxies.policy import BanDetectionPolicy
+
+from .run import Run, pages
+from .system import killed, pools, wait_for
+from .web import Web
+
+RESULTS = Path(__file__).resolve().parents[4] / "target/bench"
+#: Seconds after which a crawl of the hostile site is stopped. Its remaining pages count as lost.
+LIMIT = 240
+
+
+class CaptchaPolicy(BanDetectionPolicy):
+    """Gives scrapy-rotating-proxies the same rule as ours."""
+
+    def response_is_ban(self, request, response):
+        return b"captcha" in response.body or super().response_is_ban(request, response)
+
+
+def seconds(run):
+    return float(re.search(r"'elapsed_time_seconds': ([\d.]+)", run.log)[1])
+
+
+def broad_crawl(web, folder, contender):
+    site = web.site()
+    site.delay = 0.2
+    urls, settings = web.aliases(site, 1000), {}
+    if contender != "ours":
+        urls = [(url, {"proxy": web.static[number % 6]}) for number, url in enumerate(urls)]
+        settings = {"DOWNLOADER_MIDDLEWARES": {}, "CONCURRENT_REQUESTS": 6}
+    with Run(folder, urls, LOG_LEVEL="INFO", **settings) as run:
+        pass
+    assert len(run.parsed) == len(urls)
+    return {("1,000 sites on 6 slots", "s"): seconds(run)}
+
+
+def hostile_site(web, folder, contender):
+    site = web.site()
+    site.delay = 0.05
+    bans = site.make_hostile(allowance=50)
+    good = pages(site.http, 250) + pages(site.https, 250)
+    urls = good + pages(site.http, 20, "forbidden") + pages(site.https, 5, "captcha")
+    random.Random(1).shuffle(urls)
+    settings = {"HTTPCACHE_ENABLED": "no cache" not in contender, "JOBDIR": "job", "ROBOTSTXT_OBEY": True}
+    if contender != "ours":
+        settings |= {
+            "DOWNLOADER_MIDDLEWARES": {
+                "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
+                "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
+            },
+            "ROTATING_PROXY_LIST": web.static,
+            "ROTATING_PROXY_BAN_POLICY": "crawling.bench.CaptchaPolicy",
+        }
+    with Run(folder, urls, LOG_LEVEL="INFO", CLOSESPIDER_TIMEOUT=LIMIT, **settings) as run:
+        if contender == "ours":
+            wait_for("a crawl at full speed", lambda: len(site.visits) > 150)
+            with killed("lease-apiserver"):
+                wait_for("a ban", lambda: bans)
+    fetched = sum("Hello" in result.get("text", "") for result in run.results.values())
+    return {
+        ("pages fetched", "pages"): fetched,
+        ("pages lost", "pages"): len(good) - fetched,
+        ("captchas given to the spider as pages", "pages"): len(run.parsed) - fetched,
+        ("requests that the site refused", "requests"): sum(visit.was_refused for visit in site.visits),
+        ("requests to the site", "requests"): len(site.visits),
+        ("requests to the broken proxy", "requests"): site.proxy_errors,
+        ("duration", "s"): seconds(run),
+    }
+
+
+BENCHMARKS = {
+    "broad-crawl": (broad_crawl, ["6 fixed proxies"]),
+    "hostile-site": (hostile_site, ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]),
+}
+GOALS = {
+    "1,000 sites on 6 slots": ("<= 1.50", lambda ours, peer: ours <= 1.5 * peer),
+    "pages lost": ("none", lambda ours, peer: ours == 0),
+}
+
+
+def main(benchmark, rounds=3):
+    measure, peers = BENCHMARKS[benchmark]
+    results = {contender: [] for contender in ["ours", *peers]}
+    with Web() as web, pools(web):
+        for contender in list(results) * int(rounds):
+            with tempfile.TemporaryDirectory() as folder:
+                results[contender].append(measure(web, Path(folder), contender))
+            print(contender, *(f"{value:.0f}" for value in results[contender][-1].values()), file=sys.stderr)
+    rows = []
+    for peer_name in peers:
+        for name, unit in results["ours"][0]:
+            ours, peer = (median(result[name, unit] for result in results[who]) for who in ("ours", peer_name))
+            goal, is_met = GOALS.get(name, (None, lambda *_: None))
+            row = {"name": name, "unit": unit, "ours": ours, "peer": peer, "peerName": peer_name}
+            rows.append(row | {"ratio": ours / peer if peer else None, "goal": goal, "met": is_met(ours, peer)})
+            print(f"{name:40} {ours:8.1f} {peer:8.1f} {unit:9} {goal or '':8} {peer_name}")
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    (RESULTS / f"{benchmark}.json").write_text(json.dumps(rows, indent=2))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
