@@ -8,11 +8,9 @@ for package; do
 done
 [ "${#missing[@]}" -gt 0 ] || exit 0
 
-if ! command -v apt-get >/dev/null; then
-    echo "error: this needs Debian or Ubuntu, with these packages: ${missing[*]}" >&2
-    exit 1
-fi
-as_root() { if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo "$@"; fi; }
+echo "These Debian packages are missing: ${missing[*]}" >&2
+command -v apt-get >/dev/null
+as_root() { if [ "$(id -u)" -eq 0 ]; then "$@"; else "${SUDO:-sudo}" "$@"; fi; }
 as_root apt-get update -q
 # Without the run level, the packages start their servers.
 as_root env DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 apt-get install -q -y --no-install-recommends "${missing[@]}"
