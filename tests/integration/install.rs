@@ -87,7 +87,7 @@ fn programs() -> &'static Path {
 fn run(cluster: &Cluster, script: &str) -> String {
     let path = |name: &str| cluster.dir().join(name).to_str().unwrap().to_owned();
     let mut script = script.replace("NAMESPACE", "crawlers");
-    for name in ["my-values.yaml", "proxies.txt", "vendor.txt"] {
+    for name in ["my-values.yaml", "proxies.txt"] {
         script = script.replace(name, &path(name));
     }
     let kubectl = cluster.kubectl_path().unwrap().parent().unwrap();
@@ -199,13 +199,13 @@ fn the_commands_for_lists_of_vendors_work(cluster: &Cluster) {
     let mut blocks = code_blocks("docs/vendors.md").into_iter();
     let (_, list) = blocks.find(|(language, _)| language.is_empty()).unwrap();
     std::fs::write(cluster.dir().join("proxies.txt"), list).unwrap();
-    let line = "203.0.113.9:3128:me:secret\n";
-    std::fs::write(cluster.dir().join("vendor.txt"), line).unwrap();
     for script in Commands::of(&["docs/vendors.md"]).take_all() {
         run(cluster, &script);
     }
-    let list = std::fs::read_to_string(cluster.dir().join("proxies.txt")).unwrap();
-    assert_eq!(list, "http://me:secret@203.0.113.9:3128\n");
+    let get = "kubectl get secret vendor -n NAMESPACE -o jsonpath='{.data}'";
+    let keys = run(cluster, get);
+    assert!(keys.contains("\"list-url\""), "{keys}");
+    assert!(!keys.contains("\"proxies\""), "{keys}");
 }
 
 /// Clients that create, list and delete leases all the time.
