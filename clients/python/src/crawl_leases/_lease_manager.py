@@ -28,6 +28,8 @@ WANTED_IDLE_SECONDS = 1.0
 #: After an error, the next request waits at most so many seconds for a new password or another exit.
 ERROR_PAUSE_SECONDS = 2.0
 TICK_SECONDS = 0.25
+#: For so many seconds, a pool that had no free slot is assumed to have none but those of this crawler.
+FULL_SECONDS = 5.0
 #: Seconds between two messages about waiting requests.
 LOG_SECONDS = 30.0
 
@@ -44,6 +46,8 @@ class LeaseManager:
         self._sets: dict[Wanted, LeaseSet] = {}
         #: Releases and reports that the server has not confirmed yet.
         self._unsent: set[asyncio.Task[Any]] = set()
+        #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
+        self._full: dict[str | None, tuple[float, int]] = {}
         self._released = asyncio.Event()
         self._ticker: asyncio.Task[Any] | None = None
         self._update: asyncio.Handle | None = None
@@ -102,10 +106,28 @@ class LeaseManager:
             self._unsent.discard(task)
             self._released.set()
             self._released.clear()
+            self.update_soon()
 
         if task is not None:
             self._unsent.add(task)
             task.add_done_callback(confirm)
+
+    def may_create(self, leases: LeaseSet) -> bool:
+        """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
+        now, pool = monotonic(), leases.wanted.pool
+        if leases.members or now > leases.last_progress + FULL_SECONDS:
+            return True
+        others = [other for other in self._sets.values() if other.wanted.pool == pool]
+        until, slots = self._full.get(pool, (0.0, 1))
+        if now > until:
+            if not any(other.size and not other.members and other.needs_slot for other in others):
+                return True
+            until = now + FULL_SECONDS
+        slots = max(slots, sum(len(other.ready) for other in others))
+        self._full[pool] = until, slots
+        # A lease that waits for the end of a cooldown takes no slot.
+        taken = sum(other.size if other.denial is None else len(other.ready) for other in others)
+        return taken + len(self._unsent) < slots
 
     def has_other_proxy(self, leases: LeaseSet) -> bool:
         """Whether another site has a proxy that this one has not, or is about to get or to release one."""

@@ -104,6 +104,7 @@ class Owner(Protocol):
 
     def update_soon(self) -> None: ...
     def track(self, task: asyncio.Task[Any] | None) -> None: ...
+    def may_create(self, leases: "LeaseSet") -> bool: ...
     def has_other_proxy(self, leases: "LeaseSet") -> bool: ...
     async def wait_for_release(self, seconds: float) -> None: ...
 
@@ -139,6 +140,11 @@ class LeaseSet:
         return not (self.members or self.waiters or self._growing)
 
     @property
+    def size(self) -> int:
+        """With the lease that is being created."""
+        return len(self.members) + (self._growing is not None)
+
+    @property
     def is_blocked(self) -> bool:
         """Whether a request cannot continue with the present leases, however long it waits for its turn."""
         return bool(self.waiters) and (not self.ready or bool(self._retries_without_exit()))
@@ -148,7 +154,7 @@ class LeaseSet:
         """Whether the release of another lease may help."""
         causes = self._causes()
         may_be_full = self._is_pending() and (not causes or bool(causes & CAPACITY))
-        return bool(self.waiters) and (may_be_full or exceeds_quota(self.denial))
+        return bool(self.waiters) and (may_be_full or self.size == 0 or exceeds_quota(self.denial))
 
     def update(self) -> None:
         """Gives free places to requests, and leases another proxy if some are left."""
@@ -168,7 +174,7 @@ class LeaseSet:
         is_short = self.waiters or any(member.requests > 1 for member in self.members)
         if (is_short and len(self.members) < self._max_leases) or any(map(self._may_grow_for, retries)):
             self._last_demand = now
-            if self._growing is None:
+            if self._growing is None and self._owner.may_create(self):
                 holding = Holding(self._owner.api, self.wanted, self._owner.update_soon, OUTAGE_SECONDS)
                 self._growing = holding, _background.keep_running(self._add_member(holding))
         elif now > self._last_demand + PAUSE_SECONDS:
