@@ -21,6 +21,8 @@ use crate::allocator::model::request::LeaseRequest;
 pub(crate) enum Shortage {
     /// The proxy cannot serve the lease, whatever other leases do.
     Unusable,
+    /// The spec of the proxy does not fit the lease. Further members of its pool would have the same.
+    Mismatch,
     /// The site refuses exits. It would probably refuse more proxies, too.
     Cooldown,
     /// Other leases use the proxy.
@@ -57,14 +59,14 @@ macro_rules! reasons {
 reasons! {
     SessionExitGone: denial::SESSION_EXIT_GONE, Unusable, "the exit of the session does not exist any more";
     OtherExit: denial::OTHER_EXIT, Unusable, "not the exit of the session, which sessionPolicy Required wants";
-    RotatingExit: denial::ROTATING_EXIT, Unusable, "another exit for each connection, so no session can keep it";
+    RotatingExit: denial::ROTATING_EXIT, Mismatch, "another exit for each connection, so no session can keep it";
     Draining: denial::DRAINING, Unusable, "being drained or deleted";
     Cordoned: denial::CORDONED, Unusable, "cordoned";
-    Unleasable: denial::UNLEASABLE, Unusable, "maxLeases is 0";
+    Unleasable: denial::UNLEASABLE, Unusable, "maxLeases is 0, or the Proxy cannot be read";
     Unhealthy: denial::UNHEALTHY, Unusable, "the last probes failed, or none has succeeded yet";
     CredentialsUnavailable: denial::CREDENTIALS_UNAVAILABLE, Unusable, "the Secret with the credentials cannot be used";
-    SchemeMismatch: denial::SCHEME_MISMATCH, Unusable, "none of the requested schemes";
-    TargetNotAllowed: denial::TARGET_NOT_ALLOWED, Unusable, "not allowed for this target";
+    SchemeMismatch: denial::SCHEME_MISMATCH, Mismatch, "none of the requested schemes";
+    TargetNotAllowed: denial::TARGET_NOT_ALLOWED, Mismatch, "not allowed for this target";
     InCooldown: denial::IN_COOLDOWN, Cooldown, "the exit IP rests for this target, because of a ban or by request";
     AtCapacity: denial::AT_CAPACITY, InUse, "every slot is taken";
     ReservedForWaiters: denial::RESERVED_FOR_WAITERS, InUse, "the free slots are reserved for leases that wait";

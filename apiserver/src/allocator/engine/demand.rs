@@ -77,8 +77,8 @@ impl Sites {
     }
 }
 
-/// Waiting and denied leases count alike. Those that accept only the exit of their session do not count, because more
-/// proxies would not help them.
+/// Waiting and denied leases count alike. Those that accept only the exit of their session, or that do not fit the
+/// proxies of the pool, do not count: more proxies would not help them.
 pub(crate) fn of_pool(
     state: &mut impl LockedState,
     pool: &PoolKey,
@@ -100,14 +100,16 @@ pub(crate) fn of_pool(
     let mut verdicts = HashMap::new();
     for (request, leases) in &waiting {
         let key = recent_denials::key(request);
-        if *verdicts
+        match verdicts
             .entry(key)
-            .or_insert_with(|| waits_for_cooldown(state, request))
+            .or_insert_with(|| shortage_of_waiter(state, request))
         {
-            in_cooldown.push((request, *leases));
-        } else {
-            demand.waiting += leases;
-            sites.add(request, None, *leases);
+            Shortage::Mismatch => {},
+            Shortage::Cooldown => in_cooldown.push((request, *leases)),
+            Shortage::Unusable | Shortage::InUse => {
+                demand.waiting += leases;
+                sites.add(request, None, *leases);
+            },
         }
     }
     for chunk in denied.chunks(PROXIES_PER_LOCK) {
@@ -116,11 +118,13 @@ pub(crate) fn of_pool(
             .filter(|lease| !state.needs_own_exit(&lease.request))
         {
             *demand.denial_reasons.entry(name(lease.reason)).or_default() += 1;
-            if lease.reason.map(Reason::shortage) == Some(Shortage::Cooldown) {
-                in_cooldown.push((&lease.request, 1));
-            } else {
-                demand.denied += 1;
-                sites.add(&lease.request, None, 1);
+            match lease.reason.map_or(Shortage::Unusable, Reason::shortage) {
+                Shortage::Mismatch => {},
+                Shortage::Cooldown => in_cooldown.push((&lease.request, 1)),
+                Shortage::Unusable | Shortage::InUse => {
+                    demand.denied += 1;
+                    sites.add(&lease.request, None, 1);
+                },
             }
         }
         state.pause();
@@ -172,19 +176,23 @@ fn count_active(
     }
 }
 
-/// Whether [`main_reason`] would be a cooldown if the lease were denied now.
-fn waits_for_cooldown(state: &mut impl LockedState, request: &LeaseRequest) -> bool {
-    let mut has_cooldown = false;
-    let none_in_use = explain::visit_candidates(state, request, |_, _, _, verdict| {
-        match verdict.map_err(Reason::shortage) {
-            Ok(()) | Err(Shortage::InUse) => return Err(()),
-            Err(Shortage::Cooldown) => has_cooldown = true,
-            Err(Shortage::Unusable) => {},
+/// What [`main_reason`] would mean if the lease were denied now.
+fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> Shortage {
+    let mut shortage = Shortage::Unusable;
+    let visited = explain::visit_candidates(state, request, |_, _, _, verdict| {
+        shortage = shortage.max(verdict.err().map_or(Shortage::InUse, Reason::shortage));
+        if shortage == Shortage::InUse {
+            Err(())
+        } else {
+            Ok(())
         }
-        Ok(())
     });
     state.pause();
-    none_in_use.is_ok() && has_cooldown
+    if visited.is_ok() {
+        shortage
+    } else {
+        Shortage::InUse
+    }
 }
 
 /// The proxies in cooldown for a site, and enough others for its leases: the most that a site needs. 0 if no proxy is in

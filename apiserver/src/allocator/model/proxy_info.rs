@@ -119,9 +119,10 @@ impl ProxyInfo {
     }
 
     /// Entries of the target lists that name no host, and so match nothing.
-    pub(crate) fn invalid_targets(&self) -> Vec<&String> {
+    pub(crate) fn invalid_targets(&self) -> Vec<&str> {
         let entries = self.allowed_targets.iter().chain(&self.denied_targets);
         entries
+            .map(String::as_str)
             .filter(|entry| target::host(entry).is_err())
             .collect()
     }

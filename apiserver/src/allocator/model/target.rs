@@ -40,7 +40,7 @@ pub(crate) fn host(text: &str) -> Result<String, Error> {
         return Ok(text.to_owned());
     }
     if let Ok(ip) = text.parse::<Ipv6Addr>() {
-        return Ok(ip.to_string());
+        return Ok(ip.to_canonical().to_string());
     }
     let url = match text.split_once('/') {
         Some((scheme, rest)) if scheme.ends_with(':') && rest.starts_with('/') => Url::parse(text),
@@ -59,7 +59,7 @@ pub(crate) fn host(text: &str) -> Result<String, Error> {
     match url.host() {
         None => Err(Error::NoHost),
         Some(Host::Ipv4(ip)) => Ok(ip.to_string()),
-        Some(Host::Ipv6(ip)) => Ok(ip.to_string()),
+        Some(Host::Ipv6(ip)) => Ok(ip.to_canonical().to_string()),
         Some(Host::Domain(domain)) => {
             let domain = domain.strip_suffix('.').unwrap_or(domain);
             let parent = domain

@@ -332,6 +332,8 @@ impl Run {
             };
             let expected = if has(Shortage::Cooldown) && !has(Shortage::InUse) {
                 (0, 1)
+            } else if has(Shortage::Mismatch) && !has(Shortage::InUse) {
+                (0, 0)
             } else {
                 (1, 0)
             };

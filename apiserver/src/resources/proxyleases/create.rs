@@ -277,6 +277,15 @@ impl LeaseStrategy {
                 "this proxy must not be used for {denied} (deniedTargets): name the host that you crawl in spec.target"
             ));
         }
+        let invalid = proxy.invalid_targets();
+        if !invalid.is_empty() {
+            let invalid = runtime_kit::shortened(&invalid.join("; "), MAX_HOSTS_LENGTH);
+            ctx.warn(format!(
+                "entries of allowedTargets or deniedTargets of the proxy {} match nothing: {invalid}. Write one host name \
+                 or IP address in each",
+                proxy.name
+            ));
+        }
         if host.is_none() && self.allocator.has_cooldown(proxy, &constraints.namespace) {
             ctx.warn("this exit is in cooldown for some sites: name yours in spec.target to get an exit that it accepts");
         }

@@ -321,3 +321,11 @@ async fn a_review_shows_no_proxy_as_free_if_a_quota_refuses_the_create() {
             .ends_with(reason["message"].as_str().unwrap())
     );
 }
+
+#[tokio::test]
+async fn leases_that_fit_no_proxy_of_the_pool_are_no_demand() {
+    let spec = json!({"target": "shop.example", "schemes": ["socks5"]});
+    let demand = demand_of_ten(1, 5, 0, spec).await;
+    assert_eq!(demand["waiting"], 0);
+    assert_eq!(demand["largestTargetWanted"], 0);
+}

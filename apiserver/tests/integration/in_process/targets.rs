@@ -165,3 +165,17 @@ async fn targets_are_read_as_people_type_them() {
         assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     }
 }
+
+#[tokio::test]
+async fn a_create_warns_of_entries_that_match_nothing() {
+    let server = Server::start().await;
+    server.proxy_with_lists("a", &[], &["a.example,b.example", "192.0.2.9"]);
+    assert!(!server.grants("::ffff:192.0.2.9").await);
+    let warnings = server
+        .warnings_of_create(&json!({"target": "a.example"}))
+        .await;
+    assert!(
+        warnings.contains("match nothing: a.example,b.example"),
+        "{warnings}"
+    );
+}

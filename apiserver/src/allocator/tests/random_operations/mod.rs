@@ -206,6 +206,7 @@ impl Driver {
                 .iter()
                 .filter(|lease| lease.constraints.candidates == candidates);
             let waiting = waiting.filter(|lease| !self.model.needs_own_exit(&lease.constraints));
+            let waiting = waiting.filter(|lease| !self.model.is_mismatch(&lease.constraints));
             assert_eq!(demand.waiting + demand.denied_in_cooldown, waiting.count());
         }
     }

@@ -91,13 +91,19 @@ impl Model {
     fn may_take(&self, lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
         proxy.accepting.is_ok()
             && self.leases_on(proxy) < proxy.max_leases
-            && lease.schemes.contains(proxy.scheme())
-            && proxy.allows_target(lease.target.as_deref())
+            && fits(lease, proxy)
             && !self.rests(proxy, lease)
             && self.has_target_capacity(proxy, lease)
             && self.session_accepts(proxy, lease)
             && self.leaves_enough_to_others(proxy, &lease.namespace)
             && self.leaves_enough_exits(proxy, lease)
+    }
+
+    /// Whether some candidates are leasable, and the lease fits none of them.
+    pub(super) fn is_mismatch(&self, lease: &LeaseConstraints) -> bool {
+        let mut leasable = self.candidates(lease);
+        leasable.retain(|proxy| proxy.accepting.is_ok());
+        !leasable.is_empty() && !leasable.iter().any(|proxy| fits(lease, proxy))
     }
 
     fn leases_on(&self, proxy: &ProxyInfo) -> usize {
@@ -196,6 +202,10 @@ impl Model {
             .filter(|other| other.constraints.target == lease.target && own == exit_of(other))
             .collect()
     }
+}
+
+fn fits(lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
+    lease.schemes.contains(proxy.scheme()) && proxy.allows_target(lease.target.as_deref())
 }
 
 fn is_for(cooldown: &Cooldown, target: Option<&Arc<str>>) -> bool {
