@@ -71,6 +71,12 @@ fn describe_request_error(error: &kube::Error) -> String {
     if let kube::Error::Api(status) = error {
         return describe_status(status);
     }
+    if let kube::Error::SerdeError(error) = error {
+        return format!(
+            "error: the server has carried out the request, but its response cannot be read: {error}. Correct the object \
+             with kubectl edit"
+        );
+    }
     format!("Unable to connect to the server: {}", chain(error))
 }
 

@@ -18,4 +18,5 @@ mod session;
 mod table;
 mod terminal;
 mod top;
+mod warnings;
 mod why;

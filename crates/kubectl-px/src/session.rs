@@ -19,6 +19,7 @@ use serde_json::json;
 use crate::duration::parse_timeout;
 use crate::error::{Error, is_object_missing};
 use crate::listing::Listing;
+use crate::warnings;
 
 /// Heading of the flags that `--help` leaves out, as kubectl does: there are too many.
 pub(crate) const GLOBAL_FLAGS: &str = "Global flags";
@@ -250,7 +251,7 @@ impl KubeFlags {
             server: host_and_port(&config.cluster_url),
             request_timeout: (self.request_timeout > 0)
                 .then(|| Duration::from_secs(self.request_timeout.into())),
-            client: Client::try_from(config)
+            client: warnings::client(config)
                 .map(managed_fields::ignore_unreadable)
                 .map_err(ConfigError::BuildClient)?,
         })

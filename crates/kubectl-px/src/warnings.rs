@@ -1,0 +1,38 @@
+//! Prints the `Warning` headers of the server, as kubectl does.
+
+use http::Response;
+use http::header::WARNING;
+use kube::client::ClientBuilder;
+use kube::{Client, Config};
+use tower::util::MapResponseLayer;
+
+use crate::terminal::print_warning;
+
+pub(crate) fn client(config: Config) -> Result<Client, kube::Error> {
+    let layer = MapResponseLayer::new(print_warnings);
+    Ok(ClientBuilder::try_from(config)?.with_layer(&layer).build())
+}
+
+fn print_warnings<B>(response: Response<B>) -> Response<B> {
+    let headers = response.headers().get_all(WARNING).iter();
+    for text in headers.filter_map(|header| text_of(header.as_bytes())) {
+        print_warning(&text);
+    }
+    response
+}
+
+/// Kubernetes sends `299 - "text"`, and escapes only quotes and backslashes, so the text is also a JSON string.
+fn text_of(header: &[u8]) -> Option<String> {
+    serde_json::from_slice(header.strip_prefix(b"299 - ")?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_warnings_of_kubernetes_are_shown() {
+        assert_eq!(text_of(br#"299 - "a \"b\" \\""#).unwrap(), r#"a "b" \"#);
+        assert_eq!(text_of(br#"110 cache "Response is Stale""#), None);
+    }
+}
