@@ -26,8 +26,8 @@ install_programs() {
 check_image() {
     local host='[a-zA-Z0-9][a-zA-Z0-9.-]*(:[0-9]+)?/' part='[a-z0-9]+((\.|__?|-+)[a-z0-9]+)*'
     local pattern="^($host)?$part(/$part)*:[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}\$"
-    [[ $2 =~ $pattern ]] || fail "$1: \"$2\" is not the name of an image. Write it in lower case, with a tag and" \
-        "without https://, like registry.example.com/team/proxy-operator:$version"
+    [[ $2 =~ $pattern ]] || fail "$1: \"$2\" cannot be used as the name of the image. Write it in lower case, with a tag," \
+        "and without https:// or a digest, like registry.example.com/team/proxy-operator:$version"
 }
 
 # copy_libraries ROOT: adds the shared libraries that the programs in ROOT/usr/local/bin need.

@@ -23,6 +23,9 @@ app.kubernetes.io/part-of: proxy-operator
 {{- end }}
 
 {{- define "proxy-operator.image" -}}
+{{- if regexMatch ":[^/@]*$" .Values.image.repository }}
+{{- fail "image.repository: it has a tag; move that to image.tag" }}
+{{- end -}}
 image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end }}
