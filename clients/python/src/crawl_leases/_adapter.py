@@ -8,14 +8,14 @@ import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar
 from urllib.parse import urlsplit
 
 from . import _background
-from ._classifier import Outcome, Result, StatusCodes
+from ._classifier import REFUSALS, Outcome, Result, StatusCodes
 from ._crawl import Crawl, Page, at_least, wanted_for
 from ._exit import hide_password
 from ._holding import MIN_REPLACE_SECONDS
@@ -69,8 +69,8 @@ class Library(ABC, Generic[Request, Response, Transport]):
     async def send(self, transport: Transport, request: Request) -> Response: ...
 
     @abstractmethod
-    def head(self, response: Response) -> tuple[int, str | None]:
-        """Returns the status code and the header Retry-After."""
+    def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
+        """Returns the status code and the headers, whose names ignore case."""
 
     @abstractmethod
     async def discard(self, response: Response) -> None: ...
@@ -78,6 +78,10 @@ class Library(ABC, Generic[Request, Response, Transport]):
     @abstractmethod
     def was_not_sent(self, error: Exception) -> bool:
         """Whether the site cannot have got the request."""
+
+    def was_redirected(self, response: Response, url: str) -> bool:
+        """Whether `send` has followed a redirect from this URL."""
+        return False
 
     def is_streaming(self, response: Response) -> bool:
         """Whether to close the transport would cut the body off."""
@@ -127,7 +131,14 @@ class Adapter(Generic[Request, Response, Transport]):
         self._routes: OrderedDict[str, Route[Response, Transport]] = OrderedDict()
 
     async def fetch(
-        self, request: Request, method: str, url: str, *, can_resend: bool = True, is_stream: bool = False
+        self,
+        request: Request,
+        method: str,
+        url: str,
+        *,
+        can_resend: bool = True,
+        is_stream: bool = False,
+        on_give_up: Callable[[], None] = lambda: None,
     ) -> Response:
         """`can_resend`: the body of the request is in memory. `is_stream`: no rule can read that of the response."""
         crawl = self._crawl()
@@ -139,12 +150,9 @@ class Adapter(Generic[Request, Response, Transport]):
                 response, outcome = await self._send(use, request, url, has_body=not is_stream)
                 if can_resend and not is_stream:
                     page.remember(method, outcome, lambda: request)
-                was_not_sent = outcome.status == 407 or (
-                    isinstance(response, Exception) and self._library.was_not_sent(response)
-                )
-                is_safe = outcome.result != Result.ERROR or method in IDEMPOTENT or was_not_sent
+                is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
                 may_retry = page.retries < self._retries and is_safe and can_resend
-                evidence, control_request = page.observe(use, outcome, may_retry=may_retry)
+                evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry)
                 control = None
                 if control_request is not None:
                     control_response, control = await self._send(use, control_request, url)
@@ -155,13 +163,15 @@ class Adapter(Generic[Request, Response, Transport]):
                 raise
             if page.decide(use, evidence, control):
                 await self._discard(response)
-            elif isinstance(response, Exception):
+                continue
+            if outcome.result != Result.OK:
+                on_give_up()
+            if isinstance(response, Exception):
                 raise response
-            elif outcome.result != Result.OK and outcome.looks_like_success:
+            if outcome.result != Result.OK and outcome.looks_like_success:
                 await self._discard(response)
                 raise PageRefused(page.url, outcome.status or 0)
-            else:
-                return response
+            return response
 
     async def close(self) -> None:
         """Releases all leases. The next request starts anew."""
@@ -173,6 +183,12 @@ class Adapter(Generic[Request, Response, Transport]):
             releasing.result()
         elif releasing:
             await asyncio.shield(asyncio.wrap_future(releasing))
+
+    def _was_not_processed(self, url: str, response: Response | Exception, outcome: Outcome) -> bool:
+        if isinstance(response, Exception):
+            return self._library.was_not_sent(response)
+        was_refused = outcome.result in REFUSALS or outcome.status == 407
+        return was_refused and not self._library.was_redirected(response, url)
 
     def _crawl(self) -> Crawl[Request]:
         with self._lock:
@@ -217,7 +233,8 @@ class Adapter(Generic[Request, Response, Transport]):
             ruling = self._rule(response) if self._rule and has_body else None
             if inspect.isawaitable(ruling) and not self._library.blocks:
                 ruling = await ruling
-            return response, self._codes.read(url, *self._library.head(response), ruling)
+            status, headers = self._library.head(response)
+            return response, self._codes.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
         except BaseException:
             await self._discard(response)
             raise

@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
+from urllib.parse import urljoin, urlsplit
 
 from .errors import ConfigurationError
 
 MAX_RETRY_AFTER = 86_400
+REDIRECTS = (301, 302, 303, 307, 308)
 
 
 class Result(StrEnum):
@@ -42,6 +44,8 @@ class Outcome:
     #: None if no response came.
     status: int | None = None
     retry_after: int | None = None
+    #: The host and path that a redirect leads to.
+    redirect: str | None = None
 
     @property
     def is_proxy_failure(self) -> bool:
@@ -58,7 +62,9 @@ class StatusCodes:
     banned: Collection[int]
     rate_limited: Collection[int]
 
-    def read(self, url: str, status: int, retry_after: str | None, ruling: object = None) -> Outcome:
+    def read(
+        self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
+    ) -> Outcome:
         """`ruling` is what the user's rule has returned."""
         if ruling and ruling not in list(Result):
             raise ConfigurationError(
@@ -77,7 +83,8 @@ class StatusCodes:
             result = Result.ERROR
         else:
             result = Result.OK
-        return Outcome(result, status, retry_after_seconds(retry_after))
+        redirect = host_and_path(url, location) if location and status in REDIRECTS else None
+        return Outcome(result, status, retry_after_seconds(retry_after), redirect)
 
 
 @dataclass(frozen=True)
@@ -97,15 +104,22 @@ class Evidence:
     exit_was_refused: bool = False
     #: False if the next request may come from another address, as with a gateway.
     has_fixed_address: bool = True
+    #: Whether the response looks OK, but redirects to a page that was refused before. That may be the ban page.
+    redirects_to_refusal: bool = False
 
 
 def needs_control(evidence: Evidence) -> bool:
     """A single 403 needs none: the retry usually decides."""
     result = evidence.outcome.result
     if result not in REFUSALS or evidence.is_robots_txt:
-        return False
+        return evidence.redirects_to_refusal and not evidence.is_robots_txt
     is_new_limit = result == Result.RATE_LIMITED and not evidence.page_was_refused
     return is_new_limit or evidence.exit_was_refused or evidence.is_last_attempt or _is_forbidden_again(evidence)
+
+
+def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
+    """Whether a page that worked before leads to the same refused page."""
+    return evidence.redirects_to_refusal and control is not None and control.redirect == evidence.outcome.redirect
 
 
 def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
@@ -139,6 +153,15 @@ def _is_forbidden_again(evidence: Evidence) -> bool:
     """Rate limits, captchas and the exits of a gateway come and go, so two of their refusals prove nothing."""
     is_forbidden = evidence.outcome.result == Result.BANNED and not evidence.outcome.looks_like_success
     return is_forbidden and evidence.page_was_refused and evidence.has_fixed_address
+
+
+def host_and_path(url: str, location: str = "") -> str | None:
+    """Names a ban page. Its query often has the page that was asked for."""
+    try:
+        parts = urlsplit(urljoin(url, location))
+    except ValueError:
+        return None
+    return f"{parts.hostname}{parts.path or '/'}"
 
 
 def retry_after_seconds(retry_after: float | str | None, now: datetime | None = None) -> int | None:

@@ -8,14 +8,25 @@ import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from os.path import commonprefix
 from time import monotonic
 from typing import Generic, TypeVar
 from urllib.parse import urlsplit
 
 from . import _background
-from ._classifier import REFUSALS, Evidence, Outcome, Result, Verdict, classify, classify_in_hindsight, needs_control
+from ._classifier import (
+    REFUSALS,
+    Evidence,
+    Outcome,
+    Result,
+    Verdict,
+    classify,
+    classify_in_hindsight,
+    host_and_path,
+    is_ban_by_redirect,
+    needs_control,
+)
 from ._holding import MAX_ERRORS
 from ._lease_manager import LeaseManager
 from ._lease_set import HANDOVER_SECONDS, Tried, Use
@@ -28,6 +39,9 @@ R = TypeVar("R")
 
 #: So many pages that worked are remembered for each of so many hosts.
 GOOD_PAGES, HOSTS = 16, 1000
+#: So many refused pages are remembered, in case a redirect leads to one.
+REFUSED_PAGES = 10_000
+SAFE_METHODS = ("GET", "HEAD")
 #: A page waits for a `Retry-After` of up to so many seconds before it tries the same exit again.
 MAX_PAGE_PAUSE = 60
 
@@ -56,6 +70,21 @@ class Crawl(Generic[R]):
         self.on_verdict = on_verdict
         self._lock = threading.Lock()
         self._good: OrderedDict[object, deque[GoodPage[R]]] = OrderedDict()
+        self._refused: OrderedDict[str, None] = OrderedDict()
+
+    def remember_result(self, url: str, result: Result) -> None:
+        if result == Result.ERROR or (name := host_and_path(url)) is None:
+            return
+        with self._lock:
+            self._refused.pop(name, None)
+            if result in REFUSALS:
+                self._refused[name] = None
+            if len(self._refused) > REFUSED_PAGES:
+                self._refused.popitem(last=False)
+
+    def redirects_to_refusal(self, outcome: Outcome) -> bool:
+        with self._lock:
+            return outcome.result == Result.OK and outcome.redirect in self._refused
 
     def remember(self, host: object, page: GoodPage[R]) -> None:
         with self._lock:
@@ -128,11 +157,12 @@ class Page(Generic[R]):
     def remember(self, method: str, outcome: Outcome, request: Callable[[], R]) -> None:
         """Keeps a request for control requests, if it has worked and is safe to repeat."""
         is_good = outcome.result == Result.OK and outcome.status == 200
-        if is_good and method in ("GET", "HEAD") and not self._is_robots_txt:
+        if is_good and method in SAFE_METHODS and not self._is_robots_txt:
             self._crawl.remember(self._host, GoodPage(self.url, request()))
 
-    def observe(self, use: Use, outcome: Outcome, *, may_retry: bool) -> tuple[Evidence, R | None]:
+    def observe(self, use: Use, method: str, outcome: Outcome, *, may_retry: bool) -> tuple[Evidence, R | None]:
         """Also returns the control request to send through the same lease, if one is needed and possible."""
+        self._crawl.remember_result(self.url, outcome.result)
         refused = {earlier.exit.name for earlier, seen in self._undecided if seen.outcome.result in REFUSALS}
         evidence = Evidence(
             outcome,
@@ -143,12 +173,21 @@ class Page(Generic[R]):
             is_same_exit=use.exit.name in refused,
             exit_was_refused=use.history.was_refused,
             has_fixed_address=use.exit.exit_ip is not None,
+            redirects_to_refusal=method in SAFE_METHODS and self._crawl.redirects_to_refusal(outcome),
         )
         self._control = self._crawl.most_similar(self._host, self.url) if needs_control(evidence) else None
         return evidence, self._control.request if self._control else None
 
     def decide(self, use: Use, evidence: Evidence, control: Outcome | None) -> bool:
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
+        if is_ban_by_redirect(evidence, control):
+            log.warning(
+                "the site bans with a redirect to %s. Requests that have followed it are not retried. "
+                'To lose none, let a rule return "Banned" for this Location',
+                evidence.outcome.redirect,
+            )
+            control = replace(evidence.outcome, result=Result.BANNED)
+            evidence = replace(evidence, outcome=control)
         outcome = evidence.outcome
         verdict, reason = classify(evidence, control.result if control else None)
         tries_again = verdict not in (Verdict.OK, Verdict.BAD_PAGE) and not evidence.is_last_attempt

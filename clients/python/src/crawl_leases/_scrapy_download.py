@@ -110,8 +110,10 @@ class Downloads:
                 with suppress(Exception):
                     readable = cast("Response", self._decompression.process_response(request, readable))
             ruling = self._rule(readable)
-        retry_after = response.headers.get("Retry-After") or b""
-        return self._codes.read(request.url, response.status, retry_after.decode("latin-1") or None, ruling)
+        retry_after, location = (
+            (response.headers.get(name) or b"").decode("latin-1") or None for name in ("Retry-After", "Location")
+        )
+        return self._codes.read(request.url, response.status, retry_after, ruling, location)
 
     def _add_login(self, request: Request) -> None:
         if (download := self.active.get(request)) is None:

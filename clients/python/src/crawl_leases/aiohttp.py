@@ -4,7 +4,7 @@ async with lease_session(LeaseMiddleware("eu")) as session, session.get("https:/
     page = await response.text()
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from copy import copy
 from typing import Any, Unpack
@@ -49,8 +49,8 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
             await response.read()
         return response
 
-    def head(self, response: ClientResponse) -> tuple[int, str | None]:
-        return response.status, response.headers.get("Retry-After")
+    def head(self, response: ClientResponse) -> tuple[int, Mapping[str, str]]:
+        return response.status, response.headers
 
     async def discard(self, response: ClientResponse) -> None:
         response.close()

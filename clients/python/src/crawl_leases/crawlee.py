@@ -3,9 +3,10 @@
 crawler = lease_crawler(ParselCrawler, LeaseHttpClient("eu"))
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
+from operator import attrgetter
 from typing import Any, TypeVar, Unpack
 from urllib.parse import unquote, urlsplit
 
@@ -15,11 +16,12 @@ from crawlee.crawlers import AbstractHttpCrawler
 from crawlee.errors import ProxyError
 from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, ImpitHttpClient
 from crawlee.proxy_configuration import ProxyInfo
+from yarl import URL
 
-from ._adapter import Adapter, Library, Options
+from ._adapter import IDEMPOTENT, Adapter, Library, Options
 from ._exit import Secret
 from ._lease_set import Use
-from .errors import ConfigurationError, PageRefused
+from .errors import ConfigurationError
 
 C = TypeVar("C", bound=AbstractHttpCrawler[Any, Any, Any])
 
@@ -51,14 +53,19 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
     async def send(self, transport: _Transport, request: _Request) -> HttpResponse:
         return await request(*transport)
 
-    def head(self, response: HttpResponse) -> tuple[int, str | None]:
-        return response.status_code, response.headers.get("retry-after")
+    def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
+        return response.status_code, response.headers
 
     async def discard(self, response: HttpResponse) -> None:
         """It has been read, or `stream` closes it."""
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error.__cause__ or error, impit.ConnectError | impit.ProxyError)
+
+    def was_redirected(self, response: Any, url: str) -> bool:
+        # Only the inner response has a URL, and impit spells it in its own way.
+        parts = attrgetter("scheme", "host", "port", "path", "query")
+        return parts(URL(response._response.url)) != parts(URL(url))
 
 
 class LeaseHttpClient(HttpClient):
@@ -82,11 +89,13 @@ class LeaseHttpClient(HttpClient):
         async def send(client: HttpClient, proxy: ProxyInfo) -> HttpResponse:
             return (await client.crawl(request, proxy_info=proxy, **arguments)).http_response
 
-        try:
-            return HttpCrawlingResult(await self._adapter.fetch(send, request.method, request.url))
-        except PageRefused:
+        def end_retries() -> None:
             request.no_retry = True
-            raise
+
+        response = await self._adapter.fetch(send, request.method, request.url, on_give_up=end_retries)
+        if response.status_code >= 500 and request.method not in IDEMPOTENT:
+            end_retries()
+        return HttpCrawlingResult(response)
 
     async def send_request(self, url: str, **arguments: Any) -> HttpResponse:
         arguments = self._for_attempt(arguments)

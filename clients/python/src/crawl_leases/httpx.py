@@ -5,6 +5,7 @@ with httpx.Client(transport=LeaseTransport("eu")) as client:
 """
 
 import ssl
+from collections.abc import Mapping
 from datetime import timedelta
 from time import monotonic
 from typing import Any, TypeVar, Unpack
@@ -25,8 +26,8 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         self._arguments: dict[str, Any] = {"verify": httpx.create_ssl_context(verify), "http2": http2}
         self._reads_body = options.get("rule") is not None
 
-    def head(self, response: httpx.Response) -> tuple[int, str | None]:
-        return response.status_code, response.headers.get("Retry-After")
+    def head(self, response: httpx.Response) -> tuple[int, Mapping[str, str]]:
+        return response.status_code, response.headers
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)

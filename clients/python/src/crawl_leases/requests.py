@@ -4,6 +4,7 @@ with LeaseSession("eu") as session:
     response = session.get("https://shop.example.com/")
 """
 
+from collections.abc import Mapping
 from typing import Any, Unpack
 
 from requests import PreparedRequest, Response, Session, exceptions
@@ -38,8 +39,8 @@ class _Requests(Library[_Request, Response, _Transport]):
             _ = response.content  # A body that breaks off is retried, too.
         return response
 
-    def head(self, response: Response) -> tuple[int, str | None]:
-        return response.status_code, response.headers.get("Retry-After")
+    def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
+        return response.status_code, response.headers
 
     async def discard(self, response: Response) -> None:
         response.close()

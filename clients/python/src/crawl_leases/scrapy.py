@@ -134,7 +134,9 @@ class LeaseMiddleware:
         if outcome.result in REFUSALS:
             self._count(outcome.result)
         page.remember(request.method, outcome, lambda: _control_request(request))
-        evidence, control = page.observe(download.use, outcome, may_retry=self._may_retry(request, page, outcome))
+        evidence, control = page.observe(
+            download.use, request.method, outcome, may_retry=self._may_retry(request, page, outcome)
+        )
         if control is None:
             return self._decide(request, download, evidence, None) or response
 
@@ -157,7 +159,7 @@ class LeaseMiddleware:
         outcome = Outcome(Result.ERROR)
         is_network_error = isinstance(exception, self._network_errors) or is_navigation_error(exception)
         may_retry = is_network_error and self._may_retry(request, page, outcome)
-        evidence, _ = page.observe(download.use, outcome, may_retry=may_retry)
+        evidence, _ = page.observe(download.use, request.method, outcome, may_retry=may_retry)
         return self._decide(request, download, evidence, None)
 
     async def spider_closed(self) -> None:
@@ -254,6 +256,9 @@ class LeaseMiddleware:
                 self._downloads.contexts.close_page(download.browser, request)
             retry = self._reschedule(request, page)
             retry.meta.update({RETRIES: page.retries, PRIORITY: priority})
+            if evidence.redirects_to_refusal:
+                # The cache has stored the redirect, which looked OK.
+                retry.meta[REFRESH] = True
             # The exit gets more requests until the retry has decided. But a site that is down needs time.
             is_urgent = page.is_undecided and (outcome.result != Result.ERROR or page.retries == 1)
             retry.priority = priority + (1 if is_urgent else page.retries * self._retry_priority)

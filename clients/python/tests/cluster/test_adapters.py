@@ -10,8 +10,10 @@ import aiohttp
 import httpx
 import pytest
 import requests
+from crawlee import Request
 from crawlee.crawlers import BasicCrawler, HttpCrawler
 from crawlee.storage_clients import MemoryStorageClient
+from crawlee.storages import RequestQueue
 from crawling.run import pages
 from crawling.system import cooldowns, wait_for
 from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, SECRETS
@@ -58,9 +60,9 @@ def client(library, pool):
                 case "requests":
                     return session.request(method, url, data=body, verify=False).status_code
                 case "httpx":
-                    return session.request(method, url, content=body).status_code
+                    return session.request(method, url, content=body, follow_redirects=True).status_code
                 case "async httpx":
-                    return (await session.request(method, url, content=body)).status_code
+                    return (await session.request(method, url, content=body, follow_redirects=True)).status_code
                 case "aiohttp":
                     return (await session.request(method, url, data=body, ssl=False)).status
                 case "crawlee":
@@ -83,7 +85,7 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
     shop.break_first(502)
     shop.ban_first(1, CAPTCHA)
     with client(library, "six") as fetch:
-        assert fetch(f"{shop.https}/form", b"order") == 200
+        assert fetch(f"{shop.https}/form?item=a%20b c#top", b"order") == 200
         assert [visit.body for visit in shop.visits] == [b"order"] * 2
         assert [fetch(url) for url in pages(shop.http, 3)] == [200] * 3
         assert [fetch(url) for url in pages(shop.https, 3, "forbidden")] == [403] * 3
@@ -227,3 +229,19 @@ def test_a_crawler_of_crawlee_gets_all_pages(shop):
     assert sorted(handled) == urls
     assert cooldowns(shop) == set(shop.addresses()[:1])
     assert DIRECT not in shop.addresses()
+
+
+def test_crawlee_adds_no_retries(web, shop):
+    broken = web.site()
+    broken.proxy_error = lambda exit: 503
+    forms = [Request.from_url(f"{base}/crash/pay", method="POST", payload=base) for base in (shop.http, shop.https)]
+
+    async def main():
+        leases = LeaseHttpClient("six", retries=1, impit={"verify": False})
+        queue = await RequestQueue.open(alias="retries", storage_client=MemoryStorageClient())
+        options = {"storage_client": MemoryStorageClient(), "configure_logging": False, "request_manager": queue}
+        await lease_crawler(HttpCrawler, leases, **options).run([*forms, f"{shop.http}/crash", broken.https])
+
+    asyncio.run(main())
+    assert sorted(visit.body.decode() for visit in shop.visits) == ["", "", shop.http, shop.https]
+    assert broken.proxy_errors == 2

@@ -1,0 +1,69 @@
+"""Sites that ban with a redirect to their ban page."""
+
+import pytest
+from crawling.run import crawl, pages
+from crawling.system import cooldowns
+from test_adapters import client, each_library
+
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+
+
+def ban_by_redirect(shop, location):
+    """Bans the first exit after its first page."""
+
+    def policy(visit):
+        is_banned = len(shop.visits) > 1 and visit.address == shop.addresses()[0]
+        return (
+            (302, {"Location": location.format(visit.path)}, "")
+            if is_banned and visit.path.startswith("/page")
+            else None
+        )
+
+    shop.policy = policy
+
+
+@each_library
+def test_a_redirect_to_a_refused_page_is_reported(library, shop):
+    ban_by_redirect(shop, "/forbidden?from={}")
+    with client(library, "six") as fetch:
+        statuses = [fetch(url) for url in pages(shop.https, 10)]
+    assert statuses[2:] == [200] * 8
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+
+
+def test_scrapy_reports_a_redirect_to_a_captcha(shop, tmp_path):
+    ban_by_redirect(shop, "/captcha")
+    urls = pages(shop.http, 30)
+    run = crawl(tmp_path, urls, HTTPCACHE_ENABLED=True, CONCURRENT_REQUESTS=1, CRAWL_LEASES_MAX=6)
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+    assert len(run.parsed) >= 28 and "Location" in run.log
+
+
+def test_a_rule_for_the_location_loses_no_page(shop):
+    ban_by_redirect(shop, "/forbidden")
+
+    def rule(response):
+        return "Banned" if "/forbidden" in str(response.headers.get("Location")) else None
+
+    with LeaseSession("six", rule=rule) as session:
+        assert [session.get(url).status_code for url in pages(shop.http, 5)] == [200] * 5
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+
+
+@pytest.mark.parametrize(("start", "location", "status"), [("/page/3", "/forbidden", 403), ("/page", "/login", 200)])
+def test_redirects_for_everybody_cost_no_exit(start, location, status, shop):
+    with LeaseSession("six") as session:
+        assert session.get(f"{shop.http}/page/1").ok
+        shop.policy = lambda visit: (302, {"Location": location}, "") if visit.path.startswith(start) else None
+        assert [session.get(url).status_code for url in pages(shop.http, 4, "page/3")] == [status] * 4
+    assert cooldowns(shop) == set()
+
+
+@each_library
+def test_a_form_is_not_sent_again_if_the_page_after_it_is_refused(library, shop):
+    shop.policy = lambda visit: (303, {"Location": "/forbidden"}, "") if visit.body else None
+    with client(library, "six") as fetch:
+        assert fetch(f"{shop.https}/form", b"order") == 403
+    assert sum(visit.body == b"order" for visit in shop.visits) == 1
