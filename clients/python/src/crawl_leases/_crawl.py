@@ -119,6 +119,7 @@ class Page(Generic[R]):
         self._is_robots_txt = parts.path == "/robots.txt"
         self.retries = retries
         self._undecided: list[tuple[Use, Evidence]] = []
+        self._redirected_exits: set[str] = set()
         self._failed_at = self._not_before = 0.0
         self._control: GoodPage[R] | None = None
 
@@ -128,7 +129,7 @@ class Page(Generic[R]):
 
     def take(self, gives_up: Callable[[], bool]) -> "Future[Use | None]":
         """Waits for a lease, if possible with an exit that was not tried. The future may be cancelled at any time."""
-        exits = {use.exit.name for use, _ in self._undecided}
+        exits = {use.exit.name for use, _ in self._undecided} | self._redirected_exits
         with_error = {use.exit.name for use, seen in self._undecided if seen.outcome.result == Result.ERROR}
         tried = Tried(exits, with_error, self._failed_at, self._not_before) if exits else None
         taken: Future[Use | None] = Future()
@@ -153,6 +154,14 @@ class Page(Generic[R]):
     def abandon(self, use: Use) -> None:
         """The attempt says nothing about the exit."""
         _background.submit(self._crawl.leases.put_back(use))
+
+    def reopen(self, exit: str | None) -> None:
+        """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
+        log.info("retrying %s, because it was redirected to a page that is refused", self.url)
+        self._undecided = []
+        self._redirected_exits = {exit} if exit else set()
+        self._failed_at = monotonic()
+        self.retries += 1
 
     def remember(self, method: str, outcome: Outcome, request: Callable[[], R]) -> None:
         """Keeps a request for control requests, if it has worked and is safe to repeat."""
@@ -182,7 +191,7 @@ class Page(Generic[R]):
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
         if is_ban_by_redirect(evidence, control):
             log.warning(
-                "the site bans with a redirect to %s. Requests that have followed it are not retried. "
+                "the site bans with a redirect to %s. Requests that have followed it may be lost. "
                 'To lose none, let a rule return "Banned" for this Location',
                 evidence.outcome.redirect,
             )

@@ -39,6 +39,7 @@ from ._lease_manager import LeaseManager
 from ._lease_set import Use
 from ._scrapy_browser import is_navigation_error, without_actions
 from ._scrapy_download import EXIT_IP, REFRESH, Download, Downloads
+from ._scrapy_redirects import Redirects
 from ._wanted import session_name
 from .errors import ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
@@ -83,6 +84,7 @@ class LeaseMiddleware:
         self._client = Client()
         self._crawl: Crawl[Request] | None = None
         self._downloads = Downloads(crawler)
+        self._redirects = Redirects(crawler, self._reschedule)
         self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
         #: Whether the spider closes, and no request gets a lease any more.
         self._has_stopped = False
@@ -225,7 +227,12 @@ class LeaseMiddleware:
         """The response says nothing about the exit. A ban page from an earlier crawl is fetched again."""
         if "cached" not in response.flags or self._is_offline or request.meta.get(REFRESH):
             return response
-        if self._downloads.read(request, response).result == Result.OK:
+        outcome = self._downloads.read(request, response)
+        if outcome.result == Result.OK:
+            if outcome.redirect:
+                self._redirects.follow(request, page, None, may_retry=self._may_retry(request, page, outcome))
+            else:
+                self._redirects.end(request, outcome)
             return response
         request.meta[REFRESH] = True
         return self._reschedule(request, page)
@@ -264,6 +271,12 @@ class LeaseMiddleware:
             retry.priority = priority + (1 if is_urgent else page.retries * self._retry_priority)
             return retry
         request.meta.pop(REFRESH, None)
+        if outcome.result == Result.OK and outcome.redirect:
+            exit_works = control is not None and control.result == Result.OK and not control.redirect
+            may_retry = not evidence.is_last_attempt and not exit_works
+            self._redirects.follow(request, page, download.use.exit.name, may_retry=may_retry)
+        elif origin := self._redirects.end(request, outcome):
+            return origin
         if outcome.result == Result.OK:
             return None
         self._count("gave_up")

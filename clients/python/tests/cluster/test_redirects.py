@@ -38,7 +38,46 @@ def test_scrapy_reports_a_redirect_to_a_captcha(shop, tmp_path):
     urls = pages(shop.http, 30)
     run = crawl(tmp_path, urls, HTTPCACHE_ENABLED=True, CONCURRENT_REQUESTS=1, CRAWL_LEASES_MAX=6)
     assert cooldowns(shop) == set(shop.addresses()[:1])
-    assert len(run.parsed) >= 28 and "Location" in run.log
+    assert run.parsed == set(run.results) == set(urls)
+
+
+def test_scrapy_retries_through_another_exit_if_no_page_has_worked_yet(shop, tmp_path):
+    def policy(visit):
+        if visit.path == "/blocked":
+            return 302, {"Location": "/forbidden"}, ""
+        is_banned = visit.path == "/page/0" and visit.address == shop.addresses()[0]
+        return (302, {"Location": "/blocked"}, "") if is_banned else None
+
+    shop.policy = policy
+    urls = pages(shop.http, 1)
+    assert crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1).parsed == set(urls)
+
+
+def redirect(shop, locations):
+    shop.policy = lambda visit: (302, {"Location": locations[visit.path]}, "") if visit.path in locations else None
+
+
+def test_scrapy_replaces_cached_redirects_to_the_ban_page(shop, tmp_path):
+    moved = {"/old": "/page/0"}
+    redirect(shop, moved | dict.fromkeys(pages("", 4), "/forbidden"))
+    old, urls = f"{shop.http}/old", pages(shop.http, 4)
+    crawl(tmp_path, [old, *urls], HTTPCACHE_ENABLED=True, REDIRECT_ENABLED=False)
+    redirect(shop, moved)
+    # The duplicates filter drops three of the four redirects to the ban page.
+    for is_offline in (False, True):
+        run = crawl(tmp_path, [old, *urls[1:]], HTTPCACHE_ENABLED=True, HTTPCACHE_IGNORE_MISSING=is_offline)
+        assert run.parsed == set(run.results) == set(urls)
+    assert cooldowns(shop) == set()
+
+
+def test_scrapy_retries_a_redirect_for_everybody_once_and_a_form_never(shop, tmp_path):
+    refused = {"/private": {}, "/form": {"method": "POST"}, "/once": {"dont_retry": True}}
+    redirect(shop, {path: f"/forbidden{path}" for path in refused} | {"/a": "/login", "/b": "/login"})
+    run = crawl(tmp_path, [(shop.http + path, refused.get(path, {})) for path in [*refused, "/a", "/b"]])
+    paths = [visit.path for visit in shop.visits]
+    assert [paths.count(path) for path in [*refused, "/a", "/b"]] == [2, 1, 1, 1, 1]
+    assert set(run.results) - run.parsed == {f"{shop.http}/forbidden{path}" for path in refused}
+    assert cooldowns(shop) == set()
 
 
 def test_a_rule_for_the_location_loses_no_page(shop):

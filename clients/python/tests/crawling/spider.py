@@ -27,7 +27,7 @@ class ListSpider(scrapy.Spider):
 
     async def start(self):
         for url, meta in self.urls:
-            yield scrapy.Request(url, meta=meta, errback=self.failed)
+            yield scrapy.Request(url, method=meta.get("method", "GET"), meta=meta, errback=self.failed)
 
     async def parse(self, response):
         if page := response.meta.get("playwright_page"):

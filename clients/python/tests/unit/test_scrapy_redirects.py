@@ -1,0 +1,31 @@
+"""Redirects that the duplicates filter drops, in the orders that a crawl leaves to chance."""
+
+from unittest.mock import Mock
+
+import pytest
+from scrapy import Request, Spider, signals
+from scrapy.downloadermiddlewares.redirect import RedirectMiddleware
+from scrapy.http import Response
+from scrapy.utils.test import get_crawler
+
+from crawl_leases._classifier import Outcome
+from crawl_leases._scrapy_redirects import Redirects
+
+PAGE, TARGET = "https://shop.example.com/page#top", "https://shop.example.com/target"
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+@pytest.mark.parametrize(("outcome", "retried"), [(Outcome("Banned", 403), [PAGE]), (Outcome("OK", 200), [])])
+def test_a_dropped_redirect_is_retried_once_if_its_target_is_refused(is_known, outcome, retried):
+    crawler = get_crawler(Spider)
+    crawler.engine, crawler.spider = Mock(), Spider("shop")
+    redirects = Redirects(crawler, lambda request, page: request)
+    request, response = Request(PAGE), Response(PAGE, 302, headers={"Location": TARGET})
+    redirects.follow(request, Mock(), "exit", may_retry=True)
+    redirected = RedirectMiddleware.from_crawler(crawler).process_response(request, response)
+    if is_known:
+        redirects.end(Request(TARGET), outcome)
+    crawler.signals.send_catch_log(signals.request_dropped, request=redirected)
+    for _ in range(0 if is_known else 2):
+        redirects.end(Request(TARGET), outcome)
+    assert [call.args[0].url for call in crawler.engine.crawl.call_args_list] == retried
