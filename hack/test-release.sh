@@ -79,7 +79,11 @@ tar -xf target/dist/kubectl-px_*.tar.gz -C "$outside"
 lease_with "$outside/kubectl-px_${version}_linux_$arch"
 
 step "The plugins of cargo install take a lease"
-env --chdir="$outside" cargo install --quiet --locked --git "file://$PWD" kubectl-px \
+# A repository of its own, because this one may be shallow or have uncommitted changes.
+git init --quiet "$outside/repository"
+git --git-dir "$outside/repository/.git" add --all
+git -C "$outside/repository" -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message test
+env --chdir="$outside" cargo install --quiet --locked --git "file://$outside/repository" kubectl-px \
     --profile "$PROFILE" --root "$outside/cargo" --target-dir "$(realpath "$bin/..")"
 lease_with "$outside/cargo/bin"
 
