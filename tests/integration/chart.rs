@@ -190,7 +190,7 @@ fn wrong_values_are_refused_with_their_names() {
     for (value, named) in [
         ("operator.replica=2", "replica"),
         ("operator.replicas=0", "replicas"),
-        ("image.repository=example.com:5000/a:1", "image.tag"),
+        (r#"image.repository="example.com:5000/a:1""#, "image.tag"),
         ("hostNetwork=true", "leaseApiserver.hostNetwork"),
         ("securityContext.runAsUser=1", "podSecurityContext"),
         ("leaseApiserver.securePort=8081", "healthPort"),
