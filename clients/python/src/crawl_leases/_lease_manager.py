@@ -82,7 +82,9 @@ class LeaseManager:
         self.update_soon()
 
     async def replace(self, use: Use, report: Mapping[str, Any]) -> None:
-        self.track(use.member.holding.start_replace(use.exit, report))
+        if reporting := use.member.holding.start_replace(use.exit, report):
+            reporting.add_done_callback(lambda _: use.leases.expire_explanation())
+            self.track(reporting)
 
     async def close(self) -> None:
         _open.pop(self, None)

@@ -195,11 +195,16 @@ class LeaseSet:
             for member in idle[: max(0, len(self.members) - self._max_leases)]:
                 self.drop(member)
 
+    def expire_explanation(self) -> None:
+        """After a report, the server may have another reason than the one that it gave before."""
+        if self._explaining is not None:
+            self._explaining.cancel()
+        self._explaining, self._denied_at = None, -math.inf
+
     def close(self) -> None:
         self._fail(LeaseError("the leases were released while this request waited for one"))
         self._stop_growing()
-        if self._explaining is not None:
-            self._explaining.cancel()
+        self.expire_explanation()
         for member in list(self.members):
             self.drop(member)
 
