@@ -6,6 +6,7 @@
 pub mod allocator;
 pub mod app;
 pub mod args;
+pub mod binding_log;
 pub mod cluster;
 pub mod controllers;
 pub mod data_format;

@@ -61,8 +61,10 @@ impl LookupError {
 impl From<LookupError> for ApiError {
     /// Logs the cause, which is not part of the response.
     fn from(error: LookupError) -> Self {
-        tracing::warn!(error = %runtime_kit::chain(&error), "a request to kube-apiserver failed");
-        Self::service_unavailable(error.to_string()).retry_after(2)
+        // Users choose the name of the object. Its line breaks must not reach the log, which also gets the response.
+        let cause = runtime_kit::chain(&error).to_string();
+        tracing::warn!(error = cause, "a request to kube-apiserver failed");
+        Self::service_unavailable(error.to_string().escape_debug().to_string()).retry_after(2)
     }
 }
 

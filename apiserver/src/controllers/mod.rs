@@ -5,6 +5,7 @@
 
 mod bans;
 mod cooldowns;
+mod ended_bindings;
 mod ended_pods;
 mod endpoint_schedule;
 mod lease_conditions;
@@ -35,6 +36,7 @@ use tokio::sync::Notify;
 use self::proxy_credentials::CredentialReads;
 use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
+use crate::binding_log::{EndedBinding, POD_ENDED};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::lookup::ClusterLookup;
 use crate::ended_leases::{EndedLeases, will_be_kept};
@@ -90,6 +92,8 @@ impl ControllerContext {
             "lease retention",
             self.clone().delete_ended_leases(),
         );
+        let ended_bindings = self.clone().confirm_ended_bindings();
+        spawn(spawner, "ended bindings", ended_bindings);
         let missing_pods = self.clone().delete_leases_of_missing_pods();
         spawn(spawner, "leases of missing pods", missing_pods);
     }
@@ -112,11 +116,22 @@ impl ControllerContext {
         Ok(lease.filter(|lease| lease.metadata.uid.as_deref() == Some(&*key.uid)))
     }
 
+    /// What a write that takes the proxy from a lease must contain. It frees the slot, and logs the binding.
+    async fn release(
+        &self,
+        lease: &ProxyLease,
+        cause: &'static str,
+    ) -> Result<TxnExtras, ApiError> {
+        let extras = self.allocator.release(&fields::key(lease).uid).await?;
+        let ended = EndedBinding::of(lease, cause, None, self.clock.now());
+        Ok(self.past_bindings.log().log_on_commit(ended, extras))
+    }
+
     /// Ends a lease and frees its slot in one transaction. Returns `false` if the lease was changed since it
     /// was read.
     async fn end_lease(&self, lease: &ProxyLease, reason: EndReason) -> Result<bool, ApiError> {
         let key = fields::key(lease);
-        let extras = self.allocator.release(&key.uid).await?;
+        let extras = self.release(lease, reason.name()).await?;
         let mut ended = lease.clone();
         status::set_ended(&mut ended, reason, self.clock.now());
         match self.collections.leases.replace(ended, extras).await {
@@ -129,17 +144,25 @@ impl ControllerContext {
             Ok(Written::Conflict) => Ok(false),
             // A full store accepts only deletes.
             Err(error) if error.code() == StatusCode::INSUFFICIENT_STORAGE => {
-                self.delete_lease(lease).await
+                self.remove_lease(lease, reason.name()).await
             },
             Err(error) => Err(error),
         }
     }
 
-    /// Deletes a lease and frees its slot in one transaction. Returns `false` if the lease was changed since it
-    /// was read.
+    /// Deletes the lease of a pod that has ended, and frees its slot in one transaction. Returns `false` if the lease was
+    /// changed since it was read.
     pub async fn delete_lease(&self, lease: &ProxyLease) -> Result<bool, ApiError> {
+        self.remove_lease(lease, POD_ENDED).await
+    }
+
+    async fn remove_lease(
+        &self,
+        lease: &ProxyLease,
+        cause: &'static str,
+    ) -> Result<bool, ApiError> {
         let key = fields::key(lease);
-        let extras = self.allocator.release(&key.uid).await?;
+        let extras = self.release(lease, cause).await?;
         self.past_bindings.add(lease);
         match self.collections.leases.remove(lease, extras).await? {
             Written::Committed(_) => {

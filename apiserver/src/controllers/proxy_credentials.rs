@@ -159,7 +159,7 @@ impl ControllerContext {
                 let problem: Arc<str> = problem.into();
                 if known.auth.and_then(|auth| auth.problem()).as_ref() != Some(&problem) {
                     let (namespace, name) = (&proxy.namespace, &proxy.name);
-                    tracing::warn!(%namespace, %name, %problem, "a proxy cannot be leased");
+                    tracing::warn!(%namespace, %name, ?problem, "a proxy cannot be leased");
                 }
                 let unusable = proxy.clone().with_credentials(Err(problem));
                 self.allocator.observe_credentials(unusable);

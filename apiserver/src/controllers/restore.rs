@@ -67,6 +67,7 @@ impl ControllerContext {
                 },
                 StoredState::Bound(_) | StoredState::Pending(..) => {
                     active += 1;
+                    self.past_bindings.log().restore(lease);
                     self.allocator.restore_lease(stored);
                 },
             }

@@ -12,6 +12,7 @@ use super::status::{self, EndReason};
 use super::{LeaseStrategy, fields};
 use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
+use crate::binding_log::{DELETED, EndedBinding};
 use crate::ended_leases::EndedLeases;
 
 #[async_trait]
@@ -24,7 +25,11 @@ impl DeleteStrategy<ProxyLease> for LeaseStrategy {
         self.past_bindings.add(old);
         let key = fields::key(old);
         Ok(match status::phase(old) {
-            LeasePhase::Bound => self.allocator.release(&key.uid).await?,
+            LeasePhase::Bound => {
+                let extras = self.allocator.release(&key.uid).await?;
+                let ended = EndedBinding::of(old, DELETED, Some(&ctx.user.name), ctx.now);
+                self.past_bindings.log().log_on_commit(ended, extras)
+            },
             LeasePhase::Pending => TxnExtras::with_hook(DeleteWaiting {
                 allocator: self.allocator.clone(),
                 key: Some(key),

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 
 use super::binding::Binding;
+use crate::binding_log::BindingLog;
 
 /// How long after the end of a lease its reports count.
 pub const MAX_REPORT_DELAY: Duration = Duration::from_mins(10);
@@ -22,6 +23,7 @@ const MAX_BINDINGS: usize = 20_000;
 pub struct PastBindings {
     clock: Arc<dyn Clock>,
     bindings: Mutex<Bindings>,
+    log: Arc<BindingLog>,
 }
 
 /// Uid of the proxy, and fencing token.
@@ -41,7 +43,13 @@ impl PastBindings {
         Arc::new(Self {
             clock,
             bindings: Mutex::default(),
+            log: Arc::default(),
         })
+    }
+
+    /// The record of ended bindings that outlasts this process.
+    pub fn log(&self) -> &Arc<BindingLog> {
+        &self.log
     }
 
     /// Adds the binding of a lease that is being deleted.

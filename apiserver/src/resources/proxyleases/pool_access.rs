@@ -64,7 +64,7 @@ impl LeaseStrategy {
         };
         let allows = pool.allows_namespace(namespace, &labels);
         Ok(allows.unwrap_or_else(|error| {
-            tracing::warn!(pool = %pool.name_any(), %error, "the selector of allowedNamespaces is invalid");
+            tracing::warn!(pool = %pool.name_any(), error = error.to_string(), "the selector of allowedNamespaces is invalid");
             false
         }))
     }

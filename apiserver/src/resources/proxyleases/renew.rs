@@ -116,6 +116,8 @@ impl CommitHook for PendingRenewal {
         allocator.confirm_renewal(&key.uid, renewed_at, expires_at);
         if let Some((traffic, binding)) = &self.traffic {
             strategy.metrics.count_traffic(*traffic);
+            let log = strategy.past_bindings.log();
+            log.count_traffic(binding, *traffic);
             let proxies = &strategy.traffic;
             proxies.add_traffic(&binding.proxy_uid, &binding.target, *traffic);
             if traffic.ok > 0 {

@@ -22,12 +22,13 @@ use kube::ResourceExt;
 
 use super::binding::Binding;
 use super::past_bindings::MAX_REPORT_DELAY;
-use super::status::{self, EndReason, REASON_RELEASED};
+use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
 use super::{LeaseStrategy, fields, response_metadata};
 use crate::allocator::Allocator;
 use crate::allocator::ban_history::Refusal;
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::lease::{LeaseKey, StoredLease};
+use crate::binding_log::{BindingLog, EndedBinding};
 use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::metrics::Metrics;
 use crate::resources::{proxycooldowns, target_domain};
@@ -65,7 +66,8 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let accepted = AcceptedReport {
             allocator: strategy.allocator.clone(),
             metrics: Arc::clone(&strategy.metrics),
-            lease_uid: is_present.then(|| fields::key(&lease).uid),
+            log: Arc::clone(strategy.past_bindings.log()),
+            binding: binding.filter(|_| is_present),
             at: ctx.now,
             report: spec.clone(),
         };
@@ -264,11 +266,13 @@ impl LeaseStrategy {
         report: AcceptedReport,
     ) -> Result<(ProxyLease, TxnExtras), ApiError> {
         let before = lease.clone();
-        if then == AfterReport::Replace {
+        let cause = if then == AfterReport::Replace {
             status::set_replaced(&mut lease, ctx.now);
+            REASON_REPLACED
         } else {
             status::set_ended(&mut lease, EndReason::Revoked(REASON_RELEASED), ctx.now);
-        }
+            REASON_RELEASED
+        };
         if ctx.dry_run {
             return Ok((lease, TxnExtras::default()));
         }
@@ -297,7 +301,8 @@ impl LeaseStrategy {
             is_kept: will_be_kept(&lease),
             waiting: (then == AfterReport::Replace).then(|| status::stored_lease(&lease)),
         }));
-        Ok((lease, extras))
+        let ended = EndedBinding::of(&before, cause, Some(&ctx.user.name), ctx.now);
+        Ok((lease, self.past_bindings.log().log_on_commit(ended, extras)))
     }
 }
 
@@ -305,8 +310,9 @@ impl LeaseStrategy {
 struct AcceptedReport {
     allocator: Allocator,
     metrics: Arc<Metrics>,
+    log: Arc<BindingLog>,
     /// `None` if the report is about an earlier proxy of the lease.
-    lease_uid: Option<Arc<str>>,
+    binding: Option<Binding>,
     at: Timestamp,
     report: LeaseReportSpec,
 }
@@ -314,12 +320,16 @@ struct AcceptedReport {
 impl AcceptedReport {
     fn count(&self) {
         self.metrics.count_report(&self.report);
+        let Some(binding) = &self.binding else {
+            return;
+        };
+        self.log.count_report(binding, self.report.result);
         let has_response = match self.report.result {
             ReportResult::Ok | ReportResult::RateLimited | ReportResult::Banned => true,
             ReportResult::Error => false,
         };
-        if let Some(lease_uid) = self.lease_uid.as_ref().filter(|_| has_response) {
-            self.allocator.report_success(lease_uid, self.at);
+        if has_response {
+            self.allocator.report_success(&binding.lease.uid, self.at);
         }
     }
 }

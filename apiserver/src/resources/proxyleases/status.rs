@@ -21,7 +21,7 @@ use crate::resources::target_domain;
 
 const REASON_GRANTED: &str = "Granted";
 const REASON_WAITING: &str = "Waiting";
-const REASON_REPLACED: &str = "Replaced";
+pub(super) const REASON_REPLACED: &str = "Replaced";
 const REASON_WAIT_TIMED_OUT: &str = "WaitTimedOut";
 const REASON_NOT_RENEWED: &str = "NotRenewed";
 /// The lease still existed at the deadline of a drain.
@@ -40,6 +40,18 @@ pub enum EndReason {
     Revoked(&'static str),
     /// It was deleted, and finalizers delay the deletion of the object.
     Released,
+}
+
+impl EndReason {
+    /// The reason of the condition `Bound`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Expired => REASON_NOT_RENEWED,
+            Self::WaitTimedOut => REASON_WAIT_TIMED_OUT,
+            Self::Revoked(reason) => reason,
+            Self::Released => REASON_RELEASED,
+        }
+    }
 }
 
 /// `time` plus a duration, or the latest possible time.
@@ -246,25 +258,18 @@ pub fn endpoint(proxy: &ProxyInfo) -> Option<LeasedEndpoint> {
 }
 
 pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
-    let (phase, reason, text) = match reason {
-        EndReason::Expired => (
-            LeasePhase::Expired,
-            REASON_NOT_RENEWED,
-            "the lease was not renewed in time",
-        ),
+    let (phase, text) = match reason {
+        EndReason::Expired => (LeasePhase::Expired, "the lease was not renewed in time"),
         EndReason::WaitTimedOut => (
             LeasePhase::Expired,
-            REASON_WAIT_TIMED_OUT,
             "no proxy became free within waitSeconds",
         ),
-        EndReason::Revoked(reason) => (
+        EndReason::Revoked(_) => (
             LeasePhase::Revoked,
-            reason,
             "lease-apiserver ended the lease early; create another one",
         ),
         EndReason::Released => (
             LeasePhase::Revoked,
-            REASON_RELEASED,
             "the lease was deleted; finalizers delay the deletion of the object",
         ),
     };
@@ -272,7 +277,7 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
     status.phase = phase;
     status.expires_at = status.expires_at.map(|end| end.min(api_time(now)));
     conditions::remove(&mut status.conditions, DRAINING);
-    let bound = ConditionUpdate::new(BOUND, false, reason, text);
+    let bound = ConditionUpdate::new(BOUND, false, reason.name(), text);
     set_condition(&mut status, bound, now);
     lease.status = Some(status);
 }

@@ -13,6 +13,7 @@ use devcluster::{Process, ProcessGroup, wait_for};
 use runtime_kit::SteppedClock;
 use serde_json::{Value, json};
 
+use super::binding_log::Log;
 use super::{Caller, Server};
 use crate::lease;
 
@@ -141,6 +142,7 @@ async fn fill_and_empty() {
     let mut etcd = Etcd::start(4 << 20).await;
     let clock = SteppedClock::default();
     let server = Server::start_on(Arc::new(etcd.store("/leases").await), clock).await;
+    let log = Log::of(&server);
     server.proxy("a", 5);
     for n in 0..4 {
         let object = lease(&format!("x{n}"), &json!({"ttlSeconds": 300}));
@@ -168,6 +170,8 @@ async fn fill_and_empty() {
     server.clock.advance(Duration::from_secs(301));
     is_gone(&server, "x2").await;
     is_gone(&server, "x3").await;
+    let causes = ["x0 Deleted", "x1 Deleted", "x2 NotRenewed", "x3 NotRenewed"];
+    log.expect(&server, &causes).await;
 
     // A new process can start on the full etcd.
     let server = server.restarted(Duration::from_mins(1)).await;

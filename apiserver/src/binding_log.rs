@@ -1,0 +1,319 @@
+//! Logs one line of JSON for each binding that ends: who used which exit, when, and for which site.
+//!
+//! Every write that takes a proxy from a lease carries a hook, which logs when the write is committed. If the hook is dropped
+//! instead, the write may still have been committed. Then `controllers/ended_bindings.rs` reads the lease to find out.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
+use std::sync::{Arc, OnceLock};
+
+use aggregated_api::registry::{CommitHook, TxnExtras};
+use aggregated_api::store::Revision;
+use crawl_api::conditions::api_time;
+use crawl_api::lease::{LeasePhase, ProxyLease};
+use crawl_api::lease_report::{LeaseBinding, ReportResult, Traffic};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::Notify;
+
+use crate::allocator::lease::LeaseKey;
+use crate::resources::proxyleases::binding::Binding;
+use crate::resources::proxyleases::{fields, status};
+
+/// Cause: a user deleted the lease. The other causes that are not named here are reasons of the condition `Bound`.
+pub(crate) const DELETED: &str = "Deleted";
+/// Cause: the lease was deleted because its pod has ended.
+pub(crate) const POD_ENDED: &str = "PodEnded";
+
+/// How many logged bindings are remembered, so that a write which lost the race to end one does not log it again.
+const REMEMBERED: usize = 20_000;
+
+/// Hash of the uids of lease and proxy, and the fencing token. A lease can have several bindings, one after the other.
+type Id = u64;
+
+type Output = Box<dyn Fn(&str) + Send + Sync>;
+
+#[derive(Default)]
+pub struct BindingLog {
+    hasher: RandomState,
+    state: Mutex<State>,
+    /// Notified when [`Self::take_unconfirmed`] has something.
+    pub(crate) unconfirmed_added: Notify,
+    output: OnceLock<Output>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Of open bindings. One that has no entry has no counts.
+    counts: HashMap<Id, Counts>,
+    logged: HashSet<Id>,
+    oldest_logged_first: VecDeque<Id>,
+    unconfirmed: HashMap<Id, EndedBinding>,
+}
+
+/// What the holder has reported.
+#[derive(Default, Serialize)]
+struct Counts {
+    ok: i64,
+    rate_limited: i64,
+    banned: i64,
+    errors: i64,
+    bytes: i64,
+    /// The binding began before this process became the leader.
+    #[serde(rename = "counts_incomplete")]
+    incomplete: bool,
+}
+
+/// The fields of a line. `docs/operations.md` explains them.
+#[derive(Serialize)]
+pub(crate) struct EndedBinding {
+    #[serde(skip)]
+    pub(crate) key: LeaseKey,
+    namespace: String,
+    lease: String,
+    lease_uid: String,
+    holder: String,
+    pod: Option<String>,
+    pod_uid: Option<String>,
+    session: Option<String>,
+    site: Option<String>,
+    exit_ip: Option<String>,
+    proxy_namespace: String,
+    proxy: String,
+    proxy_uid: String,
+    proxy_host: Option<String>,
+    vendor_session: Option<i64>,
+    token: i64,
+    start: Option<Timestamp>,
+    end: Timestamp,
+    cause: &'static str,
+    ended_by: Option<String>,
+}
+
+/// Begins like the lines of `--log-format=json`.
+#[derive(Serialize)]
+struct Line<'a> {
+    timestamp: Timestamp,
+    level: &'static str,
+    message: &'static str,
+    #[serde(flatten)]
+    binding: &'a EndedBinding,
+    #[serde(flatten)]
+    counts: Counts,
+    target: &'static str,
+}
+
+/// The proxy and the fencing token of a lease that has a proxy now.
+fn open_binding(lease: &ProxyLease) -> Option<LeaseBinding> {
+    let is_deleted = lease.metadata.deletion_timestamp.is_some();
+    let is_open = status::phase(lease) == LeasePhase::Bound && !is_deleted;
+    lease.binding().filter(|_| is_open)
+}
+
+impl EndedBinding {
+    /// `lease` is the state before the end. Returns `None` if it has no proxy.
+    pub(crate) fn of(
+        lease: &ProxyLease,
+        cause: &'static str,
+        ended_by: Option<&str>,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let token = open_binding(lease)?.token;
+        let status = lease.status.as_ref()?;
+        let proxy = status.proxy.clone()?;
+        let holder = status::holder(lease).cloned().unwrap_or_default();
+        let key = fields::key(lease);
+        Some(Self {
+            namespace: key.namespace.to_string(),
+            lease: key.name.to_string(),
+            lease_uid: key.uid.to_string(),
+            key,
+            holder: holder.username,
+            pod: holder.pod_name,
+            pod_uid: holder.pod_uid,
+            session: lease.spec.session.clone(),
+            // Not `spec.target`, which may be a URL with a password.
+            site: status.target.clone(),
+            exit_ip: status.exit_ip.clone(),
+            proxy_namespace: proxy.namespace,
+            proxy: proxy.name,
+            proxy_uid: proxy.uid,
+            proxy_host: status.endpoint.as_ref().map(|at| at.host.clone()),
+            vendor_session: status.vendor_session,
+            token,
+            start: status.acquired_at.as_ref().map(|time| time.0),
+            end: api_time(now).0,
+            cause,
+            ended_by: ended_by.map(str::to_owned),
+        })
+    }
+
+    /// Whether the stored lease still has this binding.
+    pub(crate) fn is_open_in(&self, stored: &ProxyLease) -> bool {
+        open_binding(stored)
+            .is_some_and(|open| open.proxy_uid == self.proxy_uid && open.token == self.token)
+    }
+}
+
+impl BindingLog {
+    /// Passes all further lines to `output` instead of standard error. Returns `false` if they are already redirected.
+    pub fn redirect(&self, output: impl Fn(&str) + Send + Sync + 'static) -> bool {
+        self.output.set(Box::new(output)).is_ok()
+    }
+
+    fn id(&self, lease_uid: &str, proxy_uid: &str, token: i64) -> Id {
+        self.hasher.hash_one((lease_uid, proxy_uid, token))
+    }
+
+    /// Makes a transaction log the binding that it ends, after the hook that it already has.
+    pub(crate) fn log_on_commit(
+        self: &Arc<Self>,
+        binding: Option<EndedBinding>,
+        mut extras: TxnExtras,
+    ) -> TxnExtras {
+        if binding.is_some() {
+            extras.on_commit = Some(Box::new(PendingEnd {
+                first: extras.on_commit.take(),
+                log: Arc::clone(self),
+                binding,
+            }));
+        }
+        extras
+    }
+
+    /// Notes that another process has counted the earlier requests of a lease.
+    pub(crate) fn restore(&self, lease: &ProxyLease) {
+        if let Some(open) = open_binding(lease) {
+            let id = self.id(&fields::key(lease).uid, &open.proxy_uid, open.token);
+            self.count(id, |counts| counts.incomplete = true);
+        }
+    }
+
+    pub(crate) fn count_traffic(&self, binding: &Binding, traffic: Traffic) {
+        let id = self.id(&binding.lease.uid, &binding.proxy_uid, binding.token);
+        self.count(id, |counts| {
+            counts.ok = counts.ok.saturating_add(traffic.ok.into());
+            counts.errors = counts.errors.saturating_add(traffic.errors.into());
+            counts.bytes = counts.bytes.saturating_add(traffic.bytes);
+        });
+    }
+
+    pub(crate) fn count_report(&self, binding: &Binding, result: ReportResult) {
+        if binding.ended_at.is_some() {
+            return;
+        }
+        let id = self.id(&binding.lease.uid, &binding.proxy_uid, binding.token);
+        self.count(id, |counts| {
+            let count = match result {
+                ReportResult::Ok => &mut counts.ok,
+                ReportResult::RateLimited => &mut counts.rate_limited,
+                ReportResult::Banned => &mut counts.banned,
+                ReportResult::Error => &mut counts.errors,
+            };
+            *count = count.saturating_add(1);
+        });
+    }
+
+    fn count(&self, id: Id, change: impl FnOnce(&mut Counts)) {
+        let mut state = self.state.lock();
+        if !state.logged.contains(&id) {
+            change(state.counts.entry(id).or_default());
+        }
+    }
+
+    /// The bindings that writes without a known outcome may have ended.
+    pub(crate) fn take_unconfirmed(&self) -> Vec<EndedBinding> {
+        let unconfirmed = std::mem::take(&mut self.state.lock().unconfirmed);
+        unconfirmed.into_values().collect()
+    }
+
+    /// Logs a binding that has ended, unless that was done before.
+    pub(crate) fn log(&self, binding: &EndedBinding) {
+        let id = self.id(&binding.key.uid, &binding.proxy_uid, binding.token);
+        let Some(counts) = self.state.lock().finish(id) else {
+            return;
+        };
+        let line = Line {
+            timestamp: binding.end,
+            level: "INFO",
+            message: "binding ended",
+            binding,
+            counts,
+            target: module_path!(),
+        };
+        if let Err(error) = self.write(&line) {
+            tracing::error!(%error, lease = binding.lease, "an ended binding cannot be logged");
+        }
+    }
+
+    /// The line is JSON with every `--log-format`, so that one query finds it in all installations.
+    fn write(&self, line: &Line<'_>) -> std::io::Result<()> {
+        if let Some(output) = self.output.get() {
+            output(&serde_json::to_string(line)?);
+        } else if tracing::enabled!(tracing::Level::INFO) {
+            let mut bytes = serde_json::to_vec(line)?;
+            bytes.push(b'\n');
+            std::io::stderr().write_all(&bytes)?;
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Takes the counts of a binding. Returns `None` if it is already logged.
+    fn finish(&mut self, id: Id) -> Option<Counts> {
+        if !self.logged.insert(id) {
+            return None;
+        }
+        if self.oldest_logged_first.len() == REMEMBERED
+            && let Some(oldest) = self.oldest_logged_first.pop_front()
+        {
+            self.logged.remove(&oldest);
+        }
+        self.oldest_logged_first.push_back(id);
+        self.unconfirmed.remove(&id);
+        Some(self.counts.remove(&id).unwrap_or_default())
+    }
+}
+
+impl std::fmt::Debug for BindingLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BindingLog").finish_non_exhaustive()
+    }
+}
+
+/// A write that ends a binding, and has not finished.
+struct PendingEnd {
+    first: Option<Box<dyn CommitHook>>,
+    log: Arc<BindingLog>,
+    binding: Option<EndedBinding>,
+}
+
+impl CommitHook for PendingEnd {
+    fn committed(mut self: Box<Self>, revision: Revision) {
+        if let Some(first) = self.first.take() {
+            first.committed(revision);
+        }
+        if let Some(binding) = self.binding.take() {
+            self.log.log(&binding);
+        }
+    }
+}
+
+impl Drop for PendingEnd {
+    fn drop(&mut self) {
+        let Some(binding) = self.binding.take() else {
+            return;
+        };
+        let id = self
+            .log
+            .id(&binding.key.uid, &binding.proxy_uid, binding.token);
+        let mut state = self.log.state.lock();
+        if !state.logged.contains(&id) {
+            state.unconfirmed.insert(id, binding);
+            self.log.unconfirmed_added.notify_one();
+        }
+    }
+}
