@@ -5,7 +5,7 @@
 # With --optional outside CI, it uses no sudo, and succeeds even if it cannot install them. The tests then report what they lack.
 set -euo pipefail
 
-packages=(curl dante-server iproute2 libnss-wrapper microsocks openssl prometheus squid tinyproxy)
+packages=(curl dante-server iproute2 jq libnss-wrapper microsocks openssl prometheus squid tinyproxy)
 # Ubuntu has Chromium only as a snap.
 grep -qsx ID=ubuntu /etc/os-release || packages+=(chromium)
 

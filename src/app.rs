@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::select_all;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, ResourceExt};
-use prometheus::Registry;
+use prometheus::{IntGauge, Registry};
 use runtime_kit::admin::{AdminServer, Health, ReadyFlag};
 use runtime_kit::api_requests::ApiRequests;
 use runtime_kit::kubeconfig::{self, Connection};
@@ -127,6 +127,11 @@ impl Startup {
     async fn run(self) -> anyhow::Result<()> {
         let shutdown = self.tasks.shutdown();
         let requests = ApiRequests::register(&self.registry)?;
+        let leading = IntGauge::new(
+            "proxy_operator_leader",
+            "1 if this replica runs the controllers.",
+        )?;
+        self.registry.register(Box::new(leading.clone()))?;
         let connection = kubeconfig::connect(
             &self.args.kube,
             &requests,
@@ -189,6 +194,7 @@ impl Startup {
         }
         self.listed.set_ready();
         if self.lead(client, namespace).await {
+            leading.set(1);
             if let Some(fleet) = fleet {
                 fleet.start(&controllers, tasks);
             }
@@ -259,6 +265,8 @@ impl Startup {
         .with_downloader(health_engine.downloader())
         .with_unreadable(proxies.unreadable());
         metrics::register_proxy_count(registry, proxies.store())?;
+        let replacements = &proxy_context.replacements;
+        replacements.register(registry, proxies.store())?;
         self.cluster.get_or_init(|| Cluster {
             id: cluster_id,
             proxies: proxies.store(),

@@ -11,7 +11,7 @@ use aggregated_api::store::Store;
 use aggregated_api::store::transform::TransformedStore;
 use anyhow::Context;
 use kube::Client;
-use prometheus::Registry;
+use prometheus::{IntGauge, Registry};
 use runtime_kit::admin::{AdminServer, Health, ReadyFlag};
 use runtime_kit::api_requests::ApiRequests;
 use runtime_kit::clock::{Clock, SystemClock};
@@ -26,7 +26,7 @@ use crate::cluster::lookup::KubeLookup;
 use crate::controllers::ControllerContext;
 use crate::leader_election::Candidate;
 use crate::lease_api::{LeaseApi, LeaseApiConfig, check};
-use crate::serving_certificate::ManagedCertificate;
+use crate::serving_certificate::{ManagedCertificate, expiry_metric};
 use crate::{data_format, replication, storage, watches};
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
@@ -100,6 +100,11 @@ impl Startup {
     /// Opens the store, connects to the API server, and starts the lease API.
     async fn run(self) -> anyhow::Result<()> {
         let stop = self.tasks.shutdown();
+        let leading = IntGauge::new(
+            "lease_apiserver_leader",
+            "1 if this replica has restored the leases and grants new ones.",
+        )?;
+        self.metrics.register(Box::new(leading.clone()))?;
         let (store_args, opened) = (self.args.store.clone(), self.store_opened.clone());
         let opening = storage::open(store_args, opened, &*self.clock);
         let Some(opened) = stop.run_until_cancelled(opening).await.transpose()? else {
@@ -111,6 +116,7 @@ impl Startup {
         let Some(certificate) = self.prepare_certificate(&clients.main).await? else {
             return Ok(()); // The process stops.
         };
+        expiry_metric::register(&self.metrics, Arc::clone(&certificate))?;
         let unfenced: Arc<dyn Store> = Arc::<TransformedStore>::clone(&opened.store);
         let (store, candidate, replication): (Arc<dyn Store>, _, _) = if opened.is_shared {
             let port = self.listener.local_addr()?.port();
@@ -161,6 +167,7 @@ impl Startup {
             client: clients.main,
             health: self.health.clone(),
             tasks: self.tasks.clone(),
+            leading,
         };
         match candidate {
             None => leader.start(&self.health).await?,
@@ -258,6 +265,7 @@ struct Leader {
     client: Client,
     health: Health,
     tasks: Spawner,
+    leading: IntGauge,
 }
 
 impl Leader {
@@ -276,6 +284,7 @@ impl Leader {
         restored.context("leases cannot be restored (for unreadable data, run the version that wrote it, or restore a backup: see docs/store.md)")?;
         watches::start(&self.tasks, health, &self.client, &self.context);
         self.context.spawn(&self.tasks);
+        self.leading.set(1);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ struct Gauges {
     largest_target: IntGaugeVec,
     leasable: IntGaugeVec,
     capacity: IntGaugeVec,
+    banned: IntGaugeVec,
 }
 
 /// A replica has no series before it is the leader, and none of deleted pools.
@@ -42,8 +43,8 @@ pub fn register(
     let gauges = Gauges {
         leases: gauge(
             "leases",
-            "Leases of a pool that are active, waiting or denied. Those that wait or were denied only because exits rest for \
-             their site have the state denied_in_cooldown.",
+            "Leases of a pool that are active, waiting or denied. Those that wait or were denied only because exits are in \
+             cooldown for their site have the state denied_in_cooldown.",
             &["state"],
         )?,
         largest_target: gauge(
@@ -56,7 +57,16 @@ pub fn register(
             "Proxies of a pool that accept new leases.",
             &[],
         )?,
-        capacity: gauge("capacity", "Leases that these proxies can have.", &[])?,
+        capacity: gauge(
+            "capacity",
+            "Leases that the leasable proxies of a pool can have.",
+            &[],
+        )?,
+        banned: gauge(
+            "banned_proxies",
+            "Leasable proxies that are in cooldown after a reported ban or rate limit, for the site that has most of them.",
+            &[],
+        )?,
     };
     registry.register(Box::new(DemandMetrics {
         allocator,
@@ -67,16 +77,17 @@ pub fn register(
 }
 
 impl Gauges {
-    fn all(&self) -> [&IntGaugeVec; 4] {
+    fn all(&self) -> [&IntGaugeVec; 5] {
         [
             &self.leases,
             &self.largest_target,
             &self.leasable,
             &self.capacity,
+            &self.banned,
         ]
     }
 
-    fn set(&self, namespace: &str, pool: &str, demand: &PoolDemand) {
+    fn set(&self, namespace: &str, pool: &str, demand: &PoolDemand, banned: usize) {
         let number = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
         for (state, leases) in [
             ("active", demand.active),
@@ -91,6 +102,7 @@ impl Gauges {
             (&self.largest_target, demand.largest_target_wanted),
             (&self.leasable, demand.leasable),
             (&self.capacity, demand.capacity),
+            (&self.banned, banned),
         ] {
             gauge
                 .with_label_values(&[namespace, pool])
@@ -115,7 +127,8 @@ impl Collector for DemandMetrics {
         }
         for pool in self.cluster.pool_keys() {
             let demand = self.allocator.demand(&pool);
-            gauges.set(&pool.namespace, &pool.name, &demand);
+            let banned = self.allocator.banned_proxies(&pool);
+            gauges.set(&pool.namespace, &pool.name, &demand, banned);
         }
         let all = gauges.all().into_iter();
         all.flat_map(Collector::collect).collect()

@@ -29,6 +29,7 @@ struct Gauges {
     proxies: IntGauge,
     cooldowns: IntGauge,
     bytes: IntGauge,
+    capacity: IntGauge,
     full: IntGauge,
 }
 
@@ -57,7 +58,7 @@ impl Metrics {
         registry.register(Box::new(requests.clone()))?;
         let throttled_reports = IntCounter::new(
             "lease_apiserver_reports_throttled_total",
-            "Reported bans that rest an exit only for the namespace of the reporter, because it has reported many.",
+            "Reported bans that put an exit into cooldown only for the namespace of the reporter, because it has reported many.",
         )?;
         registry.register(Box::new(bytes.clone()))?;
         registry.register(Box::new(throttled_reports.clone()))?;
@@ -144,9 +145,13 @@ pub fn register_gauges(
             "lease_apiserver_leases_waiting",
             "Leases that wait for a proxy.",
         )?,
-        cooldowns: IntGauge::new("lease_apiserver_cooldowns", "Exits that rest for a target.")?,
+        cooldowns: IntGauge::new("lease_apiserver_cooldowns", "Cooldowns, each of one exit for one site or for all.")?,
         proxies: IntGauge::new("lease_apiserver_proxies", "Proxies that exist.")?,
         bytes: IntGauge::new("lease_apiserver_store_bytes", "Size of the store in bytes.")?,
+        capacity: IntGauge::new(
+            "lease_apiserver_store_capacity_bytes",
+            "Size that the store can reach: with the free space of its volume, or the default quota of etcd.",
+        )?,
         full: IntGauge::new(
             "lease_apiserver_store_full",
             "1 while the store is full and refuses creates and renewals.",
@@ -155,13 +160,14 @@ pub fn register_gauges(
 }
 
 impl Gauges {
-    fn all(&self) -> [&IntGauge; 6] {
+    fn all(&self) -> [&IntGauge; 7] {
         [
             &self.active,
             &self.waiting,
             &self.proxies,
             &self.cooldowns,
             &self.bytes,
+            &self.capacity,
             &self.full,
         ]
     }
@@ -181,6 +187,8 @@ impl Collector for Gauges {
         self.cooldowns.set(count(totals.cooldowns));
         self.bytes
             .set(i64::try_from(self.store.size_bytes()).unwrap_or(i64::MAX));
+        self.capacity
+            .set(i64::try_from(self.store.capacity_bytes()).unwrap_or(i64::MAX));
         self.full.set(i64::from(self.store.is_full()));
         self.all()
             .into_iter()

@@ -114,6 +114,22 @@ serviceMonitor:
   # A Secret with the token for scrapes: {credentials: {name: SECRET, key: token}}. Default: Prometheus sends its own.
   authorization: {}
 
+# Alerts for the Prometheus Operator, see docs/operations.md. Without it, use monitoring/alerts.yaml as a rule file.
+prometheusRule:
+  enabled: false
+  # Labels by which your Prometheus selects PrometheusRules, as for serviceMonitor.
+  labels: {}
+  # Names of alerts to leave out.
+  disabled: []
+  # Where the people on call can read docs/operations.md. Each alert links to its section there.
+  runbookURL: ""
+
+# A ConfigMap with monitoring/dashboard.json, for the sidecar of Grafana that loads dashboards.
+grafanaDashboard:
+  enabled: false
+  # Labels by which the sidecar selects ConfigMaps. Default: {grafana_dashboard: "1"}.
+  labels: {}
+
 # The values from here to readinessProbe apply to both servers. You can also set each of them under `operator` or
 # `leaseApiserver`. There, a map is merged with this one key by key, and a list or a name replaces this one.
 podAnnotations: {}

@@ -51,6 +51,8 @@ NEEDS: list[tuple[str, Callable[[], str | None]]] = [
     (r"^(cloud_init|proxy_servers)::.*dante", partial(library, "nss_wrapper")),
     (r"^proxy_servers::microsocks", partial(program, "microsocks")),
     (r"::real_prometheus::", partial(program, "prometheus")),
+    (r"^monitoring::real_prometheus::", partial(program, "jq")),
+    (r"^monitoring::promtool_", partial(program, "promtool")),
     (r"^install::", partial(program, "ip")),
     (r"^install::", partial(program, "unshare")),
     (r"^install::", namespaces),

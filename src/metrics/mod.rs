@@ -3,6 +3,8 @@
 
 mod proxies;
 mod reconcile;
+mod replacements;
 
 pub use self::proxies::register_proxy_count;
 pub use self::reconcile::ReconcileMetrics;
+pub(crate) use self::replacements::Replacements;

@@ -34,6 +34,15 @@ pub fn register_proxy_count(
     }))
 }
 
+/// The labels `namespace` and `pool`.
+pub(super) fn pool_labels(proxy: &Proxy) -> (String, String) {
+    let pool = proxy.pool().map(|pool| pool.name.clone());
+    (
+        proxy.namespace().unwrap_or_default(),
+        pool.unwrap_or_default(),
+    )
+}
+
 impl Collector for ProxyCount {
     fn desc(&self) -> Vec<&Desc> {
         self.gauge.desc()
@@ -42,13 +51,8 @@ impl Collector for ProxyCount {
     fn collect(&self) -> Vec<MetricFamily> {
         let mut pools = BTreeMap::<(String, String), BTreeMap<Phase, i64>>::new();
         for proxy in self.store.state() {
-            let pool = proxy.pool().map(|pool| pool.name.clone());
-            let pool = (
-                proxy.namespace().unwrap_or_default(),
-                pool.unwrap_or_default(),
-            );
             let counts = pools
-                .entry(pool)
+                .entry(pool_labels(&proxy))
                 .or_insert_with(|| Phase::ALL.map(|phase| (phase, 0)).into());
             *counts.entry(proxy.phase()).or_default() += 1;
         }

@@ -16,6 +16,7 @@ use crate::abandoned_instances::AbandonedInstances;
 use crate::events::Events;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
+use crate::metrics::Replacements;
 use crate::object_state::ObjectStates;
 use crate::providers::{Provider, Providers};
 
@@ -57,6 +58,7 @@ pub struct Context {
     pub(super) settings: Settings,
     pub(super) in_memory: InMemoryStates,
     pub(super) states: ObjectStates,
+    pub(crate) replacements: Replacements,
 }
 
 impl Context {
@@ -89,6 +91,7 @@ impl Context {
             settings,
             in_memory: InMemoryStates::default(),
             states: ObjectStates::default(),
+            replacements: Replacements::default(),
         }
     }
 

@@ -138,6 +138,9 @@ async fn write_status(
         .map_err(Error::Write)?;
     ctx.states
         .record_write(proxy, written.resource_version().as_deref());
+    if let (None, Some(termination)) = (object::termination_cause(proxy), &status.termination) {
+        ctx.replacements.count(proxy, termination.cause);
+    }
     if object::is_just_restored(proxy) {
         let note = "this Proxy was restored or copied, and gets a new instance. If it comes from a cluster \
                     that no longer exists, its old instance may still cost money: see docs/backup.md";

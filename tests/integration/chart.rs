@@ -1,5 +1,6 @@
 //! Tests of the Helm chart, and that `manifests/` is rendered from it.
 
+mod monitoring;
 mod packaging;
 mod platforms;
 mod sidecar;
@@ -67,6 +68,16 @@ const VALUES: &[(&str, &str, &[&str])] = &[
         r#"{"release": "other"}"#,
         &["serviceMonitor.enabled=true"],
     ),
+    ("prometheusRule.enabled", "true", &[]),
+    ("prometheusRule.labels", r#"{"a": "b"}"#, &[ALERTS]),
+    ("prometheusRule.disabled", r#"["LeaseAPIDown"]"#, &[ALERTS]),
+    ("prometheusRule.runbookURL", r#""https://a/b""#, &[ALERTS]),
+    ("grafanaDashboard.enabled", "true", &[]),
+    (
+        "grafanaDashboard.labels",
+        r#"{"a": "b"}"#,
+        &["grafanaDashboard.enabled=true"],
+    ),
     ("nodeSelector", r#"{"disk": "ssd"}"#, &[]),
     ("tolerations", r#"[{"key": "other"}]"#, &[]),
     ("demo.enabled", "true", &[]),
@@ -106,6 +117,7 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
+const ALERTS: &str = "prometheusRule.enabled=true";
 const VOLUMES: &str = r#"[{"name": "keys", "secret": {"secretName": "keys"}}]"#;
 const VOLUME_MOUNTS: &str = r#"[{"name": "keys", "mountPath": "/etc/keys"}]"#;
 const INJECT: &str = "sidecar.inject=true";

@@ -92,7 +92,7 @@ impl Commands {
 }
 
 /// Tests run all commands of these pages.
-const TESTED_PAGES: [&str; 13] = [
+const TESTED_PAGES: [&str; 14] = [
     "README.md",
     "docs/autoscaling.md",
     "docs/cooldowns.md",
@@ -100,6 +100,7 @@ const TESTED_PAGES: [&str; 13] = [
     "docs/forwarder.md",
     "docs/install.md",
     "docs/leasing.md",
+    "docs/operations.md",
     "docs/replay.md",
     "docs/security.md",
     "docs/sidecar.md",

@@ -5,6 +5,7 @@
 //! request fails.
 
 mod certificates;
+pub(crate) mod expiry_metric;
 mod plan;
 mod registration;
 mod secret;

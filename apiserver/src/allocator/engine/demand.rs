@@ -9,7 +9,9 @@ use super::{LockedState, PROXIES_PER_LOCK, explain};
 use crate::allocator::index::denied_leases::DeniedLease;
 use crate::allocator::index::recent_denials;
 use crate::allocator::index::tracked_proxy::TrackedProxy;
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
 use crate::allocator::model::constraints::{Candidates, SessionKey};
+use crate::allocator::model::counts::Counts;
 use crate::allocator::model::denial::{Denial, NO_CANDIDATES};
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
@@ -263,6 +265,20 @@ fn proxies_with_cooldown(
         site.resting + for_slots(site.leases).max(site.visitors.div_ceil(per_exit))
     });
     resting_for_all + needed.fold(for_slots(sites.leases()), usize::max)
+}
+
+pub(crate) fn banned_proxies(state: &mut impl LockedState, pool: &PoolKey) -> usize {
+    let members = state.proxies.candidates(&Candidates::Pool(pool.clone()));
+    let mut by_site = Counts::default();
+    for chunk in members.chunks(PROXIES_PER_LOCK) {
+        let proxies = chunk.iter().filter_map(|id| state.proxies.get(*id));
+        for proxy in proxies.filter(|proxy| proxy.is_accepting()) {
+            by_site.add_each(&proxy.rested_targets());
+        }
+        state.pause();
+    }
+    let named = by_site.iter().filter(|(site, _)| &***site != ALL_TARGETS);
+    by_site.get(Some(ALL_TARGETS)) + named.map(|(_, count)| count).max().unwrap_or(0)
 }
 
 /// The reason that an autoscaler must know: a cooldown only if no candidate is in use. `None` without candidates.

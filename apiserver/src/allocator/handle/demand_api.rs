@@ -43,4 +43,9 @@ impl Allocator {
         let denied = self.0.denied.lock().of_pool(pool, self.0.clock.elapsed());
         demand::of_pool(&mut self.0.caught_up(), pool, &denied)
     }
+
+    /// The leasable proxies of a pool that are in a reported cooldown, for the site that has most of them.
+    pub(crate) fn banned_proxies(&self, pool: &PoolKey) -> usize {
+        demand::banned_proxies(&mut self.0.caught_up(), pool)
+    }
 }

@@ -157,7 +157,7 @@ impl TrackedProxy {
     }
 
     /// The targets for which it rests for everybody; only [`ALL_TARGETS`] if it rests for all.
-    pub(super) fn rested_targets(&self) -> Counts {
+    pub(crate) fn rested_targets(&self) -> Counts {
         if self.resting.get(Some(ALL_TARGETS)) == 0 {
             return self.resting.clone();
         }

@@ -1,0 +1,149 @@
+# Alerting rules for Prometheus. Name this file in `rule_files`, or set the chart's value prometheusRule.enabled.
+# Scrape every pod of both servers with `honor_labels: true`. docs/operations.md has the remedies.
+groups:
+- name: proxy-operator
+  rules:
+  - alert: ProxyOperatorDown
+    expr: absent(proxy_operator_leader == 1)
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: No replica of proxy-operator is the leader, or Prometheus cannot scrape it.
+      runbook_url: docs/operations.md#proxyoperatordown
+  - alert: ProxyOperatorReconcileErrors
+    # Other operators have a metric of the same name.
+    expr: |
+      sum by (controller) (
+        rate(controller_runtime_reconcile_total{result="error"}[10m]) and on (job, instance) proxy_operator_leader
+      ) > 0
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: Reconciles of the {{ $labels.controller }} controller have been failing for an hour.
+      runbook_url: docs/operations.md#proxyoperatorreconcileerrors
+
+- name: proxy-operator-proxies
+  rules:
+  - alert: LeaseAPIDown
+    expr: absent(lease_apiserver_leader == 1)
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: No replica of lease-apiserver grants leases, or Prometheus cannot scrape it.
+      runbook_url: docs/operations.md#leaseapidown
+  - alert: LeaseAPIErrors
+    # kube-apiserver has a metric of the same name.
+    expr: |
+      sum(rate(apiserver_request_total{resource="proxyleases", code=~"5.."}[5m]) and on (job, instance) lease_apiserver_leader)
+        / sum(rate(apiserver_request_total{resource="proxyleases"}[5m]) and on (job, instance) lease_apiserver_leader) > 0.05
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: More than 5 % of the requests for leases fail with a server error.
+      runbook_url: docs/operations.md#leaseapierrors
+  - alert: LeaseStoreNearlyFull
+    expr: max(lease_apiserver_store_bytes / lease_apiserver_store_capacity_bytes) > 0.8
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: The store of lease-apiserver is {{ $value | humanizePercentage }} full.
+      runbook_url: docs/operations.md#leasestorenearlyfull
+  - alert: LeaseStoreFull
+    expr: max(lease_apiserver_store_full) == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: The store of lease-apiserver is full. No lease can be created or renewed.
+      runbook_url: docs/operations.md#leasestorefull
+  - alert: LeaseAPICertificateExpiring
+    expr: min(lease_apiserver_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: The serving certificate of lease-apiserver expires in {{ $value | humanizeDuration }}.
+      runbook_url: docs/operations.md#leaseapicertificateexpiring
+  - alert: ProxyPoolExhausted
+    expr: sum by (namespace, pool) (max by (namespace, pool, state) (lease_apiserver_pool_leases{state=~"waiting|denied"})) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} leases get no proxy from pool {{ $labels.namespace }}/{{ $labels.pool }}."
+      runbook_url: docs/operations.md#proxypoolexhausted
+  - alert: ProxyPoolBanned
+    # Reports from another namespace reach only a fifth of a pool. Then the leases of that namespace show the ban.
+    expr: |
+      max by (namespace, pool) (lease_apiserver_pool_banned_proxies / lease_apiserver_pool_leasable_proxies) > 0.5
+        or max by (namespace, pool) (lease_apiserver_pool_leases{state="denied_in_cooldown"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A site refuses most exits of pool {{ $labels.namespace }}/{{ $labels.pool }}.
+      runbook_url: docs/operations.md#proxypoolbanned
+  - alert: CloudCredentialsRefused
+    # After a refusal the operator calls again every five minutes, and searches for orphans every ten.
+    expr: sum by (provider) (increase(proxy_operator_provider_requests_total{result=~"unauthenticated|forbidden"}[12m])) > 0
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: The cloud refuses the credentials of provider {{ $labels.provider }}. Its instances cannot be replaced.
+      runbook_url: docs/operations.md#cloudcredentialsrefused
+  - alert: ProxyCredentialsRefused
+    expr: count by (namespace) (increase(proxy_operator_probes_total{result="ProxyAuthFailed"}[5m]) > 0)
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} proxies in namespace {{ $labels.namespace }} refuse their password."
+      runbook_url: docs/operations.md#proxycredentialsrefused
+  - alert: ProxyReplacementChurn
+    expr: |
+      sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3
+        > sum by (namespace, pool) (max by (namespace, pool, phase) (proxy_operator_proxies)) / 5
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: '{{ $value | printf "%.0f" }} instances of {{ $labels.namespace }}/{{ $labels.pool }} were replaced within an hour.'
+      runbook_url: docs/operations.md#proxyreplacementchurn
+  - alert: ProxyInstancesOrphaned
+    expr: max by (provider) (proxy_operator_gc_orphans) > 0
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} instances of provider {{ $labels.provider }} cost money and belong to no Proxy."
+      runbook_url: docs/operations.md#proxyinstancesorphaned
+  - alert: ProxyProbesStalled
+    expr: count by (namespace) (time() - proxy_operator_proxy_last_probe_timestamp_seconds > 600)
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} proxies in namespace {{ $labels.namespace }} have not been probed for ten minutes."
+      runbook_url: docs/operations.md#proxyprobesstalled
+
+- name: proxy-operator-autoscalers
+  rules:
+  - alert: AutoScalerMetricsFailed
+    expr: |
+      max by (namespace, name) (
+        proxy_operator_autoscaler_condition{condition="MetricsAvailable", reason=~"MetricsPartiallyUnavailable|AllMetricsFailed"}
+      ) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Metrics of AutoScaler {{ $labels.namespace }}/{{ $labels.name }} fail, so it removes no replicas and may add too few.
+      runbook_url: docs/operations.md#autoscalermetricsfailed
+  - alert: AutoScalerForbidden
+    expr: max by (namespace, name) (proxy_operator_autoscaler_condition{reason=~"Forbidden|KindNotAllowed"}) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: AutoScaler {{ $labels.namespace }}/{{ $labels.name }} may not scale its workload.
+      runbook_url: docs/operations.md#autoscalerforbidden
+  - alert: AutoScalerContested
+    expr: |
+      max by (namespace, name) (
+        proxy_operator_autoscaler_condition{condition="AbleToScale", reason=~"ReplicasContested|ConflictingAutoscaler|BindingConflict"}
+      ) == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: AutoScaler {{ $labels.namespace }}/{{ $labels.name }} does not follow its metrics, because something else scales its workload.
+      runbook_url: docs/operations.md#autoscalercontested

@@ -1,0 +1,89 @@
+//! The number of replaced instances by pool and cause.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use crawl_api::proxy::{Proxy, TerminationCause};
+use kube::runtime::reflector::Store;
+use parking_lot::Mutex;
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{IntCounterVec, Opts, Registry};
+
+use super::proxies::pool_labels;
+
+/// All causes after which a Proxy gets another instance.
+const CAUSES: [TerminationCause; 6] = [
+    TerminationCause::ProvisioningTimedOut,
+    TerminationCause::UnhealthyTimedOut,
+    TerminationCause::AddressReissued,
+    TerminationCause::Preempted,
+    TerminationCause::InstanceLost,
+    TerminationCause::SpecChanged,
+];
+
+/// By namespace and pool.
+type Counts = HashMap<(String, String), HashMap<TerminationCause, u64>>;
+
+/// Clones share the counts.
+#[derive(Clone, Default)]
+pub(crate) struct Replacements(Arc<Mutex<Counts>>);
+
+/// A pool has all its series from its first Managed member on, so that `increase()` notices the first replacement. It has
+/// none after its last.
+struct Series {
+    counts: Replacements,
+    proxies: Store<Proxy>,
+    counter: IntCounterVec,
+}
+
+impl Replacements {
+    pub(crate) fn register(
+        &self,
+        registry: &Registry,
+        proxies: Store<Proxy>,
+    ) -> Result<(), prometheus::Error> {
+        let options = Opts::new(
+            "proxy_operator_replacements_total",
+            "Instances whose replacement has begun, by the cause in status.termination of their Proxy.",
+        );
+        registry.register(Box::new(Series {
+            counts: self.clone(),
+            proxies,
+            counter: IntCounterVec::new(options, &["namespace", "pool", "cause"])?,
+        }))
+    }
+
+    pub(crate) fn count(&self, proxy: &Proxy, cause: TerminationCause) {
+        if CAUSES.contains(&cause) {
+            let mut counts = self.0.lock();
+            let pool = counts.entry(pool_labels(proxy)).or_default();
+            *pool.entry(cause).or_default() += 1;
+        }
+    }
+}
+
+impl Collector for Series {
+    fn desc(&self) -> Vec<&Desc> {
+        self.counter.desc()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let proxies = self.proxies.state();
+        let managed = proxies.iter().filter(|proxy| proxy.is_managed());
+        let pools: HashSet<_> = managed.map(|proxy| pool_labels(proxy)).collect();
+        // The lock also keeps other scrapes from resetting the counter.
+        let mut counts = self.counts.0.lock();
+        counts.retain(|pool, _| pools.contains(pool));
+        self.counter.reset();
+        for pool in &pools {
+            for cause in CAUSES {
+                let count = counts.get(pool).and_then(|counts| counts.get(&cause));
+                self.counter
+                    .with_label_values(&[&pool.0, &pool.1, &format!("{cause:?}")])
+                    .inc_by(count.copied().unwrap_or(0));
+            }
+        }
+        self.counter.collect()
+    }
+}

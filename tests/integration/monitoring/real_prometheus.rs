@@ -1,0 +1,289 @@
+//! Debian's Prometheus scrapes both servers and evaluates the alerts, while the incidents of the manual happen.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use crawl_api::lease::ProxyLease;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use devcluster::Process;
+use kube::api::{ListParams, PostParams};
+use kube::{Api, ResourceExt};
+use regex::Regex;
+use serde_json::{Value, json};
+
+use super::{CASES, MANUAL, RULES, dashboard, items, read, rules};
+use crate::docs::Commands;
+use crate::support::fake_hetzner::FakeHetzner;
+use crate::support::{
+    Environment, Operator, cluster_with_lease_apiserver, create, kubectl, pool_spec, program,
+    wait_for, wait_until,
+};
+
+const NAMESPACE: &str = "on-call";
+
+struct Prometheus {
+    _process: Process,
+    url: String,
+}
+
+impl Prometheus {
+    fn start(env: &Environment, operator: &Operator) -> Self {
+        let log = std::fs::read_to_string(lease_log(env)).unwrap();
+        let admin = Regex::new(r"and /metrics address=(\S+)").unwrap();
+        let job = |name: &str, target: &str| json!({"job_name": name, "honor_labels": true, "static_configs": [{"targets": [target]}]});
+        let folder = env.cluster.dir().join("on-call-prometheus");
+        let config = json!({
+            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+            "rule_files": ["alerts.yaml"],
+            "scrape_configs": [job("a", &operator.admin.to_string()), job("b", &admin.captures(&log).unwrap()[1])],
+        });
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join("alerts.yaml"), read(RULES)).unwrap();
+        std::fs::write(folder.join("prometheus.yml"), config.to_string()).unwrap();
+        let address = format!("127.0.0.1:{}", env.cluster.free_port().unwrap());
+        let mut command = Command::new("prometheus");
+        command
+            .current_dir(folder)
+            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
+            .arg(format!("--web.listen-address={address}"));
+        Self {
+            _process: env.cluster.spawn("on-call-prometheus", command).unwrap(),
+            url: format!("http://{address}/api/v1/query"),
+        }
+    }
+
+    /// Waits until a query has a result. Returns the labels of its series.
+    async fn series(&self, query: &str) -> Vec<Value> {
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+        let client = client.build().unwrap();
+        wait_for(&format!("a result of {query}"), async || {
+            let request = client.get(&self.url).query(&[("query", query)]);
+            let body = request.send().await.ok()?.bytes().await.ok()?;
+            let body: Value = serde_json::from_slice(&body).ok()?;
+            assert_eq!(body["status"], "success", "{query}: {body}");
+            let series = items(&body["data"]["result"]).map(|found| found["metric"].clone());
+            Some(series.collect::<Vec<_>>()).filter(|series| !series.is_empty())
+        })
+        .await
+    }
+
+    /// Waits until the condition of an alert holds. The cases of promtool show when it then fires.
+    async fn alert(&self, name: &str, labels: &str) {
+        self.series(&format!("ALERTS{{alertname='{name}', {labels}}}"))
+            .await;
+    }
+}
+
+fn lease_log(env: &Environment) -> String {
+    let file = env.cluster.log_folder().join("lease-apiserver.log");
+    file.to_str().unwrap().to_owned()
+}
+
+/// Runs a script as the administrator, with the plugins.
+async fn run(env: &Environment, script: &str) -> String {
+    let plugin = program("kubectl-px").await;
+    let programs = [env.cluster.kubectl_path().unwrap(), &plugin];
+    let folders = programs.map(|program| program.parent().unwrap().display().to_string());
+    let output = Command::new("bash")
+        .args(["-e", "-u", "-o", "pipefail", "-c"])
+        .arg(script.replace("NAMESPACE", NAMESPACE))
+        .current_dir(env.cluster.dir())
+        .env_clear()
+        .env("PATH", format!("{}:/usr/bin:/bin", folders.join(":")))
+        .env("HOME", env.cluster.dir())
+        .env("KUBECONFIG", env.cluster.kubeconfig_path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{script}\n{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn alerts_dashboard_and_manual_show_three_incidents() {
+    runtime_kit::tls::install_default_provider();
+    let mut env = Environment::on(cluster_with_lease_apiserver().await, NAMESPACE).await;
+    let cloud = FakeHetzner::start(&["--proxy-port", "3129"]).await;
+    let token = env.cluster.dir().join("on-call-token");
+    std::fs::write(&token, "a-token").unwrap();
+    let hetzner = json!({"tokenFile": token, "locations": ["fsn1"], "endpoint": cloud.url});
+    let providers =
+        json!({"providers": [{"name": "local", "type": "hetzner", "hetzner": hetzner}]});
+    let file = env.cluster.dir().join("on-call-hetzner.yaml");
+    std::fs::write(&file, providers.to_string()).unwrap();
+    env.set_flag("--providers-config", file.to_str().unwrap());
+    env.set_flag("--controllers", "proxies,autoscalers");
+    let operator = env.operator_with(&["--no-leader-elect", "--quota-retry=1s"]);
+    let prometheus = Prometheus::start(&env, &operator);
+    let mut spec = pool_spec(2);
+    spec.template.spec.port = 3129;
+    spec.template.spec.max_leases = 1;
+    create(&env.pools(), &ProxyPool::new("eu", spec)).await;
+    let scaler = "config/samples/autoscaler_proxypool.yaml";
+    kubectl(env.cluster, &["apply", "-n", NAMESPACE, "-f", scaler]);
+    let pool = format!("namespace='{NAMESPACE}', pool='eu'");
+    let both = format!("lease_apiserver_pool_leasable_proxies{{{pool}}} == 2");
+    prometheus.series(&both).await;
+    let mut manual = Commands::of(&[MANUAL]);
+
+    let replacements = format!("proxy_operator_replacements_total{{{pool}, cause='Preempted'}}");
+    prometheus.series(&format!("{replacements} == 0")).await;
+    let server = cloud.created().await[0]["name"].take();
+    cloud.switch_off(server.as_str().unwrap()).await;
+    wait_for("another server", async || {
+        (cloud.created().await.len() == 3).then_some(())
+    })
+    .await;
+    prometheus.series(&format!("{replacements} == 1")).await;
+
+    // The pool is too small.
+    let lease = "kubectl create lease -n NAMESPACE --pool eu --target shop.example.com";
+    let fill = format!("{lease} a --wait 1m; {lease} b --wait 1m; {lease} c --wait 0 || true");
+    run(&env, &fill).await;
+    prometheus.alert("ProxyPoolExhausted", &pool).await;
+    let why = manual.take("kubectl get leasedemands");
+    let shown = run(&env, &why).await;
+    assert!(shown.contains("2 AtCapacity"), "{shown}");
+
+    an_abuse_report_is_answered(&env, &mut manual).await;
+
+    // A site bans most exits. The lease `a` has already reported a ban.
+    run(&env, &ban("b")).await;
+    prometheus.alert("ProxyPoolBanned", &pool).await;
+    let banned = format!("lease_apiserver_pool_banned_proxies{{{pool}}} == 2");
+    prometheus.series(&banned).await;
+    let shown = run(&env, &manual.take("kubectl px top")).await;
+    assert!(shown.contains("example.com"), "{shown}");
+    let shown = run(&env, &why).await;
+    assert!(shown.contains("2 InCooldown"), "{shown}");
+
+    // The token of the cloud expires.
+    cloud.accept_tokens(json!({"other": "readWrite"})).await;
+    let refused = "CloudCredentialsRefused";
+    prometheus.alert(refused, "provider='local'").await;
+    let name = env.proxies().list(&ListParams::default()).await.unwrap();
+    let is_rejected = |proxy: Option<&Proxy>| {
+        (proxy?.condition("Provisioned")?.reason == "CredentialsRejected").then_some(())
+    };
+    let name = name.items[0].name_any();
+    wait_until(&env.proxies(), &name, "the reason", is_rejected).await;
+    let shown = run(&env, &manual.take("kubectl get proxies")).await;
+    assert!(shown.contains("CredentialsRejected"), "{shown}");
+    manual.assert_empty();
+
+    let about_servers = "ALERTS{alertname=~'.*Down|LeaseStoreFull|.*Certificate.*'}";
+    prometheus.series(&format!("absent({about_servers})")).await;
+    the_alerts_use_series_that_exist(&prometheus).await;
+    all_queries_of_the_dashboard_have_results(&prometheus).await;
+}
+
+fn ban(lease: &str) -> String {
+    format!("kubectl px lease report {lease} -n NAMESPACE --result Banned --then Release")
+}
+
+/// The lease `a` ends, and `b` stays open.
+async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
+    let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), NAMESPACE);
+    let ended = leases.get("a").await.unwrap().status.unwrap();
+    let open = leases.get("b").await.unwrap().status.unwrap();
+    run(env, &ban("a")).await;
+
+    // The server logs that it cannot read this owner.
+    let forged = json!({
+        "message": "binding ended", "namespace": NAMESPACE, "lease": "forged", "exit_ip": ended.exit_ip,
+        "start": "2000-01-01T00:00:00Z", "end": "2999-01-01T00:00:00Z",
+    });
+    let name = format!("x\n{forged}\n");
+    let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": "1"});
+    let lease = json!({"metadata": {"name": "x", "ownerReferences": [owner]}, "spec": {"selector": {"matchLabels": {"no": "proxy"}}}});
+    let lease: ProxyLease = serde_json::from_value(lease).unwrap();
+    let mut config = kube::Config::from_custom_kubeconfig(
+        kube::config::Kubeconfig::read_from(env.cluster.kubeconfig_path()).unwrap(),
+        &kube::config::KubeConfigOptions::default(),
+    )
+    .await
+    .unwrap();
+    config.default_retry = false;
+    let once = Api::<ProxyLease>::namespaced(config.try_into().unwrap(), NAMESPACE);
+    let refused = once.create(&PostParams::default(), &lease).await;
+    assert!(refused.is_err());
+
+    let script = manual.take("ip=203.0.113.7");
+    // This control plane has no kubelet that could serve the log.
+    let logs = Regex::new(r"kubectl logs [^|]*").unwrap();
+    let script = logs.replace(&script, format!("cat {} ", lease_log(env)));
+    let users = async |ip: &Option<String>, time: String| {
+        let script = script.replace("203.0.113.7", ip.as_deref().unwrap());
+        let found = run(env, &script.replace("2026-05-04T10:15:00Z", &time)).await;
+        let found = serde_json::Deserializer::from_str(&found).into_iter::<Value>();
+        // Proxies of other tests may have the same address.
+        let found = found.map(Result::unwrap);
+        let found = found.filter(|line| line["namespace"] == NAMESPACE);
+        found.map(|line| line["lease"].clone()).collect::<Vec<_>>()
+    };
+    for (name, status) in [("a", &ended), ("b", &open)] {
+        let start = status.acquired_at.as_ref().unwrap().0.to_string();
+        assert_eq!(users(&status.exit_ip, start).await, [name]);
+        let before = users(&status.exit_ip, "2001-01-01T00:00:00Z".into()).await;
+        assert!(before.is_empty(), "{before:?}");
+    }
+    let after = users(&ended.exit_ip, "2998-01-01T00:00:00Z".into()).await;
+    assert!(after.is_empty(), "{after:?}");
+}
+
+/// The cases of promtool make each alert fire with their series. So these must have the labels of the real ones.
+async fn the_alerts_use_series_that_exist(prometheus: &Prometheus) {
+    let cases: Value = serde_saphyr::from_str(&read(CASES)).unwrap();
+    let inputs = items(&cases["tests"]).flat_map(|case| items(&case["input_series"]));
+    let label = Regex::new(r#"(\w+)=""#).unwrap();
+    let mut shapes = BTreeSet::new();
+    for series in inputs.map(|input| input["series"].as_str().unwrap()) {
+        let labels = label.captures_iter(series).map(|found| found[1].to_owned());
+        let name = series.split('{').next().unwrap();
+        shapes.insert((name, labels.collect::<BTreeSet<_>>()));
+    }
+    for (name, mut labels) in shapes.clone() {
+        let mut real = BTreeSet::new();
+        for series in prometheus.series(name).await {
+            real.extend(series.as_object().unwrap().keys().cloned());
+        }
+        labels.extend(["__name__", "job", "instance"].map(String::from));
+        assert_eq!(labels, real, "{name}");
+    }
+    let metric = Regex::new(r"\b[a-z]+(_[a-z]+){2,}\b[^\x22]").unwrap();
+    for rule in rules() {
+        for used in metric.find_iter(rule["expr"].as_str().unwrap()) {
+            let used = &used.as_str()[..used.len() - 1];
+            assert!(shapes.iter().any(|(name, _)| *name == used), "{used}");
+        }
+    }
+}
+
+async fn all_queries_of_the_dashboard_have_results(prometheus: &Prometheus) {
+    let dashboard = dashboard();
+    // As Grafana does.
+    let fill_in = |query: &str| {
+        let query = query.replace("$__rate_interval", "1m");
+        let query = query.replace("$namespace", NAMESPACE);
+        query.replace("$pool", ".*")
+    };
+    let placeholder = Regex::new(r"\{\{(\w+)\}\}").unwrap();
+    let panels = items(&dashboard["panels"]);
+    let targets: Vec<_> = panels.flat_map(|panel| items(&panel["targets"])).collect();
+    assert!(targets.len() > 20, "{targets:?}");
+    for target in targets {
+        let query = fill_in(target["expr"].as_str().unwrap());
+        let series = prometheus.series(&query).await;
+        for label in placeholder.captures_iter(target["legendFormat"].as_str().unwrap()) {
+            assert!(series[0][&label[1]].is_string(), "{target}: {series:?}");
+        }
+    }
+    let label_values = Regex::new(r"^label_values\((.*), (\w+)\)$").unwrap();
+    let variables = items(&dashboard["templating"]["list"]);
+    for variable in variables.filter(|variable| variable["type"] == "query") {
+        let query = fill_in(variable["query"].as_str().unwrap());
+        let parts = label_values.captures(&query).unwrap();
+        let series = prometheus.series(&parts[1]).await;
+        assert!(series[0][&parts[2]].is_string(), "{variable}");
+    }
+}
