@@ -75,6 +75,11 @@ manifests: ## Generate the CRDs in config/crd, and render the chart into manifes
 	@$(STEP) "Build devcluster" cargo build $(CARGO_FLAGS) --quiet --workspace --bin devcluster
 	@$(STEP) "Render the chart" ./hack/render-manifests.sh
 
+.PHONY: reference
+reference: ## Generate the reference of fields and flags in docs/reference
+	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --workspace --bins
+	@$(STEP) "Write the reference" ./hack/reference.py $(or $(CARGO_TARGET_DIR),target)/debug
+
 .PHONY: image
 image: ## Build the image into target/image, without a container engine (IMAGE=name:tag)
 	@$(STEP) "Build the image" ./hack/image.sh

@@ -1,0 +1,43 @@
+//! Prints the schemas of all kinds as JSON. `make reference` turns them into docs/reference/fields.md.
+
+use crawl_api::cooldown::ProxyCooldown;
+use crawl_api::lease::{LeaseRenewal, ProxyLease};
+use crawl_api::lease_credentials::LeaseCredentials;
+use crawl_api::lease_demand::LeaseDemand;
+use crawl_api::lease_report::LeaseReport;
+use crawl_api::lease_review::LeaseReview;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
+use crawl_api::proxy_metrics::ProxyMetrics;
+use kube::CustomResourceExt;
+use kube::core::schema::StructuralSchemaRewriter;
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, Schema};
+use serde_json::json;
+
+/// The body of a subresource of `proxyleases`. Its title is its kind.
+fn body<B: JsonSchema>() -> Schema {
+    SchemaSettings::openapi3()
+        .with(|settings| settings.inline_subschemas = true)
+        .with_transform(StructuralSchemaRewriter)
+        .into_generator()
+        .into_root_schema_for::<B>()
+}
+
+fn main() -> Result<(), serde_json::Error> {
+    let mut resources = crawl_api::crds::crds();
+    resources.extend([
+        ProxyLease::crd(),
+        ProxyCooldown::crd(),
+        ProxyEndpoint::crd(),
+        ProxyMetrics::crd(),
+        LeaseDemand::crd(),
+        LeaseReview::crd(),
+    ]);
+    let bodies = [
+        body::<LeaseRenewal>(),
+        body::<LeaseReport>(),
+        body::<LeaseCredentials>(),
+    ];
+    let all = json!({"resources": resources, "bodies": bodies});
+    serde_json::to_writer(std::io::stdout(), &all)
+}
