@@ -16,18 +16,18 @@ use runtime_kit::admin::{AdminServer, Health, ReadyFlag};
 use runtime_kit::api_requests::ApiRequests;
 use runtime_kit::clock::{Clock, SystemClock};
 use runtime_kit::kubeconfig::{KubeArgs, connect};
-use runtime_kit::tasks::{Spawner, Supervisor};
+use runtime_kit::tasks::{Spawner, Supervisor, stop_on_signal};
 use runtime_kit::tls::{KeyPairFiles, ReloadingCertificate, install_default_provider};
 use tokio::net::TcpListener;
 
 use crate::allocator::quotas::LeaseLimits;
-use crate::args::Args;
+use crate::args::{Args, StoreUrl};
 use crate::cluster::lookup::KubeLookup;
 use crate::controllers::ControllerContext;
 use crate::leader_election::Candidate;
 use crate::lease_api::{LeaseApi, LeaseApiConfig, check};
 use crate::serving_certificate::{ManagedCertificate, expiry_metric};
-use crate::{data_format, replication, storage, watches};
+use crate::{backup, data_format, memory, replication, storage, watches};
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
 const MAX_LIST_WAIT: Duration = Duration::from_secs(3);
@@ -39,6 +39,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 /// Files, ports or the store cannot be used, or a part of the process failed.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     install_default_provider();
+    memory::disable_huge_pages();
     let certificate = load_certificate_files(&args).await?;
     let address = SocketAddr::new(args.bind_address, args.secure_port);
     let listener = runtime_kit::listen::bind(address)
@@ -66,6 +67,21 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     supervisor.spawn_job("start", startup.run());
     supervisor.run(grace).await?;
     Ok(())
+}
+
+/// Runs the process without the API and the store, until it is told to stop. It is ready, so that a rollout ends.
+///
+/// # Errors
+/// The admin address cannot be used.
+pub async fn run_maintenance(args: &Args) -> anyhow::Result<()> {
+    const NOTE: &str =
+        "no leases are served while --maintenance or LEASE_APISERVER_MAINTENANCE is set";
+    let stop = stop_on_signal()?;
+    let health = Health::new();
+    health.warning("maintenance", || Err(NOTE.to_owned()));
+    let admin = AdminServer::bind(args.admin_address, health, Registry::new()).await?;
+    tracing::warn!("{NOTE}");
+    Ok(admin.serve(stop).await?)
 }
 
 /// Returns `None` if the flags name no files.
@@ -110,6 +126,11 @@ impl Startup {
         let Some(opened) = stop.run_until_cancelled(opening).await.transpose()? else {
             return Ok(()); // The process stops.
         };
+        if let StoreUrl::Redb(path) = &self.args.store.store {
+            let (store, clock) = (Arc::clone(opened.store.inner()), Arc::clone(&self.clock));
+            let backups = backup::socket::serve(path.clone(), store, clock, stop.clone());
+            self.tasks.spawn_job("backups", backups);
+        }
         let Some(clients) = Box::pin(self.connect()).await? else {
             return Ok(()); // The process stops.
         };
@@ -145,6 +166,9 @@ impl Startup {
             )
         })
         .await?;
+        let dropping =
+            memory::drop_old_history(Arc::clone(server.cache()), Arc::clone(&self.clock));
+        crate::controllers::spawn(&self.tasks, "history in memory", dropping);
         let lease_api = LeaseApi::new(LeaseApiConfig {
             store,
             cache: Arc::clone(server.cache()),

@@ -3,7 +3,7 @@
 use aggregated_api::store::{Error, Op, Store};
 use anyhow::Context;
 
-const KEY: &str = "/internal/format";
+pub(crate) const KEY: &str = "/internal/format";
 
 /// Raise it with every change that the last release would misread, and say so in docs/upgrade.md.
 ///
@@ -11,18 +11,24 @@ const KEY: &str = "/internal/format";
 /// 2. They do not. Version 0.1.0 writes this format, but not its number.
 const FORMAT: u64 = 2;
 
-/// Refuses the data of a newer version. Otherwise stores the format of this one, so only the leader may call it.
-pub async fn check_and_record(store: &dyn Store) -> anyhow::Result<()> {
-    let stored: u64 = match store.get(KEY).await? {
-        None => 0,
-        Some(record) => serde_json::from_slice(&record.value)
-            .with_context(|| format!("{KEY} in the store is not a number: restore a backup"))?,
-    };
+/// Reads the value of [`KEY`], and refuses the data of a newer version.
+pub(crate) fn check(value: &[u8]) -> anyhow::Result<u64> {
+    let stored: u64 = serde_json::from_slice(value)
+        .with_context(|| format!("{KEY} in the store is not a number: restore a backup"))?;
     anyhow::ensure!(
         stored <= FORMAT,
         "the data in the store has format {stored}, and this version reads up to {FORMAT}: run the version that wrote \
          it, or a newer one"
     );
+    Ok(stored)
+}
+
+/// Refuses the data of a newer version. Otherwise stores the format of this one, so only the leader may call it.
+pub async fn check_and_record(store: &dyn Store) -> anyhow::Result<()> {
+    let stored = match store.get(KEY).await? {
+        None => 0,
+        Some(record) => check(&record.value)?,
+    };
     if stored == FORMAT {
         return Ok(());
     }

@@ -2,9 +2,10 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use lease_apiserver::app;
-use lease_apiserver::args::Args;
+use lease_apiserver::cli::{self, Invocation};
+use lease_apiserver::{app, backup};
+use runtime_kit::clock::SystemClock;
+use runtime_kit::logging::{self, LogArgs, LogFormat};
 
 /// A create takes 8 % less processor time than with glibc's allocator.
 #[global_allocator]
@@ -12,18 +13,40 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let args = Args::parse();
-    if let Err(error) = runtime_kit::logging::init(&args.log) {
-        return fail(&error.into());
-    }
-    match Box::pin(app::run(args)).await {
+    let invocation = Invocation::from_matches(&cli::command().get_matches());
+    match run(invocation.unwrap_or_else(|error| error.exit())).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&error),
+        Err(error) => {
+            say(&format!("{error:#}"));
+            ExitCode::FAILURE
+        },
     }
 }
 
+async fn run(invocation: Invocation) -> anyhow::Result<()> {
+    match invocation {
+        Invocation::Serve(args) => {
+            logging::init(&args.log)?;
+            Box::pin(app::run(args)).await
+        },
+        Invocation::Maintenance(args) => {
+            logging::init(&args.log)?;
+            app::run_maintenance(&args).await
+        },
+        Invocation::Backup(command) => run_backup(command).await,
+    }
+}
+
+async fn run_backup(command: backup::Command) -> anyhow::Result<()> {
+    logging::init(&LogArgs {
+        log_level: "warn".to_owned(),
+        log_format: LogFormat::Text,
+    })?;
+    say(&Box::pin(command.run(&SystemClock::new())).await?);
+    Ok(())
+}
+
 #[expect(clippy::print_stderr, reason = "logging may not have been initialized")]
-fn fail(error: &anyhow::Error) -> ExitCode {
-    eprintln!("lease-apiserver: {error:#}");
-    ExitCode::FAILURE
+fn say(message: &str) {
+    eprintln!("lease-apiserver: {message}");
 }

@@ -17,7 +17,9 @@ use runtime_kit::clock::Clock;
 use crate::args::{StoreArgs, StoreUrl};
 
 /// Small, because reads of objects are served from the watch cache.
-const DATABASE_CACHE_BYTES: usize = 16 << 20;
+const DATABASE_CACHE_BYTES: usize = 4 << 20;
+/// Small, because only the watch cache reads the latest events, and at once.
+const WINDOW_BYTES: usize = 2 << 20;
 const ETCD_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct OpenedStore {
@@ -36,15 +38,7 @@ pub async fn open(
     ready: ReadyFlag,
     clock: &dyn Clock,
 ) -> anyhow::Result<OpenedStore> {
-    let encryption = match &args.encryption_provider_config {
-        None => Encryption::none(),
-        Some(path) => read_encryption(path)
-            .with_context(|| format!("--encryption-provider-config={}", path.display()))?,
-    };
-    let options = Options {
-        cache_bytes: DATABASE_CACHE_BYTES,
-        ..Options::default()
-    };
+    let (encryption, options) = (encryption(&args)?, redb_options());
     let is_shared = args.store == StoreUrl::Etcd;
     let store: Arc<dyn Store> = match args.store.clone() {
         StoreUrl::Memory => {
@@ -55,7 +49,7 @@ pub async fn open(
             let opened = tokio::task::spawn_blocking(move || open_file(&path, options, &ready));
             Arc::new(opened.await??)
         },
-        StoreUrl::Etcd => Arc::new(connect_etcd(args, &ready, clock).await?),
+        StoreUrl::Etcd => connect_etcd(&args, &ready, clock).await?,
     };
     ready.set_ready();
     Ok(OpenedStore {
@@ -64,29 +58,52 @@ pub async fn open(
     })
 }
 
-fn read_encryption(path: &Path) -> anyhow::Result<Encryption> {
-    let text = std::fs::read_to_string(path).context("it cannot be read")?;
-    Ok(Encryption::from_yaml(&text)?)
+pub(crate) fn encryption(args: &StoreArgs) -> anyhow::Result<Encryption> {
+    let Some(path) = &args.encryption_provider_config else {
+        return Ok(Encryption::none());
+    };
+    let text = std::fs::read_to_string(path).context("it cannot be read");
+    text.and_then(|text| Ok(Encryption::from_yaml(&text)?))
+        .with_context(|| format!("--encryption-provider-config={}", path.display()))
 }
 
-/// Waits until etcd answers.
-async fn connect_etcd(
-    args: StoreArgs,
-    ready: &ReadyFlag,
-    clock: &dyn Clock,
-) -> anyhow::Result<EtcdStore> {
+pub(crate) fn redb_options() -> Options {
+    Options {
+        cache_bytes: DATABASE_CACHE_BYTES,
+        window_bytes: WINDOW_BYTES,
+        ..Options::default()
+    }
+}
+
+pub(crate) fn etcd_options(args: &StoreArgs) -> etcd::Options {
+    let args = args.clone();
     let tls = args.etcd_cafile.map(|ca_file| etcd::Tls {
         ca_file,
         client: args.etcd_certfile.zip(args.etcd_keyfile),
     });
-    let options = etcd::Options {
+    etcd::Options {
         endpoints: args.etcd_servers,
         tls,
         ..etcd::Options::new("", args.etcd_prefix)
-    };
+    }
+}
+
+/// Waits until etcd answers.
+async fn connect_etcd(
+    args: &StoreArgs,
+    ready: &ReadyFlag,
+    clock: &dyn Clock,
+) -> anyhow::Result<Arc<dyn Store>> {
+    let options = etcd_options(args);
     EtcdStore::check(&options).context("--store=etcd, --etcd-…")?;
     loop {
-        match EtcdStore::connect(options.clone()).await {
+        let connecting = async {
+            EtcdStore::connect(options.clone())
+                .await?
+                .with_offset()
+                .await
+        };
+        match connecting.await {
             Err(error @ Error::Unavailable { .. }) => {
                 let error = runtime_kit::chain(&error).to_string();
                 tracing::warn!(error, "etcd cannot be used, trying again");

@@ -23,6 +23,8 @@ use tokio::sync::watch;
 pub use self::fenced_store::FencedStore;
 pub use self::followers::Followers;
 
+/// Of all keys of the election.
+pub(crate) const KEY_PREFIX: &str = "/internal/allocator/";
 const EPOCH: &str = "/internal/allocator/epoch";
 const HEARTBEAT: &str = "/internal/allocator/holder";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,12 +2,14 @@
 //!
 //! hack/store-fixtures.sh makes the stores in `tests/stores`. Each has 20 leases on 25 slots, and a waiting one.
 
+mod backups;
+
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aggregated_api::store::redb::{Options, RedbStore};
-use aggregated_api::store::{Error, Op, REVISION_SKIP};
+use aggregated_api::store::{Error, Op, REVISION_SKIP, Store};
 use flate2::read::GzDecoder;
 use lease_apiserver::data_format;
 use runtime_kit::SteppedClock;
@@ -68,9 +70,12 @@ impl Fixture {
         RedbStore::open(self.folder.path().join(DATABASE), Options::default())
     }
 
-    /// At the time at which the store was written, and with the same proxies.
     async fn start(&self) -> Server {
-        let store = Arc::new(self.open().unwrap());
+        self.start_on(Arc::new(self.open().unwrap())).await
+    }
+
+    /// At the time at which the store was written, and with the same proxies.
+    async fn start_on(&self, store: Arc<dyn Store>) -> Server {
         data_format::check_and_record(&*store).await.unwrap();
         let leases = self.served("ProxyLease");
         let time = leases[0]["metadata"]["creationTimestamp"].as_str().unwrap();
@@ -104,7 +109,11 @@ impl Fixture {
     }
 
     async fn assert_whole(&self) -> Server {
-        let server = self.start().await;
+        self.assert_whole_on(Arc::new(self.open().unwrap())).await
+    }
+
+    async fn assert_whole_on(&self, store: Arc<dyn Store>) -> Server {
+        let server = self.start_on(store).await;
         let collections = &server.context.collections;
         for (kind, decoded) in [
             ("ProxyLease", json!(collections.leases.list())),

@@ -156,6 +156,14 @@ impl StoreCache {
         }
     }
 
+    /// Frees the changes up to and including a revision. Watches that resume before it read the store. Those that are
+    /// open and have not sent them yet end with 410.
+    pub fn drop_history_until(&self, revision: Revision) {
+        for kind in self.kinds.read().values() {
+            kind.drop_history_until(revision);
+        }
+    }
+
     /// Runs a write. If its request is cancelled, it continues in a task of its own.
     pub(super) async fn run_write<T: Send + 'static>(
         &self,

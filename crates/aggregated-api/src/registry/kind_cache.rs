@@ -124,12 +124,15 @@ impl State {
         while self.history.len() > 1
             && (self.history.len() > self.limits.changes || self.history_bytes > self.limits.bytes)
         {
-            let Some(oldest) = self.history.pop_front() else {
-                break;
-            };
-            self.history_bytes -= oldest.memory();
-            self.history_start = oldest.revision;
+            self.pop_oldest();
         }
+    }
+
+    fn pop_oldest(&mut self) -> Option<Arc<Change>> {
+        let oldest = self.history.pop_front()?;
+        self.history_bytes -= oldest.memory();
+        self.history_start = oldest.revision;
+        Some(oldest)
     }
 }
 
@@ -202,6 +205,16 @@ impl KindCache {
         Ok(NewChanges { changes, revision })
     }
 
+    pub(super) fn drop_history_until(&self, revision: Revision) {
+        let mut state = self.state.write();
+        let old = state
+            .history
+            .partition_point(|change| change.revision <= revision);
+        let dropped: Vec<_> = (0..old).filter_map(|_| state.pop_oldest()).collect();
+        // The lock first, because freeing many objects takes long.
+        drop((state, dropped));
+    }
+
     /// Adds an object that was stored before the cache started.
     pub(super) fn load(&self, entry: Entry) {
         let key = Arc::clone(&entry.key);
@@ -269,6 +282,31 @@ mod tests {
             kind.changes_after(1, 10).is_err(),
             "the oldest changes are dropped"
         );
+    }
+
+    #[test]
+    fn dropped_changes_are_freed_and_not_skipped() {
+        let kind = KindCache::new(0, HistoryLimits::default());
+        let mut entries = Vec::new();
+        for revision in [2, 4, 6] {
+            let entry = entry("a", revision, 10);
+            entries.push(Arc::downgrade(&entry));
+            let change = Change {
+                revision,
+                kind: ChangeKind::Modified,
+                entry,
+                previous: None,
+            };
+            kind.apply(revision, vec![Arc::new(change)]);
+        }
+        kind.drop_history_until(5);
+        let kept: Vec<_> = entries
+            .iter()
+            .map(|entry| entry.strong_count() > 0)
+            .collect();
+        assert_eq!(kept, [false, false, true]);
+        assert_eq!(kind.changes_after(3, 10).unwrap_err(), 4);
+        assert_eq!(kind.changes_after(4, 10).unwrap().changes.len(), 1);
     }
 
     #[test]

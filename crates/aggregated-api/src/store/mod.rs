@@ -19,6 +19,7 @@ pub mod contract;
 pub mod etcd;
 mod limits;
 pub mod redb;
+pub mod snapshot;
 pub mod testing;
 pub mod transform;
 
@@ -30,7 +31,7 @@ pub const INTERNAL_PREFIX: &str = "/internal/";
 /// Number of a committed transaction. 0 means that there is none.
 pub type Revision = u64;
 
-/// A store that may have lost writes continues at least this many revisions later, so that it uses none twice. The
+/// A store that may have lost writes continues at a revision above this one, and above all that it may have used. The
 /// embedded store does so by itself. For etcd, it is the `--bump-revision` of a restore.
 pub const REVISION_SKIP: Revision = 1_000_000_000;
 

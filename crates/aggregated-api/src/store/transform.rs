@@ -58,6 +58,11 @@ impl TransformedStore {
         Self { inner, transformer }
     }
 
+    /// The store with the transformed values.
+    pub fn inner(&self) -> &Arc<dyn Store> {
+        &self.inner
+    }
+
     /// Writes all stale values again, and returns their number. Call it after a change of the encryption keys. Watches
     /// see each write as a change.
     ///

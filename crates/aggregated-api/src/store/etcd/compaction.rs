@@ -68,7 +68,7 @@ impl Shared {
     }
 
     /// An internal key: its value as a number, its version, and etcd's revision.
-    async fn meta(&self, name: &str) -> Result<(u64, i64, Revision), Error> {
+    pub(super) async fn meta(&self, name: &str) -> Result<(u64, i64, Revision), Error> {
         let request = RangeRequest {
             key: self.keys.meta(name),
             ..RangeRequest::default()

@@ -11,6 +11,7 @@
 //! | `key_order` | keeps concurrent transactions on one key in order |
 //! | `watch` | watches |
 //! | `compaction`, `revision_times` | removal of old history, and its age |
+//! | `restore`, `offset` | fills a prefix from another store, and continues its revisions |
 //! | `restore_detection` | detects that etcd was restored from a snapshot |
 
 mod client;
@@ -18,6 +19,8 @@ mod compaction;
 mod key_order;
 mod keys;
 mod members;
+mod offset;
+mod restore;
 mod restore_detection;
 mod revision_times;
 mod watch;

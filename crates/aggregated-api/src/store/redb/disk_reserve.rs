@@ -80,7 +80,7 @@ impl FileDisk {
     }
 
     /// Without this, a new file may be gone after a loss of power, even if it was synced.
-    fn sync_folder(&self) -> io::Result<()> {
+    pub(super) fn sync_folder(&self) -> io::Result<()> {
         match File::open(self.path.with_file_name("."))?.sync_all() {
             // Some network file systems cannot sync folders.
             Err(err)
@@ -96,7 +96,7 @@ impl FileDisk {
     }
 
     /// Another file of the database.
-    fn path_with(&self, suffix: &str) -> PathBuf {
+    pub(super) fn path_with(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(suffix);
         name.into()
@@ -117,7 +117,7 @@ fn backend(file: File) -> io::Result<Box<dyn StorageBackend>> {
     Ok(Box::new(backend))
 }
 
-fn remove_file(path: &Path) -> io::Result<()> {
+pub(super) fn remove_file(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(err) if err.kind() != io::ErrorKind::NotFound => Err(err),
         _ => Ok(()),

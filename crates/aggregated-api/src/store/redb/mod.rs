@@ -9,6 +9,7 @@
 //! | `tables` | the format of the database |
 //! | `opening`, `overlay` | opening a file, and checking it |
 //! | `recovery` | replaying the journal, and what happens if it is damaged |
+//! | `restore` | making a database from a snapshot |
 //! | `disk_reserve` | space for deletions on a full disk |
 
 mod disk_reserve;
@@ -17,6 +18,7 @@ mod journal;
 mod opening;
 mod overlay;
 mod recovery;
+mod restore;
 mod tables;
 mod watch;
 mod writer;

@@ -183,7 +183,7 @@ pub(super) fn open_database(space: &Arc<DiskSpace>, cache_bytes: usize) -> Resul
     Ok(database)
 }
 
-fn make_tables(database: &Database) -> Result<(), Error> {
+pub(super) fn make_tables(database: &Database) -> Result<(), Error> {
     let write = database.begin_write().map_err(failure)?;
     write.open_table(CURRENT).map_err(failure)?;
     write.open_table(UNDO).map_err(failure)?;

@@ -18,7 +18,8 @@ use super::tables::{
     io_failure,
 };
 use super::{history, writer};
-use crate::store::{Error, Op, REVISION_SKIP, Revision};
+use crate::store::snapshot::unused_revision;
+use crate::store::{Error, Op, Revision};
 
 /// What a database needs before it is used.
 #[derive(Debug, Default)]
@@ -116,7 +117,7 @@ impl Recovery {
         writer::replay(&write, &self.transactions, &mut revision)?;
         let mut meta = write.open_table(META).map_err(failure)?;
         if self.possible_loss.is_some() {
-            revision = unused_revision(revision);
+            revision = unused_revision(revision, SystemClock::shared().now());
             // Clients may have seen the lost writes, so they must list again.
             meta.insert(META_COMPACTED, revision).map_err(failure)?;
         }
@@ -126,13 +127,6 @@ impl Recovery {
         drop(meta);
         write.commit().map_err(failure)
     }
-}
-
-/// A revision above all that the store may have had. It includes the time in microseconds, because an earlier skip may
-/// be lost too, as when a backup is restored twice. It stays below 2^53, where JavaScript begins to round.
-fn unused_revision(last: Revision) -> Revision {
-    let now = SystemClock::shared().now().as_microsecond();
-    last.max(now.try_into().unwrap_or(0)) + REVISION_SKIP
 }
 
 /// On a full disk there is no journal, and every transaction is committed to the database.

@@ -1,0 +1,208 @@
+//! The format of a backup. Numbers have 64 bits and are big-endian.
+//!
+//! | part | content |
+//! |---|---|
+//! | header | [`MAGIC`], [`FORMAT`], the length of the file, the revision, the time in seconds since 1970 |
+//! | for each key | its length, the key, the length of the value, the value as it is stored |
+//! | end | SHA-256 of everything before it |
+
+use std::fmt;
+
+use aggregated_api::store::snapshot::Snapshot;
+use aggregated_api::store::{Error, SERVED_PREFIX, Store};
+use bytes::{Buf, BufMut, Bytes};
+use crawl_api::lease::LEASE_GROUP;
+use jiff::Timestamp;
+use sha2::{Digest, Sha256};
+
+use crate::allocator::sessions;
+use crate::leader_election;
+
+const MAGIC: &[u8] = b"lease-apiserver backup\n";
+/// Raise it with every change of this layout. That of the keys and values is in [`crate::data_format`].
+const FORMAT: u64 = 1;
+const NUMBER_BYTES: usize = 8;
+const HEADER_BYTES: usize = MAGIC.len() + 4 * NUMBER_BYTES;
+const CHECKSUM_BYTES: usize = 32;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Backup {
+    pub(super) time: Timestamp,
+    pub(super) snapshot: Snapshot,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "it is empty: pass a backup with --file or on standard input, for which kubectl exec needs -i"
+    )]
+    Empty,
+    #[error(
+        "it is not a backup: use a file that `lease-apiserver backup` wrote, uncompressed and not through a terminal \
+         (kubectl exec -t). That command also makes one from a copy of the database"
+    )]
+    Foreign,
+    #[error(
+        "it has format {0}, and this version reads {FORMAT}: use the version that wrote it, or a newer one"
+    )]
+    Format(u64),
+    #[error("it is cut off after {0} bytes: copy it again, or use another backup")]
+    Truncated(usize),
+    #[error("it is damaged: copy it again, or use another backup")]
+    Damaged,
+}
+
+impl Backup {
+    /// `store` returns values as they are stored, so encrypted ones stay so.
+    pub(super) async fn of(store: &dyn Store, now: Timestamp) -> Result<Self, Error> {
+        let mut snapshot = Snapshot::of(store).await?;
+        snapshot
+            .values
+            .retain(|(key, _)| !key.starts_with(leader_election::KEY_PREFIX));
+        Ok(Self {
+            time: now,
+            snapshot,
+        })
+    }
+
+    pub(super) fn encode(self) -> Bytes {
+        let Snapshot { revision, values } = self.snapshot;
+        let sizes = values.iter().map(|(key, value)| key.len() + value.len());
+        let length =
+            HEADER_BYTES + values.len() * 2 * NUMBER_BYTES + sizes.sum::<usize>() + CHECKSUM_BYTES;
+        let number = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+        let mut file = Vec::with_capacity(length);
+        file.put_slice(MAGIC);
+        file.put_u64(FORMAT);
+        file.put_u64(number(length));
+        file.put_u64(revision);
+        file.put_i64(self.time.as_second());
+        for (key, value) in values {
+            for part in [key.as_bytes(), &value] {
+                file.put_u64(number(part.len()));
+                file.put_slice(part);
+            }
+        }
+        let checksum = Sha256::digest(&file);
+        file.put_slice(&checksum);
+        file.into()
+    }
+
+    pub(super) fn decode(file: &Bytes) -> Result<Self, Refusal> {
+        if file.is_empty() {
+            return Err(Refusal::Empty);
+        }
+        if !file.starts_with(MAGIC) && !MAGIC.starts_with(file) {
+            return Err(Refusal::Foreign);
+        }
+        if file.len() < HEADER_BYTES + CHECKSUM_BYTES {
+            return Err(Refusal::Truncated(file.len()));
+        }
+        let (content, checksum) = file.split_at(file.len() - CHECKSUM_BYTES);
+        let mut rest = file.slice(MAGIC.len()..content.len());
+        let (format, length) = (rest.get_u64(), rest.get_u64());
+        if Sha256::digest(content)[..] != *checksum {
+            let is_complete = usize::try_from(length).is_ok_and(|length| length <= file.len());
+            return Err(if is_complete {
+                Refusal::Damaged
+            } else {
+                Refusal::Truncated(file.len())
+            });
+        }
+        if format != FORMAT {
+            return Err(Refusal::Format(format));
+        }
+        Self::decode_content(rest).ok_or(Refusal::Damaged)
+    }
+
+    fn decode_content(mut rest: Bytes) -> Option<Self> {
+        fn part(rest: &mut Bytes) -> Option<Bytes> {
+            let length = usize::try_from(rest.try_get_u64().ok()?).ok()?;
+            (length <= rest.len()).then(|| rest.split_to(length))
+        }
+        let revision = rest.try_get_u64().ok()?;
+        let time = Timestamp::from_second(rest.try_get_i64().ok()?).ok()?;
+        let mut values = Vec::new();
+        while !rest.is_empty() {
+            let key = part(&mut rest)?;
+            values.push((str::from_utf8(&key).ok()?.into(), part(&mut rest)?));
+        }
+        let snapshot = Snapshot { revision, values };
+        Some(Self { time, snapshot })
+    }
+}
+
+/// Its time, and what it contains.
+impl fmt::Display for Backup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = |prefix: &str| {
+            let values = self.snapshot.values.iter();
+            values.filter(|(key, _)| key.starts_with(prefix)).count()
+        };
+        let objects = |plural| count(&format!("{SERVED_PREFIX}{LEASE_GROUP}/{plural}/"));
+        write!(
+            f,
+            "backup of {:.0} with {} leases, {} sessions and {} cooldowns",
+            self.time,
+            objects("proxyleases"),
+            count(sessions::KEY_PREFIX),
+            objects("proxycooldowns"),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup() -> Backup {
+        let values = vec![("/a".into(), "one".into()), ("/é".into(), Bytes::new())];
+        Backup {
+            time: Timestamp::from_second(0x0102).unwrap(),
+            snapshot: Snapshot {
+                revision: 7,
+                values,
+            },
+        }
+    }
+
+    fn with_checksum(content: &[u8]) -> Bytes {
+        [content, &Sha256::digest(content)].concat().into()
+    }
+
+    /// Later versions must read this too.
+    const FORMAT_1: &[u8] = b"lease-apiserver backup\n\
+        \0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x7f\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\x01\x02\
+        \0\0\0\0\0\0\0\x02/a\0\0\0\0\0\0\0\x03one\
+        \0\0\0\0\0\0\0\x03/\xc3\xa9\0\0\0\0\0\0\0\0";
+
+    #[test]
+    fn a_file_has_the_documented_layout() {
+        assert_eq!(backup().encode(), with_checksum(FORMAT_1));
+        assert_eq!(Backup::decode(&with_checksum(FORMAT_1)), Ok(backup()));
+    }
+
+    #[test]
+    fn each_cut_and_each_changed_bit_is_refused() {
+        let file = backup().encode();
+        for length in 1..file.len() {
+            let refusal = Backup::decode(&file.slice(..length));
+            assert_eq!(refusal, Err(Refusal::Truncated(length)));
+        }
+        for bit in 0..file.len() * 8 {
+            let mut changed = file.to_vec();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(Backup::decode(&changed.into()).is_err(), "{bit}");
+        }
+        let longer = [&file[..], b"\n"].concat();
+        assert_eq!(Backup::decode(&longer.into()), Err(Refusal::Damaged));
+    }
+
+    #[test]
+    fn a_newer_format_is_refused() {
+        let mut content = FORMAT_1.to_vec();
+        content[MAGIC.len() + 7] = 2;
+        let refusal = Backup::decode(&with_checksum(&content));
+        assert_eq!(refusal, Err(Refusal::Format(2)));
+    }
+}

@@ -1,0 +1,94 @@
+//! Backups of an embedded store that is in use. Only the server can read it, so it sends a backup to whoever connects to
+//! a Unix socket beside the database. That takes access to the volume, as reading the database does.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::store::Store;
+use anyhow::Context;
+use bytes::Bytes;
+use runtime_kit::clock::Clock;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio_util::sync::CancellationToken;
+
+use super::file::Backup;
+
+/// Backups are sent one at a time, so a client that does not read delays the next one by this time.
+const SEND_TIMEOUT: Duration = Duration::from_mins(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+fn path_of(database: &Path) -> PathBuf {
+    database.with_added_extension("socket")
+}
+
+/// Serves until `stop`. This process must have the database open, so that the socket is not that of another one.
+pub async fn serve(
+    database: PathBuf,
+    store: Arc<dyn Store>,
+    clock: Arc<dyn Clock>,
+    stop: CancellationToken,
+) {
+    let path = path_of(&database);
+    let listener = match remove(&path).and_then(|()| UnixListener::bind(&path)) {
+        Ok(listener) => listener,
+        Err(error) => {
+            let socket = path.display();
+            tracing::warn!(%error, %socket, "cannot listen: a backup needs a stop of the server");
+            return;
+        },
+    };
+    while let Some(sent) = stop
+        .run_until_cancelled(send_next(&listener, &*store, &*clock))
+        .await
+    {
+        if let Err(error) = sent {
+            tracing::warn!(error = format!("{error:#}"), "a backup was not sent");
+            clock.sleep(RETRY_DELAY).await;
+        }
+    }
+    if let Err(error) = remove(&path) {
+        tracing::warn!(%error, socket = %path.display(), "the socket cannot be deleted");
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+async fn send_next(
+    listener: &UnixListener,
+    store: &dyn Store,
+    clock: &dyn Clock,
+) -> anyhow::Result<()> {
+    let (mut client, _) = listener.accept().await?;
+    let backup = Backup::of(store, clock.now()).await?;
+    let content = backup.to_string();
+    let file = tokio::task::spawn_blocking(|| backup.encode()).await?;
+    tokio::time::timeout(SEND_TIMEOUT, client.write_all(&file)).await??;
+    tracing::info!(content, "a backup was sent");
+    Ok(())
+}
+
+/// What the server of this database sends. `None` if no server listens.
+pub(super) async fn receive(database: &Path) -> anyhow::Result<Option<Bytes>> {
+    let path = path_of(database);
+    let context = || format!("cannot read from {}", path.display());
+    let mut server = match UnixStream::connect(&path).await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            return Err(error)
+                .context("run this as the user of the server")
+                .with_context(context);
+        },
+        Err(_) => return Ok(None),
+        Ok(server) => server,
+    };
+    let mut file = Vec::new();
+    server.read_to_end(&mut file).await.with_context(context)?;
+    Ok(Some(file.into()))
+}

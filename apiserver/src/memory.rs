@@ -1,0 +1,27 @@
+//! Keeps the memory of the process small after a burst.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::registry::StoreCache;
+use runtime_kit::clock::Clock;
+
+/// Changes stay in memory for this time, and at most twice as long. A watch that resumes before them reads the store.
+const HISTORY_IN_MEMORY: Duration = Duration::from_secs(30);
+
+/// Turns off transparent huge pages for this process. Each has 2 MiB, and is resident while a byte of it is in use.
+pub(crate) fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
+        tracing::info!(%error, "transparent huge pages stay on, which takes more memory");
+    }
+}
+
+/// Runs for ever.
+pub(crate) async fn drop_old_history(cache: Arc<StoreCache>, clock: Arc<dyn Clock>) {
+    loop {
+        let revision = cache.store().revision();
+        clock.sleep(HISTORY_IN_MEMORY).await;
+        cache.drop_history_until(revision);
+    }
+}

@@ -1,0 +1,175 @@
+//! Backups of a running server, restores, and a move to etcd and back.
+
+use std::io::{Seek, Write};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use serde_json::{Value, json};
+
+use super::TestCluster;
+use crate::lease;
+
+const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
+const ENCRYPTION: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\n\
+    resources: [{resources: ['*.*'], providers: [{aesgcm: {keys: [{name: k, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}]}]\n";
+
+pub fn store_flag(path: &Path) -> String {
+    format!("--store=redb://{}", path.display())
+}
+
+fn run(arguments: &[&str], input: &[u8]) -> Output {
+    let mut stdin = tempfile::tempfile().unwrap();
+    stdin.write_all(input).unwrap();
+    stdin.rewind().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lease-apiserver"));
+    // The commands run in pods that have it.
+    command.env("LEASE_APISERVER_MAINTENANCE", "true");
+    command.args(arguments).stdin(stdin).output().unwrap()
+}
+
+pub fn succeeds(arguments: &[&str], input: &[u8]) -> Output {
+    let output = run(arguments, input);
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments:?}: {message}");
+    output
+}
+
+pub fn fails(arguments: &[&str], input: &[u8], expected: &str) {
+    let output = run(arguments, input);
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{arguments:?}: {message}");
+    assert!(message.contains(expected), "{arguments:?}: {message}");
+    assert!(output.stdout.is_empty());
+}
+
+fn number(value: &Value) -> u64 {
+    let text = value.as_str().map(|text| text.parse().unwrap());
+    text.or_else(|| value.as_u64()).unwrap()
+}
+
+/// What a client remembers.
+#[derive(Default)]
+struct Seen {
+    token: u64,
+    resource_version: u64,
+}
+
+impl Seen {
+    /// Creates a lease, and checks that its token and resourceVersion are above all earlier ones.
+    fn create(&mut self, cluster: &TestCluster, name: &str, spec: &Value) -> Value {
+        let file = cluster.file(&lease(name, spec));
+        let created = cluster.kubectl(&["create", "--raw", LEASES, "-f", file.to_str().unwrap()]);
+        let created: Value = serde_json::from_str(&created).unwrap();
+        let token = number(&created["status"]["lastToken"]);
+        let resource_version = number(&created["metadata"]["resourceVersion"]);
+        assert!(
+            token > self.token && resource_version > self.resource_version,
+            "{created}"
+        );
+        *self = Self {
+            token,
+            resource_version,
+        };
+        created
+    }
+
+    /// After a restore: an old watch gets 410, and a new one gets the next change.
+    fn check_watches(&mut self, cluster: &TestCluster, name: &str) {
+        let first_event = |after: u64| {
+            let path = format!("{LEASES}?watch=1&timeoutSeconds=2&resourceVersion={after}");
+            let events = cluster.kubectl(&["get", "--raw", &path]);
+            serde_json::from_str::<Value>(events.lines().next().unwrap()).unwrap()
+        };
+        assert_eq!(first_event(self.resource_version)["object"]["code"], 410);
+        let list: Value =
+            serde_json::from_str(&cluster.kubectl(&["get", "--raw", LEASES])).unwrap();
+        let created = self.create(cluster, name, &json!({"ttlSeconds": 3600}));
+        let event = first_event(number(&list["metadata"]["resourceVersion"]));
+        assert_eq!(event["object"]["metadata"], created["metadata"]);
+    }
+}
+
+impl TestCluster {
+    async fn restart_with(&mut self, flags: &[&str]) {
+        self.serve_with(flags);
+        let is_ready = || self.ready().filter(|(is_ready, _)| *is_ready);
+        self.until("the server to be ready", is_ready).await;
+        self.available().await;
+    }
+
+    async fn stop(&mut self) {
+        let server = self.server.take().unwrap();
+        assert!(
+            server.terminate().await.unwrap().success(),
+            "{}",
+            server.log()
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd_and_back() {
+    let mut cluster = TestCluster::without_crds().await;
+    cluster.install_crds();
+    let folder = cluster.control_plane.dir().to_owned();
+    std::fs::write(folder.join("encryption.yaml"), ENCRYPTION).unwrap();
+    let keys = format!(
+        "--encryption-provider-config={}/encryption.yaml",
+        folder.display()
+    );
+    let embedded = store_flag(&folder.join("leases.redb"));
+    cluster.restart_with(&[&keys]).await;
+    cluster.proxy("a", 20, "203.0.113.1", &json!({}));
+    cluster.accepting("a").await;
+    let mut seen = Seen::default();
+    let spec = json!({"target": "shop.example", "session": "swordfish", "ttlSeconds": 3600});
+    let kept = seen.create(&cluster, "kept", &spec);
+    let assert_kept = |cluster: &TestCluster| {
+        let found = cluster.lease("kept").unwrap();
+        assert_eq!(found["metadata"]["uid"], kept["metadata"]["uid"]);
+        for field in ["phase", "proxy", "lastToken"] {
+            assert_eq!(found["status"][field], kept["status"][field]);
+        }
+    };
+
+    // The lease is only in the journal.
+    let backup = succeeds(&["backup", &embedded], b"").stdout;
+    assert!(!String::from_utf8_lossy(&backup).contains("swordfish"));
+    let restore = ["restore", "--replace", &embedded, &keys];
+    fails(&restore, &backup, "--maintenance");
+    fails(
+        &restore[..3],
+        &backup,
+        "--encryption-provider-config must have the keys",
+    );
+    seen.create(&cluster, "later", &json!({}));
+    for _ in 0..2 {
+        cluster.kill();
+        succeeds(&restore, &backup);
+        cluster.restart_with(&[]).await;
+        assert_kept(&cluster);
+        assert_eq!(cluster.lease("later"), None);
+        seen.check_watches(&cluster, "later");
+    }
+
+    cluster.stop().await;
+    let maintenance = cluster.spawn_with("maintenance", &["--maintenance"]);
+    let (is_ready, why) = cluster.until("/readyz", || cluster.ready()).await;
+    assert!(is_ready && why.contains("no leases are served"), "{why}");
+    let backup = succeeds(&["backup", &embedded], b"").stdout;
+    let servers = format!("--etcd-servers={}", cluster.control_plane.etcd_url());
+    succeeds(&["restore", "--store=etcd", &servers, &keys], &backup);
+    assert!(maintenance.terminate().await.unwrap().success());
+    cluster.restart_with(&["--store=etcd", &servers]).await;
+    assert_kept(&cluster);
+    seen.check_watches(&cluster, "on-etcd");
+    cluster.kubectl(&["-n", "crawlers", "label", "proxylease", "kept", "a=b"]);
+    cluster.kubectl(&["-n", "crawlers", "delete", "proxylease", "later"]);
+
+    let backup = succeeds(&["backup", "--store=etcd", &servers], b"").stdout;
+    cluster.stop().await;
+    succeeds(&restore, &backup);
+    cluster.restart_with(&[&embedded]).await;
+    assert_kept(&cluster);
+    seen.check_watches(&cluster, "later");
+}

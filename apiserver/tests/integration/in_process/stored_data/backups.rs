@@ -1,0 +1,154 @@
+//! The program makes backups of these stores, and restores them.
+
+use std::sync::Arc;
+
+use aggregated_api::store::etcd::{self, EtcdStore};
+use aggregated_api::store::redb::{Options, RedbStore};
+use aggregated_api::store::snapshot::Snapshot;
+use aggregated_api::store::{Op, Store};
+
+use super::{DATABASE, Fixture, JOURNAL, STORES, paths_in};
+use crate::control_plane::TestCluster;
+use crate::control_plane::backups::{fails, store_flag, succeeds};
+
+impl Fixture {
+    fn flag(&self) -> String {
+        store_flag(&self.folder.path().join(DATABASE))
+    }
+
+    fn backup(&self) -> Vec<u8> {
+        succeeds(&["backup", &self.flag()], b"").stdout
+    }
+}
+
+async fn connect(cluster: &TestCluster, prefix: &str) -> EtcdStore {
+    let options = etcd::Options::new(cluster.control_plane.etcd_url(), prefix);
+    EtcdStore::connect(options).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_earlier_releases_are_restored_whole_into_a_file_and_into_etcd() {
+    let cluster = TestCluster::shared().await;
+    let servers = format!("--etcd-servers={}", cluster.control_plane.etcd_url());
+    for (number, path) in paths_in(STORES).flat_map(paths_in).enumerate() {
+        println!("{}", path.display());
+        let fixture = Fixture::unpack(&path);
+        let backup = fixture.backup();
+        let original = Snapshot::of(&fixture.open().unwrap()).await.unwrap();
+
+        let file = fixture.folder.path().join("restored");
+        succeeds(&["restore", &store_flag(&file)], &backup);
+        let embedded: Arc<dyn Store> = Arc::new(RedbStore::open(file, Options::default()).unwrap());
+        let prefix = format!("/fixture-{number}");
+        let flag = format!("--etcd-prefix={prefix}");
+        succeeds(&["restore", "--store=etcd", &servers, &flag], &backup);
+        let etcd = connect(&cluster, &prefix)
+            .await
+            .with_offset()
+            .await
+            .unwrap();
+        for store in [embedded, etcd] {
+            let restored = Snapshot::of(&*store).await.unwrap();
+            assert_eq!(restored.values, original.values);
+            assert!(restored.revision > original.revision);
+            fixture.assert_whole_on(store).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_is_not_used_after_an_interrupted_restore_until_that_is_repeated() {
+    let cluster = TestCluster::shared().await;
+    let store = connect(&cluster, "/interrupted").await;
+    // The second value exceeds the limit of a transaction.
+    let values = vec![
+        ("/a".into(), "1".into()),
+        ("/b".into(), vec![0; 2 << 20].into()),
+    ];
+    let snapshot = Snapshot {
+        revision: 1,
+        values,
+    };
+    let now = jiff::Timestamp::UNIX_EPOCH;
+    store.restore(&snapshot, now).await.unwrap_err();
+    let error = store.clone().with_offset().await.err().unwrap().to_string();
+    assert!(error.contains("run it again"), "{error}");
+
+    let servers = format!("--etcd-servers={}", cluster.control_plane.etcd_url());
+    let restore = [
+        "restore",
+        "--store=etcd",
+        &servers,
+        "--etcd-prefix=/interrupted",
+    ];
+    let backup = Fixture::unpack("dc3ed24/closed").backup();
+    succeeds(&restore, &backup);
+    assert_eq!(store.get("/a").await.unwrap(), None);
+    fails(&restore, &backup, "etcdctl del --prefix /interrupted/");
+}
+
+#[tokio::test]
+async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
+    let fixture = Fixture::unpack("dc3ed24/killed");
+    let backup = Fixture::unpack("dc3ed24/closed").backup();
+    let files = || {
+        let paths = paths_in(fixture.folder.path());
+        let mut files: Vec<_> = paths
+            .map(|path| (std::fs::read(&path).unwrap(), path))
+            .collect();
+        files.sort();
+        files
+    };
+    let before = files();
+    let database = std::fs::read(fixture.folder.path().join(DATABASE)).unwrap();
+    let mut damaged = backup.clone();
+    damaged[backup.len() / 2] ^= 1;
+    let replace = ["restore", "--replace", &fixture.flag()];
+    for (file, remedy) in [
+        (&damaged[..], "is damaged: copy it again"),
+        (&backup[..backup.len() - 1], "is cut off"),
+        (&database, "not a backup"),
+        (b"", "kubectl exec needs -i"),
+    ] {
+        fails(&replace, file, remedy);
+        fails(&["check-backup"], file, remedy);
+    }
+    let newer = Fixture::unpack("dc3ed24/closed");
+    let put = Op::Put("/internal/format".into(), "99".into());
+    newer
+        .open()
+        .unwrap()
+        .txn(Vec::new(), vec![put])
+        .await
+        .unwrap();
+    fails(&replace, &newer.backup(), "run the version that wrote it");
+    fails(&["restore", &fixture.flag()], &backup, "add --replace");
+    fails(&["restore", "--store=memory"], &backup, "or etcd");
+    let missing = store_flag(&fixture.folder.path().join("missing"));
+    fails(&["backup", &missing], b"", "No such file");
+    let onto = format!("--file={}", fixture.folder.path().join(DATABASE).display());
+    fails(&["backup", &newer.flag(), &onto], b"", "name a new file");
+    assert!(files() == before);
+
+    let open = fixture.open().unwrap();
+    fails(&replace, &backup, "is in use: stop the server");
+    drop(open);
+}
+
+#[tokio::test]
+async fn a_damaged_store_is_replaced_from_a_file() {
+    let fixture = Fixture::unpack("dc3ed24/killed");
+    let file = format!("--file={}", fixture.folder.path().join("backup").display());
+    succeeds(&["backup", &fixture.flag(), &file], b"");
+    let checked = String::from_utf8(succeeds(&["check-backup", &file], b"").stderr).unwrap();
+    assert!(
+        checked.contains("21 leases, 4 sessions and 4 cooldowns"),
+        "{checked}"
+    );
+    for name in [DATABASE, JOURNAL] {
+        std::fs::write(fixture.folder.path().join(name), [7; 5000]).unwrap();
+    }
+    fails(&["backup", &fixture.flag()], b"", "damaged");
+    succeeds(&["restore", "--replace", &fixture.flag(), &file], b"");
+    fixture.assert_whole().await;
+}

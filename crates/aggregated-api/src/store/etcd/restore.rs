@@ -1,0 +1,93 @@
+//! Fills an empty prefix from a snapshot of another store.
+//!
+//! Clients know the revisions of that store, and etcd's own cannot be raised by much. So the key `m/offset` has a number
+//! that is added to each of them. `m/restored` has etcd's revision at the end of the restore, and is written last.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::Timestamp;
+
+use super::EtcdStore;
+use super::offset::OffsetStore;
+use crate::store::snapshot::{RestoreError, Snapshot, unused_revision};
+use crate::store::{Compare, Error, Op, Outcome, Store};
+
+const OFFSET: &str = "offset";
+const RESTORED: &str = "restored";
+const CONCURRENT_WRITES: usize = 64;
+
+impl EtcdStore {
+    /// Writes a snapshot into an empty prefix, or one in which a restore was interrupted. Its revisions are above all
+    /// that the original store may have reached until `now`, if it is used through [`Self::with_offset`].
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn restore(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), RestoreError> {
+        let (offset, offset_version, _) = self.shared.meta(OFFSET).await?;
+        let (restored, ..) = self.shared.meta(RESTORED).await?;
+        let was_interrupted = offset > 0 && restored == 0;
+        let left = Snapshot::of(self).await?.values;
+        if !left.is_empty() && !was_interrupted {
+            return Err(RestoreError::NotEmpty);
+        }
+        // From here on, no server starts on this prefix.
+        let offset = unused_revision(snapshot.revision.max(offset), now);
+        self.shared.put_meta(RESTORED, 0, None).await?;
+        let begun = self.shared.put_meta(OFFSET, offset, Some(offset_version));
+        begun.await?.ok_or(RestoreError::InUse)?;
+
+        let deletes = left
+            .into_iter()
+            .map(|(key, _)| (Vec::new(), Op::Delete(key)));
+        self.write_each(deletes).await?;
+        let puts = snapshot.values.iter().map(|(key, value)| {
+            let absent = Compare::Version(Arc::clone(key), 0);
+            (vec![absent], Op::Put(Arc::clone(key), value.clone()))
+        });
+        self.write_each(puts).await?;
+        let written = Snapshot::of(self).await?;
+        if written.values != snapshot.values {
+            return Err(written_by_others().into());
+        }
+        self.shared
+            .put_meta(RESTORED, written.revision, None)
+            .await?;
+        Ok(())
+    }
+
+    async fn write_each(&self, ops: impl Iterator<Item = (Vec<Compare>, Op)>) -> Result<(), Error> {
+        let write = async |(compares, op)| match self.txn(compares, vec![op]).await? {
+            Outcome::Committed(_) => Ok(()),
+            Outcome::Conflict => Err(written_by_others()),
+        };
+        let writes = stream::iter(ops).map(write);
+        writes
+            .buffer_unordered(CONCURRENT_WRITES)
+            .try_collect()
+            .await
+    }
+
+    /// This store, with revisions that continue those of the store from which it was [restored](Self::restore).
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] if a restore is not complete.
+    pub async fn with_offset(self) -> Result<Arc<dyn Store>, Error> {
+        let (offset, ..) = self.shared.meta(OFFSET).await?;
+        if offset == 0 {
+            return Ok(Arc::new(self));
+        }
+        let (restored, ..) = self.shared.meta(RESTORED).await?;
+        if restored == 0 {
+            let message =
+                "a restore into this prefix is not complete: wait for it, or run it again";
+            return Err(Error::Corrupt(message.to_owned()));
+        }
+        Ok(Arc::new(OffsetStore::new(Arc::new(self), offset, restored)))
+    }
+}
+
+fn written_by_others() -> Error {
+    let message = "another process wrote to the prefix during the restore: stop it, and run the restore again";
+    Error::Corrupt(message.to_owned())
+}

@@ -1,0 +1,111 @@
+//! Makes a database from a snapshot.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::ops::Bound::Unbounded;
+use std::path::Path;
+
+use ::redb::Database;
+use jiff::Timestamp;
+
+use super::RedbStore;
+use super::disk_reserve::{Disk, FileDisk, JOURNAL, RESERVE, remove_file};
+use super::opening::make_tables;
+use super::tables::{
+    CLOSED_FORMAT, CURRENT, Header, META, META_COMPACTED, META_FORMAT, META_REVISION,
+    encode_record, failure, io_failure, unavailable,
+};
+use crate::store::snapshot::{RestoreError, Snapshot, unused_revision};
+use crate::store::{Error, Revision};
+
+/// Suffix of the new database until it is complete.
+const RESTORING: &str = ".restoring";
+
+impl RedbStore {
+    /// Writes a closed database with the content of a snapshot. Its revisions are above all that the original store may
+    /// have reached until `now`, and it has no history. Blocks the thread.
+    ///
+    /// With `replace`, it takes the place of an existing database, even a damaged one. That stays until the new one is
+    /// complete.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub fn restore(
+        path: &Path,
+        snapshot: &Snapshot,
+        replace: bool,
+        now: Timestamp,
+    ) -> Result<(), RestoreError> {
+        let disk = FileDisk::new(path.to_owned());
+        let check_empty = || {
+            for suffix in ["", JOURNAL, RESERVE] {
+                if !replace && has_content(&disk.path_with(suffix))? {
+                    return Err(RestoreError::NotEmpty);
+                }
+            }
+            Ok(())
+        };
+        check_empty()?;
+        let old = disk.backend();
+        let old = old.map_err(|err| unavailable("its file cannot be opened", err))?;
+        let locked = old.try_lock_range(Unbounded, Unbounded);
+        if !locked.map_err(|err| unavailable("its file cannot be locked", err))? {
+            return Err(RestoreError::InUse);
+        }
+        // A server may have started and stopped before the lock.
+        check_empty()?;
+
+        let new = disk.path_with(RESTORING);
+        remove_file(&new).map_err(io_failure)?;
+        if let Err(error) = write(&new, snapshot, unused_revision(snapshot.revision, now)) {
+            remove_file(&new).map_err(io_failure)?;
+            return Err(error.into());
+        }
+        // First, because the new database would be refused with the old journal.
+        disk.remove_journal().map_err(io_failure)?;
+        disk.release_reserve().map_err(io_failure)?;
+        disk.sync_folder().map_err(io_failure)?;
+        std::fs::rename(&new, path).map_err(io_failure)?;
+        Ok(disk.sync_folder().map_err(io_failure)?)
+    }
+}
+
+fn has_content(path: &Path) -> Result<bool, Error> {
+    match std::fs::metadata(path) {
+        Ok(metadata) => Ok(metadata.len() > 0),
+        Err(err) if err.kind() == ErrorKind::NotFound => Ok(false),
+        Err(err) => Err(io_failure(err)),
+    }
+}
+
+/// Each key gets a revision of its own, after `revision`.
+fn write(path: &Path, snapshot: &Snapshot, mut revision: Revision) -> Result<(), Error> {
+    let database = Database::create(path).map_err(failure)?;
+    make_tables(&database)?;
+    let write = database.begin_write().map_err(failure)?;
+    let mut current = write.open_table(CURRENT).map_err(failure)?;
+    let mut record = Vec::new();
+    for (key, value) in &snapshot.values {
+        revision += 1;
+        let header = Header {
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+        };
+        encode_record(&mut record, header, value);
+        current.insert(&**key, &*record).map_err(failure)?;
+    }
+    let mut meta = write.open_table(META).map_err(failure)?;
+    for (name, number) in [
+        (META_REVISION, revision),
+        (META_COMPACTED, revision),
+        (META_FORMAT, CLOSED_FORMAT),
+    ] {
+        meta.insert(name, number).map_err(failure)?;
+    }
+    drop((current, meta));
+    write.commit().map_err(failure)?;
+    drop(database);
+    let synced = File::open(path).and_then(|file| file.sync_all());
+    synced.map_err(io_failure)
+}

@@ -1,0 +1,86 @@
+//! The content of a store without its history, from which another store can be made.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+
+use super::{Error, REVISION_SKIP, Revision, Store};
+
+/// All keys and values at one revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// The revision at which they were read.
+    pub revision: Revision,
+    /// In key order.
+    pub values: Vec<(Arc<str>, Bytes)>,
+}
+
+impl Snapshot {
+    /// Reads a store, which may be in use.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn of(store: &dyn Store) -> Result<Self, Error> {
+        // Not in pages, because internal keys cannot be read at an earlier revision.
+        let listing = store.list("", None, None, None).await?;
+        let records = listing.records.into_iter();
+        Ok(Self {
+            revision: listing.revision,
+            values: records.map(|record| (record.key, record.value)).collect(),
+        })
+    }
+}
+
+/// Why a snapshot was not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// Nothing was changed.
+    #[error("the destination is not empty")]
+    NotEmpty,
+    /// Nothing was changed.
+    #[error("another process uses the destination")]
+    InUse,
+    /// The restore can be repeated.
+    #[error(transparent)]
+    Store(#[from] Error),
+}
+
+/// A revision above all that a store may have had, whose last known one is `last`.
+///
+/// It follows from the time, because an earlier skip may be lost too, as when a backup is restored twice. No store commits
+/// a million transactions a second. It stays below 2^53, where JavaScript begins to round.
+pub(super) fn unused_revision(last: Revision, now: Timestamp) -> Revision {
+    let microseconds = Revision::try_from(now.as_microsecond()).unwrap_or(0);
+    if microseconds + REVISION_SKIP > last {
+        return microseconds + REVISION_SKIP;
+    }
+    // The clock is behind that of an earlier skip.
+    last + REVISION_SKIP + microseconds % REVISION_SKIP
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp::from_second(1_800_000_000 + seconds).unwrap()
+    }
+
+    #[test]
+    fn a_store_that_has_just_skipped_can_be_restored_twice() {
+        let backup = unused_revision(7, at(0)) + 100;
+        let first = unused_revision(backup, at(10));
+        let second = unused_revision(backup, at(20));
+        assert!(backup + 1_000_000 < first && first + 1_000_000 < second);
+        assert!(second < 1 << 53);
+    }
+
+    #[test]
+    fn revisions_also_rise_if_the_clock_is_behind() {
+        let backup = unused_revision(7, at(86_400));
+        let first = unused_revision(backup, at(10));
+        assert!(first >= backup + REVISION_SKIP);
+        assert!(unused_revision(backup, at(20)) > first + 1_000_000);
+    }
+}
