@@ -65,6 +65,10 @@ control-plane: ## Download or build etcd, kube-apiserver and the other binaries 
 bench: ## Run all benchmarks, or some: BENCH="read fleet"
 	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/bench.sh $(BENCH)
 
+.PHONY: soak
+soak: ## Lease for 20 minutes on each store while servers are killed (SOAK_STORE=etcd SOAK_DURATION=2m)
+	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/bench.sh soak
+
 .PHONY: conformance
 conformance: ## Compare the aggregated API with the Go API server (CASE=part of an ID)
 	@$(STEP) "Conformance cases" cargo test $(CARGO_FLAGS) --quiet --package aggregated-api --test conformance -- $(CASE)

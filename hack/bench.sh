@@ -13,6 +13,7 @@ for bench; do
     case $bench in
         creates) targets+=(--bin lease-apiserver --bin proxy-operator) ;;
         fleet) targets+=(--bin lease-apiserver --bin proxy-operator --bin mock-cloud) ;;
+        soak) targets+=(--bin lease-apiserver) ;;
         autoscale) targets+=(--bin proxy-operator) ;;
         broad-crawl | hostile-site)
             in_python+=("$bench")

@@ -11,6 +11,7 @@
 
 mod control_plane;
 mod in_process;
+mod soak_ledger;
 
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
 use serde_json::{Value, json};

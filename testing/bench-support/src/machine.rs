@@ -49,6 +49,13 @@ pub fn status_mib(pid: i32, name: &str) -> Result<f64> {
     Ok(kib.parse::<f64>()? / 1024.0)
 }
 
+/// How many threads ran or waited for a processor in the last minute.
+pub fn load_average() -> Result<f64> {
+    let text = std::fs::read_to_string("/proc/loadavg")?;
+    let first = text.split(' ').next().unwrap_or_default();
+    first.parse().context("cannot read /proc/loadavg")
+}
+
 /// Refuses a folder in memory: a durable write would cost nothing there.
 pub fn require_disk(folder: &Path) -> Result<()> {
     let kind = statfs(folder).context("cannot find out what file system the store is on")?;

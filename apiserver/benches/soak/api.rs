@@ -1,0 +1,161 @@
+//! Requests to the replicas in turn, with the certificate and headers that kube-apiserver would send.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use bench_support::connect::Server;
+use bytes::Bytes;
+use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
+use http::{Method, Request};
+use http_body_util::{BodyExt as _, Full};
+use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::ledger::Grant;
+use crate::setup::NAMESPACE;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const PAUSE: Duration = Duration::from_millis(100);
+/// A request that has not succeeded for this time ends the run.
+pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
+
+type Sender = SendRequest<Full<Bytes>>;
+
+pub(crate) struct Api {
+    replicas: Vec<(Server, tokio::sync::Mutex<Option<Sender>>)>,
+    next: AtomicUsize,
+    /// How many requests were repeated, by cause.
+    pub(crate) repeated: Mutex<BTreeMap<String, u32>>,
+}
+
+pub(crate) enum Response {
+    Success(Bytes),
+    /// With the reason that the caller expects.
+    Refused,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Lease {
+    metadata: Metadata,
+    status: Status,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    name: String,
+    uid: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    phase: String,
+    proxy: Option<Metadata>,
+    last_token: Option<i64>,
+}
+
+impl Lease {
+    /// `None` if it is not bound.
+    pub(crate) fn grant(&self) -> Option<Grant> {
+        let status = Some(&self.status).filter(|status| status.phase == "Bound")?;
+        Some(Grant {
+            uid: self.metadata.uid.clone(),
+            proxy: status.proxy.as_ref()?.uid.clone(),
+            token: status.last_token?,
+        })
+    }
+}
+
+impl Api {
+    pub(crate) fn new(servers: Vec<Server>) -> Self {
+        let unconnected = |server| (server, tokio::sync::Mutex::default());
+        Self {
+            replicas: servers.into_iter().map(unconnected).collect(),
+            next: AtomicUsize::new(0),
+            repeated: Mutex::default(),
+        }
+    }
+
+    /// Repeats a request until it succeeds, or is refused with the reason `refusal`. Calls `unanswered` after each attempt
+    /// that may have been carried out. `path` follows that of the leases.
+    pub(crate) async fn call(
+        &self,
+        (method, path, body): (Method, &str, Bytes),
+        refusal: &str,
+        mut unanswered: impl FnMut(),
+    ) -> Result<Response> {
+        let give_up = Instant::now() + PATIENCE;
+        loop {
+            let request = Request::builder()
+                .method(&method)
+                .uri(format!(
+                    "https://localhost/apis/{LEASE_GROUP}/{LEASE_VERSION}/namespaces/{NAMESPACE}/proxyleases{path}"
+                ))
+                .header("content-type", "application/json")
+                .header("x-remote-user", "soak")
+                .header("x-remote-group", "system:masters")
+                .body(Full::new(body.clone()))?;
+            let cause = if let Ok(Ok(sender)) = timeout(REQUEST_TIMEOUT, self.connect()).await {
+                let cause = match timeout(REQUEST_TIMEOUT, send(sender, request)).await {
+                    Ok(Ok((200..300, body))) => return Ok(Response::Success(body)),
+                    Ok(Ok((code, body))) => {
+                        let status: serde_json::Value =
+                            serde_json::from_slice(&body).unwrap_or_default();
+                        let reason = status["reason"].as_str().unwrap_or("without a reason");
+                        if reason == refusal {
+                            return Ok(Response::Refused);
+                        }
+                        format!("{code} {reason}")
+                    },
+                    Ok(Err(_)) | Err(_) => "no response".to_owned(),
+                };
+                unanswered();
+                cause
+            } else {
+                "no connection".to_owned()
+            };
+            if Instant::now() > give_up {
+                bail!("{method} proxyleases{path} has failed for {PATIENCE:?}: {cause}");
+            }
+            *self.repeated.lock().entry(cause).or_default() += 1;
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn connect(&self) -> Result<Sender> {
+        let next = self.next.fetch_add(1, Ordering::Relaxed);
+        let (server, sender) = &self.replicas[next % self.replicas.len()];
+        let mut sender = sender.lock().await;
+        if let Some(open) = sender.as_ref().filter(|sender| !sender.is_closed()) {
+            return Ok(open.clone());
+        }
+        Ok(sender.insert(server.connect().await?).clone())
+    }
+
+    /// All leases at one moment, by name.
+    pub(crate) async fn list(&self) -> Result<HashMap<String, Option<Grant>>> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Vec<Lease>,
+        }
+        let listed = self.call((Method::GET, "", Bytes::new()), "Forbidden", || ());
+        let Response::Success(body) = listed.await? else {
+            bail!("the list of leases is forbidden");
+        };
+        let list = tokio::task::spawn_blocking(move || serde_json::from_slice::<List>(&body));
+        let items = list.await?.context("cannot read the list of leases")?.items;
+        let by_name = |lease: &Lease| (lease.metadata.name.clone(), lease.grant());
+        Ok(items.iter().map(by_name).collect())
+    }
+}
+
+async fn send(mut sender: Sender, request: Request<Full<Bytes>>) -> Result<(u16, Bytes)> {
+    sender.ready().await?;
+    let response = sender.send_request(request).await?;
+    let code = response.status().as_u16();
+    Ok((code, response.into_body().collect().await?.to_bytes()))
+}

@@ -1,0 +1,151 @@
+//! What clients were told, and whether that can all be true. It knows only the order of requests and responses, so
+//! delays cannot cause a fault.
+
+use std::collections::{HashMap, HashSet};
+
+/// A position in the order of requests and responses.
+pub(crate) type Step = u64;
+
+/// A bound lease, as a response shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Grant {
+    pub(crate) uid: String,
+    pub(crate) proxy: String,
+    pub(crate) token: i64,
+}
+
+#[derive(Debug, Default)]
+struct Lease {
+    asked: Step,
+    grant: Option<(Step, Grant)>,
+    /// Its client has begun to delete it.
+    is_released: bool,
+    /// Since then the server has said that it is deleted or refused.
+    ended: Option<Step>,
+    /// A create got no clear response, so the server may carry it out at any later time.
+    may_come_late: bool,
+}
+
+#[derive(Debug, Default)]
+struct Proxy {
+    held: usize,
+    tokens: HashSet<i64>,
+    /// The highest token after each grant.
+    highest: Vec<(Step, i64)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    max_leases: usize,
+    step: Step,
+    leases: HashMap<String, Lease>,
+    proxies: HashMap<String, Proxy>,
+    pub(crate) grants: u32,
+    pub(crate) lost: Vec<String>,
+    pub(crate) doubled: Vec<String>,
+}
+
+impl Ledger {
+    pub(crate) fn new(max_leases: usize) -> Self {
+        Self {
+            max_leases,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn next_step(&mut self) -> Step {
+        self.step += 1;
+        self.step
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        self.proxies.values().map(|proxy| proxy.held).sum()
+    }
+
+    fn lease(&mut self, name: &str) -> &mut Lease {
+        self.leases.entry(name.to_owned()).or_default()
+    }
+
+    /// Before the first create of a name. No name is used for a second lease.
+    pub(crate) fn ask(&mut self, name: &str) {
+        self.lease(name).asked = self.next_step();
+    }
+
+    pub(crate) fn create_unanswered(&mut self, name: &str) {
+        self.lease(name).may_come_late = true;
+    }
+
+    pub(crate) fn granted(&mut self, name: &str, grant: Grant) {
+        let (step, asked) = (self.next_step(), self.lease(name).asked);
+        let proxy = self.proxies.entry(grant.proxy.clone()).or_default();
+        proxy.held += 1;
+        if proxy.held > self.max_leases {
+            let held = proxy.held;
+            self.doubled
+                .push(format!("{name} is lease {held} of its proxy: {grant:?}"));
+        }
+        let earlier = proxy.highest.partition_point(|(step, _)| *step < asked);
+        let floor = proxy.highest[..earlier]
+            .last()
+            .map_or(0, |(_, token)| *token);
+        if !proxy.tokens.insert(grant.token) || grant.token <= floor {
+            self.doubled
+                .push(format!("{name} has a used or outdated token: {grant:?}"));
+        }
+        let highest = proxy.highest.last().map_or(0, |(_, token)| *token);
+        proxy.highest.push((step, highest.max(grant.token)));
+        self.lease(name).grant = Some((step, grant));
+        self.grants += 1;
+    }
+
+    /// Before the first delete.
+    pub(crate) fn release(&mut self, name: &str) {
+        let lease = self.leases.entry(name.to_owned()).or_default();
+        lease.is_released = true;
+        if let Some((_, grant)) = &lease.grant {
+            self.proxies.entry(grant.proxy.clone()).or_default().held -= 1;
+        }
+    }
+
+    /// The lease is deleted, or was refused and is not asked for again.
+    pub(crate) fn ended(&mut self, name: &str) {
+        self.lease(name).ended = Some(self.next_step());
+    }
+
+    /// Compares a list that was requested at `begun`. `None` is a lease that is not bound. Returns the leases that late
+    /// creates have made, which nobody holds.
+    pub(crate) fn compare(
+        &mut self,
+        begun: Step,
+        listed: &HashMap<String, Option<Grant>>,
+    ) -> Vec<String> {
+        let unknown = listed
+            .keys()
+            .filter(|name| !self.leases.contains_key(*name));
+        self.doubled
+            .extend(unknown.map(|name| format!("nobody asked for {name}")));
+        let mut late = Vec::new();
+        for (name, lease) in &self.leases {
+            let found = listed.get(name);
+            let granted = lease.grant.as_ref().filter(|(step, _)| *step < begun);
+            let granted = granted.map(|(_, grant)| grant);
+            let bound = found.and_then(Option::as_ref);
+            if granted.is_some() && !lease.is_released && bound != granted {
+                self.lost
+                    .push(format!("{name} was {granted:?}, and is {found:?}"));
+            }
+            if found.is_some() && lease.ended.is_some_and(|ended| ended < begun) {
+                let is_same = granted
+                    .zip(bound)
+                    .is_some_and(|(old, new)| old.uid == new.uid);
+                if lease.may_come_late && !is_same {
+                    late.push(name.clone());
+                } else {
+                    self.doubled
+                        .push(format!("{name} had ended, and is {found:?}"));
+                }
+            }
+        }
+        late
+    }
+}

@@ -1,0 +1,94 @@
+//! The checker of `make soak` finds each kind of fault, and takes no delay for one.
+
+#[path = "../../benches/soak/ledger.rs"]
+mod ledger;
+
+use std::collections::HashMap;
+
+use self::ledger::{Grant, Ledger};
+
+fn grant(token: i64) -> Grant {
+    Grant {
+        uid: format!("uid-{token}"),
+        proxy: "p".to_owned(),
+        token,
+    }
+}
+
+/// A proxy with two slots, and the lease `a` with the token 5.
+fn ledger() -> Ledger {
+    let mut ledger = Ledger::new(2);
+    create(&mut ledger, "a", 5);
+    ledger
+}
+
+fn create(ledger: &mut Ledger, name: &str, token: i64) {
+    ledger.ask(name);
+    ledger.granted(name, grant(token));
+}
+
+fn list(ledger: &mut Ledger, leases: &[(&str, i64)]) -> Vec<String> {
+    let listed = leases
+        .iter()
+        .map(|(name, token)| ((*name).to_owned(), Some(grant(*token))));
+    let begun = ledger.next_step();
+    ledger.compare(begun, &listed.collect())
+}
+
+fn faults(ledger: &Ledger) -> (usize, usize) {
+    (ledger.lost.len(), ledger.doubled.len())
+}
+
+#[test]
+fn a_lease_that_is_missing_or_has_another_grant_is_lost() {
+    for listed in [&[][..], &[("a", 6)]] {
+        let mut ledger = ledger();
+        list(&mut ledger, listed);
+        assert_eq!(faults(&ledger), (1, 0));
+    }
+}
+
+#[test]
+fn a_used_token_an_older_one_and_one_lease_too_many_are_doubled() {
+    for tokens in [&[5][..], &[4], &[6, 7]] {
+        let mut ledger = ledger();
+        for token in tokens {
+            create(&mut ledger, &format!("lease-{token}"), *token);
+        }
+        assert_eq!(faults(&ledger), (0, 1), "{tokens:?}");
+    }
+}
+
+#[test]
+fn a_deleted_lease_may_come_back_only_as_a_new_one_from_a_late_create() {
+    for (is_unanswered, token, is_late) in [(true, 6, true), (true, 5, false), (false, 6, false)] {
+        let mut ledger = ledger();
+        if is_unanswered {
+            ledger.create_unanswered("a");
+        }
+        ledger.release("a");
+        ledger.ended("a");
+        assert_eq!(
+            list(&mut ledger, &[("a", token)]).len(),
+            usize::from(is_late)
+        );
+        assert_eq!(faults(&ledger), (0, usize::from(!is_late)));
+    }
+}
+
+#[test]
+fn requests_that_overlap_may_be_answered_in_any_order() {
+    let mut ledger = ledger();
+    let begun = ledger.next_step();
+    ledger.release("a");
+    ledger.ended("a");
+    ledger.ask("b");
+    create(&mut ledger, "c", 7);
+    ledger.granted("b", grant(6));
+    ledger.compare(begun, &HashMap::new());
+    ledger.compare(begun, &HashMap::from([("a".to_owned(), Some(grant(5)))]));
+    assert_eq!(
+        (faults(&ledger), ledger.held(), ledger.grants),
+        ((0, 0), 2, 3)
+    );
+}
