@@ -26,6 +26,8 @@ pub struct Events {
     reporting_instance: String,
     clock: Arc<dyn Clock>,
     published: Arc<Mutex<HashMap<Key, Published>>>,
+    /// When old events were last removed from `published`.
+    pruned: Arc<Mutex<Timestamp>>,
 }
 
 /// Events with the same key are counted as one.
@@ -55,6 +57,7 @@ impl Events {
             reporting_instance,
             clock,
             published: Arc::default(),
+            pruned: Arc::default(),
         }
     }
 
@@ -187,8 +190,15 @@ impl Events {
     /// recently.
     fn count_repeat(&self, key: &Key, now: Timestamp) -> Option<(String, i32)> {
         let mut all = self.published.lock();
-        all.retain(|_, event| now.duration_since(event.last) < COUNT_WITHIN);
-        let event = all.get_mut(key)?;
+        let is_recent = |time| now.duration_since(time) < COUNT_WITHIN;
+        // Not for each event: a new pool has three for each member.
+        let mut pruned = self.pruned.lock();
+        if !is_recent(*pruned) {
+            all.retain(|_, event| is_recent(event.last));
+            all.shrink_to_fit();
+            *pruned = now;
+        }
+        let event = all.get_mut(key).filter(|event| is_recent(event.last))?;
         event.count += 1;
         event.last = now;
         Some((event.name.clone(), event.count))

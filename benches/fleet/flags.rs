@@ -25,6 +25,9 @@ pub(crate) struct Plan {
     /// How long each state is measured, in seconds.
     #[arg(long, env = "FLEET_BENCH_SECONDS", value_parser = clap::value_parser!(u16).range(5..=3600))]
     seconds: Option<u16>,
+    /// Only create proxies and leases, and then ten times as many, and compare the cost.
+    #[arg(long, env = "FLEET_BENCH_GROWTH")]
+    pub(crate) growth: bool,
     /// Keep logs and data, and print where they are.
     #[arg(long, env = "FLEET_BENCH_KEEP")]
     pub(crate) keep: bool,
@@ -36,6 +39,15 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn proxies(&self) -> usize {
         usize::from(self.proxies.unwrap_or(if self.quick { 40 } else { 1000 }))
+    }
+
+    /// The same with ten times as many proxies, if there can be so many.
+    pub(crate) fn tenfold(&self) -> Option<Self> {
+        let proxies = u16::try_from(self.proxies() * 10).ok();
+        Some(Self {
+            proxies: Some(proxies.filter(|proxies| *proxies <= 10_000)?),
+            ..self.clone()
+        })
     }
 
     pub(crate) fn leases_per_proxy(&self) -> u16 {

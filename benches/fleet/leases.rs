@@ -14,7 +14,7 @@ use crate::prepare::NAMESPACE;
 
 pub(crate) const POOL: &str = "eu";
 const CLIENTS: usize = 32;
-const TIMEOUT: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(20);
 
 pub(crate) struct Leases {
     target: Target,

@@ -5,6 +5,7 @@
 mod environment;
 mod flags;
 mod leases;
+mod memory;
 mod peer;
 mod phases;
 #[path = "../common/prepare.rs"]
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use bench_support::progress::Progress;
-use bench_support::table::Row;
+use bench_support::table::{Goal, Row};
 use bench_support::{machine, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
@@ -28,7 +29,7 @@ use runtime_kit::clock::SystemClock;
 
 use crate::environment::Environment;
 use crate::flags::{Flags, Plan};
-use crate::phases::Bench;
+use crate::phases::{Bench, Cost};
 
 /// kube-controller-manager deletes the members of a pool. Its default of 20 requests per second
 /// would be the bottleneck.
@@ -58,12 +59,31 @@ async fn benchmark(plan: &Plan) -> Result<()> {
     if plan.keep {
         progress.say(&format!("logs and data: {}", work.path().display()));
     }
-    let (rows, outcome) = measure(plan, work.path(), &clock, &progress).await?;
+    let tenfold = || {
+        plan.tenfold()
+            .context("--growth needs --proxies of at most 1000")
+    };
+    let tenfold = plan.growth.then(tenfold).transpose()?;
+    let (mut rows, mut outcome) = measure(plan, work.path(), &clock, &progress).await?;
+    if let (Some(tenfold), Ok(small)) = (tenfold, &outcome) {
+        let folder = work.path().join("tenfold");
+        let (more_rows, large) = measure(&tenfold, &folder, &clock, &progress).await?;
+        rows.extend(more_rows);
+        for ((name, unit, large), (.., small)) in large.iter().flatten().zip(small) {
+            let row = Row::new(format!("growth: {name}"), unit, Some(*large));
+            rows.push(row.beside(
+                Some(*small),
+                "a tenth of the proxies",
+                Some(Goal::AtMost(10.0)),
+            ));
+        }
+        outcome = large;
+    }
     let file = bench.join("fleet.json");
     table::write(&rows, &file)?;
     table::print(&rows);
     progress.say(&format!("written to {}", file.display()));
-    outcome
+    outcome.map(drop)
 }
 
 /// Returns the rows before the first error, and that error.
@@ -72,7 +92,7 @@ async fn measure(
     folder: &Path,
     clock: &Arc<dyn Clock>,
     progress: &Progress,
-) -> Result<(Vec<Row>, Result<()>)> {
+) -> Result<(Vec<Row>, Result<Cost>)> {
     progress.say("starting a control plane");
     let options = Options::default().durable().dir(folder.join("cluster"));
     let options = COLLECTOR_RATE

@@ -1,12 +1,9 @@
 //! The peer: a client that creates the same number of Proxies and writes each status once.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result};
 use crawl_api::proxy::{Proxy, ProxySpec};
-use devcluster::wait_for;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, PostParams};
 use kube::{Api, Client, ResourceExt as _};
 use runtime_kit::Clock;
 use serde_json::json;
@@ -16,7 +13,6 @@ use crate::prepare::create_namespace;
 const NAMESPACE: &str = "peer";
 /// The operator's default for `--max-concurrent-reconciles`.
 const WRITERS: usize = 8;
-const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerResult {
@@ -39,21 +35,18 @@ pub(crate) async fn measure(
         .try_collect::<()>()
         .await?;
     let seconds = clock.elapsed().saturating_sub(begin).as_secs_f64();
-    api.delete_collection(&DeleteParams::default(), &ListParams::default())
+    // One request for all of them would time out.
+    let delete = async |number| {
+        api.delete(&name(number), &DeleteParams::default())
+            .await
+            .map(drop)
+    };
+    stream::iter(0..proxies)
+        .map(delete)
+        .buffer_unordered(WRITERS)
+        .try_collect::<()>()
         .await
         .context("cannot delete the objects of the peer")?;
-    wait_for("the deletion of the peer's objects", TIMEOUT, async || {
-        let first = ListParams::default().limit(1);
-        let left = api
-            .list_metadata(&first)
-            .await
-            .map_err(|source| devcluster::Error::Api {
-                action: "list Proxies".to_owned(),
-                source: Box::new(source),
-            })?;
-        Ok(left.items.is_empty().then_some(()))
-    })
-    .await?;
     let count = f64::from(u32::try_from(proxies)?);
     Ok(PeerResult {
         seconds,
@@ -61,9 +54,13 @@ pub(crate) async fn measure(
     })
 }
 
+fn name(number: usize) -> String {
+    format!("p-{number:05}")
+}
+
 async fn create(api: &Api<Proxy>, number: usize) -> Result<()> {
     let params = PostParams::default();
-    let proxy = Proxy::new(&format!("p-{number:05}"), ProxySpec::managed("local"));
+    let proxy = Proxy::new(&name(number), ProxySpec::managed("local"));
     let created = api
         .create(&params, &proxy)
         .await

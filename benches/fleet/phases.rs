@@ -5,34 +5,33 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use bench_support::machine;
 use bench_support::progress::Progress;
 use bench_support::table::{Goal, Row};
 use crawl_api::conditions;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;
-use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams};
+use kube::{Api, ResourceExt as _};
 use mock_cloud::faults::Behaviour;
 use mock_cloud::model::ListInstances;
 use serde_json::json;
 
 use crate::environment::{Environment, Operator};
 use crate::flags::Plan;
-use crate::leases::{self, POOL};
+use crate::leases::POOL;
 use crate::peer::PeerResult;
+use crate::prepare::NAMESPACE;
 use crate::span::{Measurement, Span};
 
-const TIMEOUT: Duration = Duration::from_mins(5);
+const TIMEOUT: Duration = Duration::from_mins(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time without writes, the operator is idle.
-const QUIET_PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// After this time, the measurement continues even if the operator is not idle.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
-/// The goal for both binaries together.
-const MEMORY_MIB: f64 = 100.0;
 /// Number of concurrent calls of mock-cloud.
 const CALLERS: usize = 16;
 /// The operator's default for `--max-concurrent-probes`.
@@ -45,8 +44,11 @@ pub(crate) struct Bench<'a> {
     pub(crate) rows: Vec<Row>,
 }
 
+/// The figures that `--growth` compares: name, unit and value.
+pub(crate) type Cost = Vec<(&'static str, &'static str, f64)>;
+
 impl Bench<'_> {
-    pub(crate) async fn run(&mut self, peer: PeerResult) -> Result<()> {
+    pub(crate) async fn run(&mut self, peer: PeerResult) -> Result<Cost> {
         let Self { env, progress, .. } = *self;
         let operator = env.start_operator(&[])?;
         self.wait_until("the operator to lead", async || {
@@ -58,20 +60,30 @@ impl Bench<'_> {
 
         let count = self.plan.proxies();
         progress.say(&format!("creating a pool of {count}"));
-        self.measure_startup(&operator, peer).await?;
-        progress.say("idle");
-        self.measure_idle(&operator).await?;
+        let mut cost = self.measure_startup(&operator, peer).await?;
+        if !self.plan.growth {
+            progress.say("idle");
+            self.measure_idle(&operator).await?;
+        }
         progress.say("leases");
-        self.measure_leases(&operator).await?;
+        cost.push((
+            "resident memory of both",
+            "MiB",
+            self.measure_leases(&operator).await?,
+        ));
+        if self.plan.growth {
+            return Ok(cost);
+        }
         progress.say("restarting the operator");
         let operator = self.measure_restarts(operator).await?;
         progress.say("breaking four of five proxies");
         self.measure_failures(&operator).await?;
         progress.say("deleting the pool");
-        self.measure_deletion(&operator).await
+        self.measure_deletion(&operator).await?;
+        Ok(cost)
     }
 
-    async fn measure_startup(&mut self, operator: &Operator, peer: PeerResult) -> Result<()> {
+    async fn measure_startup(&mut self, operator: &Operator, peer: PeerResult) -> Result<Cost> {
         let count = self.plan.proxies();
         let span = Measurement::begin(self.env, operator).await?;
         let health_check = json!({
@@ -91,6 +103,14 @@ impl Bench<'_> {
         let ready_after = span.elapsed().as_secs_f64();
         let span = span.end().await?;
         let (name, proxies) = ("coming up", number(count));
+        let events = Api::<Event>::namespaced(self.env.client.clone(), NAMESPACE);
+        let events = number(
+            events
+                .list_metadata(&ListParams::default())
+                .await?
+                .items
+                .len(),
+        );
         self.row(
             Row::new(
                 format!("{name}: {count} proxies Ready after"),
@@ -113,11 +133,13 @@ impl Bench<'_> {
             "client that only creates the objects",
             None,
         ));
-        self.figure(
-            &format!("{name}: kube writes per proxy"),
+        let row = Row::new(
+            format!("{name}: kube writes per proxy"),
             "",
-            span.writes() / proxies,
+            Some(span.writes() / proxies),
         );
+        self.row(row.beside(Some(5.0), "the goal", Some(Goal::AtMost(1.0))));
+        self.figure(&format!("{name}: of these, events"), "", events / proxies);
         self.figure(
             &format!("{name}: kube reads per proxy"),
             "",
@@ -153,7 +175,14 @@ impl Bench<'_> {
             "MiB",
             span.peak_mib,
         );
-        Ok(())
+        Ok(vec![
+            ("time until all are Ready", "s", ready_after),
+            (
+                "processor time of the operator until then",
+                "s",
+                span.operator_time(),
+            ),
+        ])
     }
 
     async fn measure_idle(&mut self, operator: &Operator) -> Result<()> {
@@ -212,27 +241,6 @@ impl Bench<'_> {
             span.lease_time() * per_hour,
         );
         Ok(())
-    }
-
-    async fn measure_leases(&mut self, operator: &Operator) -> Result<()> {
-        let count = self.plan.proxies();
-        self.memory(operator, &format!("with {count} proxies"))
-            .await?;
-        let wanted = count * usize::from(self.plan.leases_per_proxy());
-        let leases = leases::create(self.env, wanted).await?;
-        let together = self
-            .memory(
-                operator,
-                &format!("with {count} proxies and {wanted} leases"),
-            )
-            .await?;
-        let row = Row::new(
-            format!("resident memory, both, with {count} proxies and {wanted} leases"),
-            "MiB",
-            Some(together),
-        );
-        self.row(row.beside(Some(MEMORY_MIB), "100 MiB", Some(Goal::AtMost(1.0))));
-        leases.delete().await
     }
 
     /// Restarts the operator after SIGTERM, then after SIGKILL.
@@ -485,21 +493,6 @@ impl Bench<'_> {
         self.row(row.beside(Some(MAX_PROBES), "--max-concurrent-probes", None));
     }
 
-    /// Adds a row for each binary, and returns the sum.
-    async fn memory(&mut self, operator: &Operator, state: &str) -> Result<f64> {
-        self.env.clock.sleep(QUIET_PERIOD).await;
-        machine::wait_until_quiet(QUIET_PERIOD, &self.env.clock).await?;
-        let mut together = 0.0;
-        for process in [&operator.process, &self.env.lease_apiserver] {
-            process.check_running()?;
-            let resident = machine::resident_mib(process.pid())?;
-            together += resident;
-            let name = format!("resident memory, {} {state}", process.name());
-            self.figure(&name, "MiB", resident);
-        }
-        Ok(together)
-    }
-
     /// Waits until there are no writes for a while, but only up to a limit: on a busy machine,
     /// changing latencies cause writes.
     async fn wait_until_idle(&self) -> Result<()> {
@@ -537,11 +530,11 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn figure(&mut self, name: &str, unit: &'static str, value: f64) {
+    pub(crate) fn figure(&mut self, name: &str, unit: &'static str, value: f64) {
         self.row(Row::new(name.to_owned(), unit, Some(value)));
     }
 
-    fn row(&mut self, row: Row) {
+    pub(crate) fn row(&mut self, row: Row) {
         self.rows.push(row);
     }
 }

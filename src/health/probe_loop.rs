@@ -58,7 +58,8 @@ impl ProbeLoops {
                     () = changed.notified() => due = self.due_within(MAX_DELAY_AFTER_CHANGE, &uid),
                     () = self.clock.sleep(wait) => {
                         if self.clock.elapsed() >= due {
-                            let Some(next) = self.probe_once(&uid, due).await else {
+                            // Boxed, so that a task that waits does not have the memory of a probe.
+                            let Some(next) = Box::pin(self.probe_once(&uid, due)).await else {
                                 return;
                             };
                             due = next;

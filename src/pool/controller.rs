@@ -31,6 +31,10 @@ const LIST_RETRY: Duration = Duration::from_secs(20);
 /// How often the list is read if the operator may not watch Secrets.
 const LIST_RESYNC: Duration = Duration::from_mins(5);
 
+/// Each change of a member starts a pass, which reads all members and writes the status. So a pass that has nothing
+/// else to do ends with this pause for each full hundred of members, and the next one sees many changes.
+const PAUSE_PER_HUNDRED_MEMBERS: Duration = Duration::from_millis(20);
+
 /// Runs one pass over a pool.
 ///
 /// # Errors
@@ -121,6 +125,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         Some(Ok(_)) => Some(LIST_RESYNC),
         None => None,
     };
+    let is_idle = action == Action::Nothing;
     let failure = Box::pin(act::act(ctx, pool, action)).await.err();
 
     let shown = failure.as_ref().filter(|error| !error.is_outdated_cache());
@@ -129,6 +134,10 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         return Err(failure);
     }
     ctx.states.reset_backoff(pool);
+    let hundreds = u32::try_from(state.members.len() / 100).unwrap_or(0);
+    if is_idle && hundreds > 0 {
+        ctx.clock.sleep(PAUSE_PER_HUNDRED_MEMBERS * hundreds).await;
+    }
     let waits = [
         ctx.expectations.next_expiry(pool, ctx.clock.elapsed()),
         matches!(state.lease_counts, LeaseCounts::Awaited(_)).then_some(lease_counts::RETRY),

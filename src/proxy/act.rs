@@ -207,8 +207,19 @@ impl Executor<'_> {
     async fn add_finalizer(&mut self) -> Result<Effect, Error> {
         let mut finalizers = self.proxy.finalizers().to_vec();
         finalizers.push(names::FINALIZER_INSTANCE.into());
-        self.patch_metadata(json!({"finalizers": finalizers}))
-            .await?;
+        let mut changes = json!({"finalizers": finalizers});
+        // This saves the create a write. It stores another hash only if its request differs.
+        if !self
+            .proxy
+            .annotations()
+            .contains_key(names::ANNOTATION_SPEC_HASH)
+        {
+            changes["annotations"] = json!({
+                names::ANNOTATION_SPEC_HASH: self.observed.request.as_ref().map(spec_hash::of_request),
+                names::ANNOTATION_ORIGINAL_UID: self.proxy.uid(),
+            });
+        }
+        self.patch_metadata(changes).await?;
         Ok(Effect::Nothing)
     }
 

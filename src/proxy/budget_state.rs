@@ -97,10 +97,11 @@ impl Budgets {
         let mut states = self.states.lock();
         let state = states.entry(key.clone()).or_default();
         state.remove_expired(elapsed);
-        let fleet = self.fleet(&key, pool.as_deref());
+        // Only when it is needed: for each create of a new pool, the time would grow with the square of its size.
+        let fleet = || self.fleet(&key, pool.as_deref());
         let in_flight: Vec<_> = state.replacing.keys().cloned().collect();
         match budget {
-            Budget::Replace => budget::check_disruption(&fleet, &uid, &in_flight)?,
+            Budget::Replace => budget::check_disruption(&fleet(), &uid, &in_flight)?,
             Budget::Remediate => {
                 let status = proxy.status.as_ref();
                 let failures = status.map_or(&[][..], |status| status.instance_failures.as_slice());
@@ -108,19 +109,19 @@ impl Budgets {
                     let generation = proxy.metadata.generation;
                     budget::check_cloud_init(failures, generation, resumed_at)?;
                 }
-                budget::check_remediation(&fleet, &uid, &in_flight, failures, clock.now())?;
+                budget::check_remediation(&fleet(), &uid, &in_flight, failures, clock.now())?;
             },
             Budget::Create => {
                 if FleetMember::new(proxy, resumed_at).lost {
                     let recreated = self.recreated(state, pool.as_deref());
-                    budget::check_recreation(&fleet, &recreated)?;
+                    budget::check_recreation(&fleet(), &recreated)?;
                 }
                 let limits = pool.as_ref().and_then(|pool| pool.spec.limits.as_ref());
                 let creates = RecentCreates {
                     limit: limits.and_then(|limits| limits.creates_per_hour),
                     ..state.recent_creates(&uid, key.pool.is_some(), elapsed)
                 };
-                budget::check_creation(&fleet, &creates)?;
+                budget::check_creation(&key.without_members(pool.as_deref()), &creates)?;
                 state.creating.insert(uid, elapsed);
                 return Ok(());
             },
@@ -205,12 +206,10 @@ impl Budgets {
             .filter(|peer| FleetKey::of(peer) == *key)
             .map(|peer| FleetMember::new(peer, last_resume(peer, pool)))
             .collect();
-        let namespace = key.namespace.as_deref().unwrap_or_default();
-        let name = match pool {
-            Some(pool) => format!("pool {}", pool.name_any()),
-            None => format!("namespace {namespace}"),
-        };
-        Fleet { name, members }
+        Fleet {
+            members,
+            ..key.without_members(pool)
+        }
     }
 
     /// The proxies that lost an instance and have a new one. Losses before the last `kubectl px
@@ -241,6 +240,16 @@ impl FleetKey {
             namespace: proxy.namespace(),
             pool: proxy.pool().map(|pool| pool.uid.clone()),
         }
+    }
+
+    fn without_members(&self, pool: Option<&ProxyPool>) -> Fleet {
+        let namespace = self.namespace.as_deref().unwrap_or_default();
+        let name = match pool {
+            Some(pool) => format!("pool {}", pool.name_any()),
+            None => format!("namespace {namespace}"),
+        };
+        let members = Vec::new();
+        Fleet { name, members }
     }
 }
 

@@ -92,6 +92,10 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         ctx.health.remove(&proxy.uid().unwrap_or_default());
         return Ok(Next::await_change());
     }
+    if outcome.action == Action::AddFinalizer && proxy.status.is_none() {
+        // The next pass follows at once, and writes the first status.
+        return Ok(next);
+    }
     // A failure of an earlier pass is shown too, because its status write may have been refused.
     let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
     let earlier_failure = backoff.map(|(_, failure)| failure);

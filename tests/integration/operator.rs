@@ -6,6 +6,7 @@ use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy, ProxySpec};
 use crawl_api::{conditions, names};
+use k8s_openapi::api::core::v1::Event;
 use kube::api::{DeleteParams, ListParams};
 use kube::{Api, ResourceExt};
 use mock_cloud::faults::{FailWith, Fault};
@@ -56,6 +57,10 @@ async fn a_managed_proxy_becomes_ready_then_nothing_is_written_until_it_is_delet
     for reason in ["Provisioning", "Created", "ProbeSucceeded"] {
         env.wait_for_event(reason, "").await;
     }
+    // It had a hash before it had a status, as a restored Proxy does.
+    let events = Api::<Event>::namespaced(env.client.clone(), env.namespace);
+    let restored = ListParams::default().fields("reason=Restored");
+    assert_eq!(events.list(&restored).await.unwrap().items, []);
 
     proxies.delete("p", &DeleteParams::default()).await.unwrap();
     wait_until(&proxies, "p", "the object to be deleted", deleted).await;

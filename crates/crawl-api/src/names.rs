@@ -17,6 +17,8 @@ pub const FINALIZER_INSTANCE: &str = "crawl.example.com/instance";
 
 /// Annotation of a Proxy: versioned hash (`v1:…`) of the request that created its instance.
 pub const ANNOTATION_SPEC_HASH: &str = "crawl.example.com/spec-hash";
+/// Annotation of a Proxy: its uid, written with its first [`ANNOTATION_SPEC_HASH`]. A restored copy has another uid.
+pub const ANNOTATION_ORIGINAL_UID: &str = "crawl.example.com/original-uid";
 
 /// Annotation of a Proxy of a pool: versioned hash (`v1:…`) of the template fields whose change needs a new
 /// instance.
