@@ -6,8 +6,8 @@
 pub mod allocator;
 pub mod app;
 pub mod args;
-pub mod binding_log;
 pub mod backup;
+pub mod binding_log;
 pub mod cli;
 pub mod cluster;
 pub mod controllers;
