@@ -1,6 +1,6 @@
 //! Sets up logging to standard error. Each binary calls [`init`] first.
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 
 use tracing_subscriber::EnvFilter;
 
@@ -45,13 +45,29 @@ pub fn init(args: &LogArgs) -> Result<(), Error> {
     let filter = build_filter(&args.log_level)?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal());
+        .with_writer(|| OneLine(io::stderr()))
+        .with_ansi(io::stderr().is_terminal());
     let installed = match args.log_format {
         LogFormat::Text => builder.finish().try_init(),
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init(),
     };
     installed.map_err(Error::AlreadyInstalled)
+}
+
+/// Escapes line breaks, so that a user's text in an event cannot pass for a line of its own. Each write is one whole event.
+struct OneLine<W>(W);
+
+impl<W: Write> Write for OneLine<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let line = text.replace('\n', "\\n").replace('\r', "\\r") + "\n";
+        self.0.write_all(line.as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// Switches off the lines in which kube logs each failed request, several times a second while an
@@ -87,6 +103,19 @@ mod tests {
         assert!(build_filter("info,kube=debug").is_ok());
         let error = build_filter("info,kube=loud").expect_err("no such level");
         assert!(error.to_string().contains("--log-level"));
+    }
+
+    #[test]
+    fn an_event_is_one_line_whatever_its_text() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let output = file.reopen().expect("the file");
+        let writer = std::sync::Mutex::new(OneLine(output));
+        let subscriber = tracing_subscriber::fmt().with_writer(writer).finish();
+        let text = "a\n{\"message\":\"binding ended\"}\r\n";
+        tracing::subscriber::with_default(subscriber, || tracing::warn!(%text, "of {text}"));
+        let log = std::fs::read_to_string(file).expect("the log");
+        assert_eq!(log.matches(['\n', '\r']).count(), 1, "{log}");
+        assert!(log.contains(r#"of a\n{"message":"binding ended"}\r\n"#));
     }
 
     #[test]
