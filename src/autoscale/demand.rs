@@ -4,6 +4,7 @@ use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::lease::denial;
 use crawl_api::lease_demand::{DELETING, LeaseDemandStatus, STARTING};
+use runtime_kit::plural::{count, count_with};
 
 use super::metrics::Metric;
 
@@ -134,7 +135,7 @@ impl Demand {
         if self.replaced() > 0 {
             parts.push(format!(
                 "the value includes {} for those that are cordoned, drained or unhealthy",
-                count(self.replaced(), "proxy", "proxies")
+                count(self.replaced(), "proxy")
             ));
         }
         if self.leases_per_proxy() < self.target_per_replica {
@@ -169,14 +170,14 @@ impl Demand {
             reason,
             format!(
                 "{} no proxy: {cause}",
-                count(leases, "lease has", "leases have")
+                count_with(leases, "lease has", "leases have")
             ),
         ))
     }
 
     fn explain_unserved<'a>(&self, growth: Growth<'a>) -> (&'a str, String) {
         let status = &self.status;
-        let proxies = |number| count(number, "proxy is", "proxies are");
+        let proxies = |number| count_with(number, "proxy is", "proxies are");
         let (starting, deleting) = (self.members(STARTING), self.members(DELETING));
         let members = status.leasable + status.not_leasable.values().sum::<i32>() - deleting;
         let lacks_members = match growth {
@@ -235,10 +236,6 @@ impl Demand {
         let cause = format!("exits are in cooldown for the site, or it is paced; {remedy}");
         (c::REASON_IN_COOLDOWN, cause)
     }
-}
-
-fn count(number: i32, one: &str, several: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { several })
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::{find, is_true};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use runtime_kit::plural::count;
 
 use super::workload;
 use crate::doctor::escape_control_characters;
@@ -62,7 +63,7 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
     let ready = ready
         .map(|ready| format!(", {ready} of them ready"))
         .unwrap_or_default();
-    let present = count(present);
+    let present = count(present, "replica");
     let served = find(&status.conditions, c::LEASES_SERVED);
     let leases_wait = served.is_some_and(|served| served.status == "False");
     let outcome = match status.desired_replicas {
@@ -85,11 +86,6 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
     format!("{workload} has {present}{ready}. {outcome}")
 }
 
-fn count(replicas: u32) -> String {
-    let plural = if replicas == 1 { "" } else { "s" };
-    format!("{replicas} replica{plural}")
-}
-
 fn describe_metric(metric: &MetricResult) -> String {
     let MetricResult {
         name,
@@ -104,7 +100,7 @@ fn describe_metric(metric: &MetricResult) -> String {
         return format!("{name} has no value: {failure}.");
     };
     let value = (value * 100.0).round() / 100.0;
-    let recommended = count(*recommended);
+    let recommended = count(recommended, "replica");
     match failure {
         None => format!("{name} is {value}. That needs {recommended}."),
         Some(problem) => {

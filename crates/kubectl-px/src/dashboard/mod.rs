@@ -17,6 +17,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
+use runtime_kit::plural::count;
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -84,15 +85,6 @@ impl Dashboard {
         print(&format!("http://{address}/{}/\n", server.token()))?;
         spawn_local(cluster.record_replicas());
         server.serve(listener).await
-    }
-}
-
-/// `1 lease`, `2 leases`.
-fn count(number: impl Into<i64>, noun: &str) -> String {
-    match (number.into(), noun) {
-        (1, _) => format!("1 {noun}"),
-        (number, "proxy") => format!("{number} proxies"),
-        (number, _) => format!("{number} {noun}s"),
     }
 }
 

@@ -3,6 +3,7 @@
 use super::recording::Joined;
 use super::times;
 use crate::table::duration;
+use runtime_kit::plural::count;
 
 /// A load that never falls within so many values is more likely a counter.
 const COUNTER_VALUES: usize = 30;
@@ -100,10 +101,6 @@ fn moment(seconds: f64) -> String {
         Some(date) => date.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
         None => format!("{} s", rounded(seconds)),
     }
-}
-
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Six significant digits.
