@@ -74,6 +74,18 @@ impl Events {
             .await;
     }
 
+    /// The same for a member of a pool with its first instance. The steps of a start without a problem have no events.
+    pub(crate) async fn publish_new_member_transitions(
+        &self,
+        object: &impl Resource<DynamicType = ()>,
+        before: &[Condition],
+        after: &[Condition],
+    ) {
+        let has_events = |new: &Condition| new.type_ != c::READY && !is_step_of_start(before, new);
+        self.publish(object, build_transitions(before, after, has_events))
+            .await;
+    }
+
     /// Publishes an event for each condition of a pool that changed. The first Progressing has
     /// none, because a new pool has nothing to replace.
     pub async fn publish_pool_transitions(
@@ -191,7 +203,7 @@ impl Events {
     fn count_repeat(&self, key: &Key, now: Timestamp) -> Option<(String, i32)> {
         let mut all = self.published.lock();
         let is_recent = |time| now.duration_since(time) < COUNT_WITHIN;
-        // Not for each event: a new pool has three for each member.
+        // Not for each event: an outage has several for each proxy.
         let mut pruned = self.pruned.lock();
         if !is_recent(*pruned) {
             all.retain(|_, event| is_recent(event.last));
@@ -246,6 +258,23 @@ const WARNING_IF_TRUE: [&str; 7] = [
     c::REASON_MASS_EXTERNAL_DELETION,
     c::REASON_CREATES_FAILING,
 ];
+
+/// Whether a condition follows the one before it as in a start without a problem.
+fn is_step_of_start(before: &[Condition], condition: &Condition) -> bool {
+    const STEPS: [&str; 6] = [
+        c::REASON_PENDING,
+        c::REASON_PROVISIONING,
+        c::REASON_CREATED,
+        c::REASON_NO_ENDPOINT,
+        c::REASON_PROBE_PENDING,
+        c::REASON_PROBE_SUCCEEDED,
+    ];
+    let step = |condition: &Condition| STEPS.iter().position(|step| *step == condition.reason);
+    let earlier = c::find(before, &condition.type_).map_or(Some(0), step);
+    earlier
+        .zip(step(condition))
+        .is_some_and(|(earlier, later)| earlier <= later)
+}
 
 /// Builds an event for each condition with a new status or reason, and one for the end of a drain.
 fn build_transitions(
@@ -312,6 +341,17 @@ mod tests {
             .iter()
             .map(|event| (event.reason.clone(), warning(event)))
             .collect()
+    }
+
+    #[test]
+    fn a_recovery_is_no_step_of_a_start() {
+        let healthy = |reason| list(&[(c::HEALTHY, None, reason)]);
+        let is_step = |before: &[Condition], reason| is_step_of_start(before, &healthy(reason)[0]);
+        let (pending, failed) = (c::REASON_PROBE_PENDING, c::REASON_CONNECT_FAILED);
+        assert!(is_step(&[], c::REASON_PROBE_SUCCEEDED));
+        assert!(is_step(&healthy(pending), c::REASON_PROBE_SUCCEEDED));
+        assert!(!is_step(&healthy(pending), failed));
+        assert!(!is_step(&healthy(failed), c::REASON_PROBE_SUCCEEDED));
     }
 
     #[test]

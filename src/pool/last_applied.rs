@@ -32,10 +32,11 @@ pub(super) fn mutable_fields(template: &ProxyTemplate) -> Value {
 }
 
 /// Annotations that the operator sets. A template cannot set them.
-const OWN_ANNOTATIONS: [&str; 3] = [
+const OWN_ANNOTATIONS: [&str; 4] = [
     names::ANNOTATION_TEMPLATE_HASH,
     names::ANNOTATION_APPLIED_TEMPLATE,
     names::ANNOTATION_SPEC_HASH,
+    names::ANNOTATION_ORIGINAL_UID,
 ];
 
 fn without(map: &BTreeMap<String, String>, keys: &[&str]) -> BTreeMap<String, String> {

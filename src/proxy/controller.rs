@@ -154,9 +154,14 @@ async fn write_status(
     }
     let before = proxy.status.as_ref();
     let before = before.map(|status| status.conditions.as_slice());
-    ctx.events
-        .publish_transitions(proxy, before.unwrap_or_default(), &status.conditions)
-        .await;
+    let (events, before, after) = (&ctx.events, before.unwrap_or_default(), &status.conditions);
+    if proxy.pool().is_some() && status.instance_failures.is_empty() {
+        events
+            .publish_new_member_transitions(proxy, before, after)
+            .await;
+    } else {
+        events.publish_transitions(proxy, before, after).await;
+    }
     Ok(())
 }
 
