@@ -66,7 +66,9 @@ def rules_of(schema: Schema) -> Iterator[str]:
         yield f"One of {', '.join(values)}."
     for low_key, high_key, unit in LIMITS:
         low, high = (int(schema[key]) if key in schema else None for key in (low_key, high_key))
-        if low is not None and high is not None:
+        if low is not None and low == high:
+            yield f"Exactly {low}{unit}."
+        elif low is not None and high is not None:
             yield f"From {low} to {high}{unit}."
         elif high is not None:
             yield f"At most {high}{unit}."
