@@ -12,20 +12,18 @@ targets=() in_rust=() in_python=() of_image=()
 for bench; do
     case $bench in
         creates) targets+=(--bin lease-apiserver --bin proxy-operator) ;;
-        fleet) targets+=(--bin lease-apiserver --bin proxy-operator --bin mock-cloud) ;;
-        soak) targets+=(--bin lease-apiserver) ;;
         autoscale) targets+=(--bin proxy-operator) ;;
         broad-crawl | hostile-site)
             in_python+=("$bench")
             continue
             ;;
-        closed-loop | forwarder)
+        closed-loop | fleet | forwarder | soak)
             of_image+=("$bench")
             continue
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, broad-crawl and hostile-site" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl and hostile-site" >&2
             exit 2
             ;;
     esac
@@ -52,7 +50,7 @@ fi
 
 # Always select the same packages. With others, cargo enables other features and compiles the dependencies
 # again.
-for package in lease-apiserver proxy-operator mock-cloud aggregated-api; do
+for package in lease-apiserver proxy-operator aggregated-api; do
     flags+=(--package "$package")
 done
 "$step" "Build release binaries" cargo build "${flags[@]}" --release "${targets[@]}"

@@ -81,7 +81,8 @@ async fn soak(plan: &Plan, store: StoreKind) -> Result<()> {
     setup::install_definitions(&client).await?;
     setup::create_caller(&client, &[crawl_api::lease::LEASE_GROUP]).await?;
     setup::create_fleet(&client, plan.proxies.into(), plan.leases).await?;
-    let replicas = Replicas::start(&cluster, &plan.program, store)?;
+    let program = plan.program();
+    let replicas = Replicas::start(&cluster, &program, store)?;
     let soak = Soak {
         plan,
         progress: &progress,
