@@ -122,9 +122,14 @@ for server in proxy-operator lease-apiserver; do
     expect "$server has the new value" 300Mi "$(kubectl get deployment "$server" --namespace proxy-operator \
         -o jsonpath='{..containers[0].resources.limits.memory}')"
 done
-wait_until 300 "the return of the lease API" lease '{.metadata.uid}'
-expect "the lease is the same" "$uid" "$(lease '{.metadata.uid}')"
-expect "the pod keeps its exit" "$exit_ip" "$(crawl)"
+expect_same_lease() {
+    wait_until 300 "the return of the lease API" lease '{.metadata.uid}'
+    expect "the lease is the same" "$uid" "$(lease '{.metadata.uid}')"
+    expect "the pod keeps its exit" "$exit_ip" "$(crawl)"
+}
+expect_same_lease
+
+. hack/test-node/on-call.sh
 
 step "The lease ends with its pod"
 run kubectl delete pod crawler --now
