@@ -131,12 +131,14 @@ impl StoreCache {
                 cache.failure.send_replace(Some(message));
             }
         }));
+        // Without the timeout of a read: on a busy node, the history takes longer.
+        let mut reached = cache.revision.subscribe();
         tokio::select! {
             biased;
             cause = cache.wait_for_failure() => {
                 return Err(ApiError::internal("the store cannot be loaded", cause));
             },
-            reached = cache.wait_for_revision(target) => reached?,
+            _ = reached.wait_for(|current| *current >= target) => {},
         }
         Ok(cache)
     }
@@ -327,6 +329,7 @@ fn kind_prefix(key: &str) -> &str {
 mod tests {
     use super::*;
     use crate::store::redb::{Options, RedbStore};
+    use crate::store::testing::FaultyStore;
 
     #[tokio::test]
     async fn more_objects_than_one_read_returns_are_loaded() {
@@ -343,6 +346,19 @@ mod tests {
         let cache = StoreCache::start(store).await.unwrap();
         let found = cache.kind("/registry/g/ks/").snapshot();
         assert_eq!(found.objects.len(), count);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_start_waits_for_a_history_that_arrives_slowly() {
+        let store = FaultyStore::in_memory().unwrap();
+        for name in ["a", "b"] {
+            let value = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
+            let put = Op::Put(format!("/registry/g/ks/{name}").into(), value.into());
+            store.txn(Vec::new(), vec![put]).await.unwrap();
+        }
+        store.set_watch_delay(CATCH_UP_TIMEOUT * 2);
+        let cache = StoreCache::start(store).await.unwrap();
+        assert_eq!(cache.kind("/registry/g/ks/").snapshot().objects.len(), 2);
     }
 
     #[tokio::test]

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -20,6 +22,7 @@ pub struct FaultyStore {
     disk: Arc<Mutex<()>>,
     capacity_bytes: AtomicU64,
     records_listed: AtomicUsize,
+    watch_delay: parking_lot::Mutex<Duration>,
 }
 
 /// Stalls the disk until it is dropped.
@@ -38,6 +41,7 @@ impl FaultyStore {
             disk: Arc::default(),
             capacity_bytes: AtomicU64::new(u64::MAX),
             records_listed: AtomicUsize::new(0),
+            watch_delay: parking_lot::Mutex::default(),
         }))
     }
 
@@ -55,6 +59,11 @@ impl FaultyStore {
     /// Delays transactions until the result is dropped. Then they are committed, even if their callers were cancelled.
     pub async fn stall(&self) -> Stall {
         Stall(Arc::clone(&self.disk).lock_owned().await)
+    }
+
+    /// Watches that start after this call get each batch so much later.
+    pub fn set_watch_delay(&self, delay: Duration) {
+        *self.watch_delay.lock() = delay;
     }
 
     /// Sets the result of [`Store::capacity_bytes`].
@@ -138,7 +147,14 @@ impl Store for FaultyStore {
     }
 
     fn watch(&self, prefix: &str, after: Revision) -> BoxStream<'static, Result<Batch, Error>> {
-        self.store.watch(prefix, after)
+        let (batches, delay) = (self.store.watch(prefix, after), *self.watch_delay.lock());
+        let delayed = move |batch| async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            batch
+        };
+        batches.then(delayed).boxed()
     }
 
     fn revision(&self) -> Revision {
