@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 use crate::allocator::sessions;
 use crate::leader_election;
 
-const MAGIC: &[u8] = b"lease-apiserver backup\n";
+pub(super) const MAGIC: &[u8] = b"lease-apiserver backup\n";
 /// Raise it with every change of this layout. That of the keys and values is in [`crate::data_format`].
 const FORMAT: u64 = 1;
 const NUMBER_BYTES: usize = 8;
@@ -38,10 +38,15 @@ pub(super) enum Refusal {
     )]
     Empty,
     #[error(
-        "it is not a backup: use a file that `lease-apiserver backup` wrote, uncompressed and not through a terminal \
-         (kubectl exec -t). That command also makes one from a copy of the database"
+        "it is not a backup: use a file that `lease-apiserver backup` wrote, uncompressed and not through kubectl exec -t"
     )]
     Foreign,
+    #[error("it is compressed: unpack it with gunzip")]
+    Gzip,
+    #[error(
+        "it is a database, not a backup: make one from it with `lease-apiserver backup --store=redb:///path/to/it`"
+    )]
+    Database,
     #[error(
         "it has format {0}, and this version reads {FORMAT}: use the version that wrote it, or a newer one"
     )]
@@ -93,7 +98,11 @@ impl Backup {
             return Err(Refusal::Empty);
         }
         if !file.starts_with(MAGIC) && !MAGIC.starts_with(file) {
-            return Err(Refusal::Foreign);
+            return Err(match &file[..] {
+                [0x1f, 0x8b, ..] => Refusal::Gzip,
+                [b'r', b'e', b'd', b'b', ..] => Refusal::Database,
+                _ => Refusal::Foreign,
+            });
         }
         if file.len() < HEADER_BYTES + CHECKSUM_BYTES {
             return Err(Refusal::Truncated(file.len()));

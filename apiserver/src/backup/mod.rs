@@ -188,11 +188,13 @@ async fn restore(
 ) -> anyhow::Result<()> {
     let (restored, destination, remedy) = match &args.store {
         StoreUrl::Memory => bail!(NO_MEMORY),
-        StoreUrl::Redb(path) => (
-            RedbStore::restore(path, &backup.snapshot, replace, clock.now()),
-            format!("--store=redb://{}", path.display()),
-            "add --replace to give up its content".to_owned(),
-        ),
+        StoreUrl::Redb(path) => {
+            let destination = format!("--store=redb://{}", path.display());
+            check_destination(path).with_context(|| destination.clone())?;
+            let restored = RedbStore::restore(path, &backup.snapshot, replace, clock.now());
+            let remedy = "add --replace to give up its content".to_owned();
+            (restored, destination, remedy)
+        },
         StoreUrl::Etcd => {
             let prefix = &args.etcd_prefix;
             let remedy = format!(
@@ -211,6 +213,18 @@ async fn restore(
         },
         RestoreError::Store(error) => anyhow!(error).context(destination),
     })
+}
+
+fn check_destination(path: &Path) -> anyhow::Result<()> {
+    let has_folder = path.parent().is_some_and(Path::is_dir);
+    ensure!(has_folder, "its folder does not exist: create it");
+    let mut start = [0; file::MAGIC.len()];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
+    ensure!(
+        read.is_err() || start != file::MAGIC,
+        "this is a backup: name the database in --store, and the backup in --file"
+    );
+    Ok(())
 }
 
 async fn connect_etcd(args: &StoreArgs) -> anyhow::Result<EtcdStore> {

@@ -107,7 +107,9 @@ async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
     for (file, remedy) in [
         (&damaged[..], "is damaged: copy it again"),
         (&backup[..backup.len() - 1], "is cut off"),
-        (&database, "not a backup"),
+        (&database, "a database, not a backup"),
+        (b"\x1f\x8b\x08", "gunzip"),
+        (b"leases", "not a backup"),
         (b"", "kubectl exec needs -i"),
     ] {
         fails(&replace, file, remedy);
@@ -128,7 +130,15 @@ async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
     fails(&["backup", &missing], b"", "No such file");
     let onto = format!("--file={}", fixture.folder.path().join(DATABASE).display());
     fails(&["backup", &newer.flag(), &onto], b"", "name a new file");
+    let nowhere = store_flag(&fixture.folder.path().join("missing/leases.redb"));
+    fails(&["restore", &nowhere], &backup, "folder does not exist");
     assert!(files() == before);
+
+    let kept = newer.folder.path().join("backup");
+    std::fs::write(&kept, &backup).unwrap();
+    let onto_backup = ["restore", "--replace", &store_flag(&kept)];
+    fails(&onto_backup, &backup, "this is a backup");
+    assert!(std::fs::read(kept).unwrap() == backup);
 
     let open = fixture.open().unwrap();
     fails(&replace, &backup, "is in use: stop the server");

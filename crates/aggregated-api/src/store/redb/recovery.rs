@@ -93,7 +93,7 @@ impl Recovery {
         if let Some(cause) = &self.possible_loss {
             tracing::warn!(
                 cause,
-                "the last writes to the store may be lost: it skips all revisions that they may have had"
+                "the last writes to the store may be lost; resource versions and fencing tokens continue above theirs"
             );
         }
         let database = with_reserve(database, &|database| self.commit(database))?;
