@@ -120,6 +120,7 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     page.goto(url)
     found = problem(page, f"banning.example bans 2 of 3 exits of pool {NAMESPACE}/eu")
     expect(found).to_contain_text("2 bans")
+    expect(found).to_contain_text(f"kubectl px forgive -n {NAMESPACE} --pool eu --target banning.example")
     found.get_by_role("link", name="Exits by site").click()
     cells = [re.compile(r"banned, \d+ min left 0 ok · 1 ban")] * 2 + ["100% 1 ok"]
     expect(page.locator(".matrix td").filter(has_text=re.compile("banned|^100% 1 ok"))).to_contain_text(cells)
@@ -223,7 +224,7 @@ def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     expect(page.get_by_label("Filter", exact=True)).to_have_value("copy-9999")
 
 
-def test_a_cloud_token_expires(page, url):
+def test_a_cloud_token_expires(page, url, cleanup):
     """The last test, because the operator leaves the cloud alone for some time afterwards."""
     faults = f"{os.environ['TEST_CLOUD']}/admin/faults"
     refusal = {"op": "get", "count": 1000, "fault": {"type": "fail", "with": "unauthorized"}}
@@ -232,6 +233,8 @@ def test_a_cloud_token_expires(page, url):
         page.goto(url)
         found = problem(page, "provider local rejects the operator's credentials")
         expect(found).to_contain_text("providers file")
+        create(*(lease(f"more-{n}", "eu") for n in range(7)))
+        expect(problem(page, f"Pool {NAMESPACE}/eu is too small")).to_contain_text("Mend CredentialsRejected")
         found.get_by_role("link", name="Proxies").click()
         expect(row(page, "CredentialsRejected").first).to_contain_text("the credentials are not accepted")
     finally:

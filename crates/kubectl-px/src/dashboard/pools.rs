@@ -14,6 +14,7 @@ use super::cluster::Snapshot;
 use super::key;
 use super::leases::{Question, Waiters};
 use super::sites::SiteRow;
+use crate::doctor::account_failure;
 
 #[derive(Debug, Serialize)]
 pub(super) struct PoolRow {
@@ -25,6 +26,9 @@ pub(super) struct PoolRow {
     pub(super) scaler: Option<Scaler>,
     /// What its crawlers most likely want.
     pub(super) why: Question,
+    /// Why the provider of a member creates no instances.
+    #[serde(skip)]
+    pub(super) account_failure: Option<&'static str>,
 }
 
 #[derive(Debug, Serialize)]
@@ -56,10 +60,16 @@ pub(super) fn rows(snapshot: &Snapshot, waiters: &[Waiters], sites: &[SiteRow]) 
         let (_, status) = parts.entry(key(demand)).or_default();
         status.clone_from(&demand.status);
     }
+    let failures = snapshot.proxies.objects.iter().filter_map(|proxy| {
+        let reason = account_failure(proxy)?;
+        Some(((key(proxy).0, proxy.pool()?.name.clone()), reason))
+    });
+    let failures: BTreeMap<_, _> = failures.collect();
     let rows = parts.into_iter();
     rows.map(|((namespace, name), (members, demand))| PoolRow {
         scaler: scaler(snapshot, &namespace, &name),
         why: question(&namespace, &name, waiters, sites),
+        account_failure: failures.get(&(namespace.clone(), name.clone())).copied(),
         namespace,
         name,
         members,

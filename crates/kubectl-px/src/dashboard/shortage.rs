@@ -76,9 +76,20 @@ fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Pr
     let title = title(pool, demand, "has too few usable proxies");
     let cause = format!("Not usable: {}. {limit}", list(&demand.not_leasable));
     let problem = Problem::new(Level::Fail, title, cause);
-    let problem =
-        problem.remedy("Wait for proxies that start, and find out why the others accept no leases");
-    problem.view("proxies", name(pool))
+    let remedy = blocked_growth(pool).unwrap_or_else(|| {
+        "The view Proxies shows which of them only need time, and why others accept no leases"
+            .to_owned()
+    });
+    problem.remedy(remedy).view("proxies", name(pool))
+}
+
+/// The remedy that replaces all others while the pool cannot get new instances.
+fn blocked_growth(pool: &PoolRow) -> Option<String> {
+    let reason = pool.account_failure?;
+    Some(format!(
+        "Mend {reason} of the pool's provider first: until then no new proxy starts. Meanwhile, a higher maxLeases gives \
+         the running ones more slots"
+    ))
 }
 
 fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
@@ -125,7 +136,7 @@ fn too_small(
         },
     };
     let problem = Problem::new(Level::Fail, title(pool, demand, "is too small"), cause);
-    let problem = problem.remedy(remedy);
+    let problem = problem.remedy(blocked_growth(pool).unwrap_or(remedy));
     match &pool.scaler {
         Some(scaler) => problem.view("scalers", format!("{}/{}", pool.namespace, scaler.name)),
         None => problem.view("leases", name(pool)),

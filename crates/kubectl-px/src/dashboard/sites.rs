@@ -125,16 +125,20 @@ impl SiteRow {
             Some(site) => format!("Cooldowns for {site} block {share}"),
             None => format!("Cooldowns for all sites block {share}"),
         };
+        let members = match &self.pool {
+            Some(pool) => format!("--pool {pool}"),
+            None => "--all".to_owned(),
+        };
+        let target = self.host().map(|site| format!(" --target {site}"));
+        let target = target.unwrap_or_default();
+        let forgive = format!("kubectl px forgive -n {namespace} {members}{target}");
         let (level, remedy) = if self.banned_exits + self.rate_limited_exits > 0 {
-            (
-                Level::Fail,
-                "Crawl the site more slowly: it would probably ban new proxies, too. After wrong reports, run kubectl px forgive",
-            )
+            let advice = "Crawl the site more slowly: it would probably ban new proxies, too";
+            let remedy = format!("{advice}. After wrong reports, run {forgive}");
+            (Level::Fail, remedy)
         } else {
-            (
-                Level::Warn,
-                "Wait, or end the cooldowns with kubectl px forgive",
-            )
+            let remedy = format!("Wait, or end the cooldowns with {forgive}");
+            (Level::Warn, remedy)
         };
         let problem = Problem::new(level, title, self.cause(now)).remedy(remedy);
         problem.view("sites", filter).why(self.question())

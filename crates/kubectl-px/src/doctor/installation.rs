@@ -228,6 +228,14 @@ const ACCOUNT_REASONS: [(&str, Level); 6] = [
     (c::REASON_PROVIDER_ERROR, Level::Warn),
 ];
 
+/// The reason with which the provider of a proxy refuses all calls until somebody acts.
+pub(crate) fn account_failure(proxy: &Proxy) -> Option<&'static str> {
+    let provisioned = proxy.condition(c::PROVISIONED)?;
+    let mut reasons = ACCOUNT_REASONS.into_iter();
+    let found = reasons.find(|found| *found == (provisioned.reason.as_str(), Level::Fail));
+    found.map(|(reason, _)| reason)
+}
+
 fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
     let by_provider = group_by(
         proxies

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 pub(crate) use self::finding::{Finding, Level, escape_control_characters};
 pub(crate) use self::installation::{
-    check_fleet, read_api_service, read_leader, unreadable_object,
+    account_failure, check_fleet, read_api_service, read_leader, unreadable_object,
 };
 pub(crate) use self::next_step::next_proxy_step;
 use crate::error::Error;

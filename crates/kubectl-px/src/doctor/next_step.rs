@@ -186,7 +186,8 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
         },
         c::REASON_RATE_LIMITED => "wait until the cloud allows more requests",
         c::REASON_CREDENTIALS_REJECTED => {
-            "correct the credentials in the operator's providers file"
+            "renew the token or key that the operator's providers file names. With the chart, it is in the Secret of \
+             providerCredentialsSecret"
         },
         c::REASON_FORBIDDEN => "grant the operator's cloud account the permission in the message",
         c::REASON_INVALID_SPEC => "change the spec as the message says",

@@ -8,7 +8,7 @@ const MAX_WAITERS = 10;
 const MAX_SUGGESTIONS = 100;
 const REMEDIES = new Map([
   ["AtCapacity", "Add proxies, or raise maxLeases."],
-  ["AtTargetCapacity", "Add proxies, or raise maxLeasesPerTarget."],
+  ["AtTargetCapacity", "Unless the site bans other exits: add proxies, or raise maxLeasesPerTarget."],
   ["ReservedForWaiters", "Add proxies, or wait in line with waitSeconds."],
   ["InCooldown", "Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive."],
   ["Paced", "Let leases wait with waitSeconds, and report successes."],
