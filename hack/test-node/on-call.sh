@@ -18,7 +18,7 @@ create_lease() {
 step "docs/operations.md finds who used an IP"
 start_time=$(create_lease ended | jq -r .status.acquiredAt)
 run kubectl delete proxylease ended
-users=$(commands operations.md "## Who used this IP?" | sed "s/^ip=.*/ip=$exit_ip time=$start_time/" | paste_in | jq -r .lease)
+users=$(commands operations.md "## Who used this IP?" | sed "s/^ip=.*/ip=$exit_ip time=$start_time minutes=0/" | paste_in | jq -r .lease)
 expect "the ended and the open lease are found" "ended shop" "$(grep -xE 'ended|shop' <<<"$users" | xargs)"
 
 step "docs/store.md backs up and restores the store"

@@ -222,8 +222,9 @@ async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
         found.map(|line| line["lease"].clone()).collect::<Vec<_>>()
     };
     for (name, status) in [("a", &ended), ("b", &open)] {
-        let start = status.acquired_at.as_ref().unwrap().0.to_string();
-        assert_eq!(users(&status.exit_ip, start).await, [name]);
+        let start = status.acquired_at.as_ref().unwrap().0;
+        let roughly = start - jiff::SignedDuration::from_mins(4);
+        assert_eq!(users(&status.exit_ip, roughly.to_string()).await, [name]);
         let before = users(&status.exit_ip, "2001-01-01T00:00:00Z".into()).await;
         assert!(before.is_empty(), "{before:?}");
     }
