@@ -94,6 +94,8 @@ impl ControllerContext {
         );
         let ended_bindings = self.clone().confirm_ended_bindings();
         spawn(spawner, "ended bindings", ended_bindings);
+        let past_bindings = Arc::clone(&self.past_bindings).forget_old();
+        spawn(spawner, "past bindings", past_bindings);
         let missing_pods = self.clone().delete_leases_of_missing_pods();
         spawn(spawner, "leases of missing pods", missing_pods);
     }

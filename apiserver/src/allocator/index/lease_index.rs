@@ -7,11 +7,12 @@ use std::time::Duration;
 use crate::allocator::model::constraints::SessionKey;
 use crate::allocator::model::lease::{LeaseKey, NewLease, RequestKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
+use crate::memory::shrink_if_sparse;
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaseIndex {
-    /// By uid.
-    leases: HashMap<Arc<str>, TrackedLease>,
+    /// By uid. Boxed, because up to half of the table is empty.
+    leases: HashMap<Arc<str>, Box<TrackedLease>>,
     /// Committed leases by the time at which they end.
     ends: BTreeSet<(Duration, Arc<str>)>,
     slot_ends: BTreeSet<SlotEnd>,
@@ -57,7 +58,7 @@ fn namespaced_name(key: &LeaseKey) -> (Arc<str>, Arc<str>) {
 
 impl LeaseIndex {
     pub(crate) fn get(&self, uid: &str) -> Option<&TrackedLease> {
-        self.leases.get(uid)
+        self.leases.get(uid).map(Box::as_ref)
     }
 
     /// Adds a lease, or replaces the one with the same uid.
@@ -86,11 +87,14 @@ impl LeaseIndex {
         }
         let namespace = Arc::clone(&lease.key.namespace);
         *self.namespaces.entry(namespace).or_default() += 1;
-        self.leases.insert(uid, lease);
+        self.leases.insert(uid, Box::new(lease));
     }
 
     pub(crate) fn remove(&mut self, uid: &str) -> Option<TrackedLease> {
-        let lease = self.leases.remove(uid)?;
+        let lease = *self.leases.remove(uid)?;
+        shrink_if_sparse(&mut self.leases);
+        shrink_if_sparse(&mut self.names);
+        shrink_if_sparse(&mut self.requests);
         self.ends
             .remove(&(lease.ends_at(), Arc::clone(&lease.key.uid)));
         for end in slot_ends(&lease).into_iter().flatten() {
@@ -165,11 +169,11 @@ impl LeaseIndex {
         ];
         uids.into_iter()
             .flatten()
-            .find_map(|uid| self.leases.get(uid))
+            .find_map(|uid| self.get(uid))
     }
 
     pub(crate) fn of_request(&self, request: &RequestKey) -> Option<&TrackedLease> {
-        self.leases.get(self.requests.get(request)?)
+        self.get(self.requests.get(request)?)
     }
 
     /// Whether a session has a lease, or one that waits.
@@ -199,14 +203,14 @@ impl LeaseIndex {
             .iter()
             .take_while(|(end, _)| *end <= now)
             .take(limit)
-            .filter_map(|(_, uid)| self.leases.get(uid))
+            .filter_map(|(_, uid)| self.get(uid))
             .cloned()
             .collect()
     }
 
     pub(crate) fn of_pod(&self, pod: &str) -> Vec<LeaseKey> {
         let uids = self.pods.get(pod).into_iter().flatten();
-        uids.filter_map(|uid| self.leases.get(uid))
+        uids.filter_map(|uid| self.get(uid))
             .map(|lease| lease.key.clone())
             .collect()
     }

@@ -13,6 +13,7 @@ use runtime_kit::clock::Clock;
 
 use super::binding::Binding;
 use crate::binding_log::BindingLog;
+use crate::memory::shrink_if_sparse;
 
 /// How long after the end of a lease its reports count.
 pub const MAX_REPORT_DELAY: Duration = Duration::from_mins(10);
@@ -31,7 +32,7 @@ type Grant = (Arc<str>, i64);
 
 #[derive(Debug, Default)]
 struct Bindings {
-    by_grant: HashMap<Grant, Binding>,
+    by_grant: HashMap<Grant, Box<Binding>>,
     /// The last binding by namespace and name of the lease.
     by_lease: HashMap<(Arc<str>, Arc<str>), Grant>,
     /// With the time at which each was added.
@@ -63,7 +64,11 @@ impl PastBindings {
         let lease = lease_name(&binding);
         let mut bindings = self.bindings.lock();
         bindings.by_lease.insert(lease, grant.clone());
-        if bindings.by_grant.insert(grant.clone(), binding).is_none() {
+        if bindings
+            .by_grant
+            .insert(grant.clone(), Box::new(binding))
+            .is_none()
+        {
             bindings.oldest_first.push_back((now, grant));
         }
         bindings.forget_old(now);
@@ -86,7 +91,19 @@ impl PastBindings {
         };
         let binding = bindings.by_grant.get(&grant)?;
         let lease = &binding.lease;
-        ((&*lease.namespace, &*lease.name) == (namespace, name)).then(|| binding.clone())
+        ((&*lease.namespace, &*lease.name) == (namespace, name)).then(|| Binding::clone(binding))
+    }
+
+    /// Frees old bindings also while no lease is deleted. Runs for ever.
+    pub(crate) async fn forget_old(self: Arc<Self>) {
+        loop {
+            self.clock.sleep(MAX_REPORT_DELAY / 10).await;
+            let mut bindings = self.bindings.lock();
+            bindings.forget_old(self.clock.elapsed());
+            shrink_if_sparse(&mut bindings.by_grant);
+            shrink_if_sparse(&mut bindings.by_lease);
+            bindings.oldest_first.shrink_to_fit();
+        }
     }
 }
 
