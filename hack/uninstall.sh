@@ -62,6 +62,7 @@ if kubectl api-resources --api-group admissionregistration.k8s.io -o name | grep
 fi
 # The chart creates these for some of its values.
 kubectl delete rolebindings,clusterrolebindings --all-namespaces -l app.kubernetes.io/part-of=proxy-operator
+kubectl delete clusterrole lease-apiserver-admission-params --ignore-not-found
 
 if [ "${1:-}" = --purge ]; then
     kubectl delete -f config/crd --ignore-not-found

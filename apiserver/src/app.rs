@@ -5,11 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aggregated_api::admission::{Mode, ValidatingAdmission};
 use aggregated_api::registry::StoreCache;
 use aggregated_api::server::{Server, ServerConfig};
 use aggregated_api::store::Store;
 use aggregated_api::store::transform::TransformedStore;
 use anyhow::Context;
+use crawl_api::lease::LEASE_GROUP;
 use kube::Client;
 use prometheus::{IntGauge, Registry};
 use runtime_kit::admin::{AdminServer, Health, ReadyFlag};
@@ -27,7 +29,7 @@ use crate::controllers::ControllerContext;
 use crate::leader_election::Candidate;
 use crate::lease_api::{LeaseApi, LeaseApiConfig, check};
 use crate::serving_certificate::{ManagedCertificate, expiry_metric};
-use crate::{backup, data_format, memory, replication, storage, watches};
+use crate::{admission, backup, data_format, memory, replication, storage, watches};
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
 const MAX_LIST_WAIT: Duration = Duration::from_secs(3);
@@ -147,6 +149,7 @@ impl Startup {
         } else {
             (unfenced, None, None)
         };
+        let admission = self.start_admission(&clients.main)?;
         let server = Server::start(ServerConfig {
             authentication_client: clients.authentication,
             authorization_client: clients.authorization,
@@ -206,11 +209,29 @@ impl Startup {
                 });
             },
         }
-        let server = server.configure(|service| lease_api.serve(service));
+        let server = server
+            .configure(|service| lease_api.serve(service))
+            .configure(admission::serve(&admission)?);
         self.tasks
             .spawn("lease API", server.run(stop.cancelled_owned()));
         self.started.set_ready();
         Ok(())
+    }
+
+    /// Followers watch the policies too, so that they know them when they become the leader.
+    fn start_admission(&self, client: &Client) -> anyhow::Result<Arc<ValidatingAdmission>> {
+        let mode = if self.args.enforce_admission {
+            Mode::Enforce
+        } else {
+            Mode::Report
+        };
+        let clock = Arc::clone(&self.clock);
+        let admission =
+            ValidatingAdmission::new(client.clone(), LEASE_GROUP, mode, clock, &self.metrics)?;
+        admission::add_checks(&self.health, &admission);
+        let running = Arc::clone(&admission);
+        crate::controllers::spawn(&self.tasks, "admission", async move { running.run().await });
+        Ok(admission)
     }
 
     /// Returns the certificate of the flags, or one that the server manages. Returns `None` if the process stops before

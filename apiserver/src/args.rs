@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{ArgAction, Parser};
 use runtime_kit::duration;
 use runtime_kit::kubeconfig::KubeArgs;
 use runtime_kit::logging::LogArgs;
@@ -78,6 +78,11 @@ pub struct Args {
     /// Default: all.
     #[arg(long, value_name = "NAMESPACE,…", value_delimiter = ',')]
     pub namespaces: Vec<String>,
+
+    /// Check writes by the cluster's ValidatingAdmissionPolicies and validating webhooks. Without it, the log and
+    /// kubectl px doctor only name those that match.
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub enforce_admission: bool,
 
     /// Address of /healthz, /readyz and /metrics, plain HTTP. Metrics are served to loopback only.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8081")]

@@ -79,6 +79,13 @@ leaseApiserver:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
+  # The cluster's ValidatingAdmissionPolicies and validating webhooks, see docs/admission.md.
+  admission:
+    # Check leases and cooldowns by them. Before you set it, kubectl px doctor names those that match.
+    enforce: false
+    # With enforce, lease-apiserver may read these resources in all namespaces, as the parameters of policies.
+    params:
+    - {apiGroups: [""], resources: [configmaps]}
   # Leases are stored on this volume, unless etcd.servers is set.
   volume:
     size: 1Gi

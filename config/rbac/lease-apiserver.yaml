@@ -76,6 +76,10 @@ rules:
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [get, list, watch]
+# kube-apiserver does not run admission for the lease API, so lease-apiserver does.
+- apiGroups: [admissionregistration.k8s.io]
+  resources: [validatingadmissionpolicies, validatingadmissionpolicybindings, validatingwebhookconfigurations]
+  verbs: [list, watch]
 # Its APIService gets the authority of its serving certificate.
 - apiGroups: [apiregistration.k8s.io]
   resources: [apiservices]
@@ -176,7 +180,7 @@ rules:
   resources: [proxyleases, proxyendpoints, proxycooldowns]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics]
+  resources: [leaseadmissions, leasedemands, proxymetrics]
   verbs: [get, list]
 ---
 # For administrators of a namespace: change, renew and delete the leases of others, and decide how long exits rest for a

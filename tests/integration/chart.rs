@@ -42,6 +42,12 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ),
     ("leaseApiserver.replicas", "3", &[ETCD]),
     ("leaseApiserver.extraArgs", r#"["--max-lease-ttl=1h"]"#, &[]),
+    ("leaseApiserver.admission.enforce", "true", &[]),
+    (
+        "leaseApiserver.admission.params",
+        r#"[{"apiGroups": ["other"], "resources": ["others"]}]"#,
+        &["leaseApiserver.admission.enforce=true"],
+    ),
     ("leaseApiserver.extraVolumes", VOLUMES, &[]),
     ("leaseApiserver.extraVolumeMounts", VOLUME_MOUNTS, &[]),
     (

@@ -92,8 +92,9 @@ impl Commands {
 }
 
 /// Tests run all commands of these pages.
-const TESTED_PAGES: [&str; 14] = [
+const TESTED_PAGES: [&str; 15] = [
     "README.md",
+    "docs/admission.md",
     "docs/autoscaling.md",
     "docs/cooldowns.md",
     "docs/crawlers.md",

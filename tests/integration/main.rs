@@ -10,6 +10,7 @@
     reason = "a test fails by panicking, and its stack has room"
 )]
 
+mod admission;
 mod autoscaler;
 mod autoscaler_api;
 mod certificates;

@@ -88,7 +88,10 @@ fn check_proxies_listed(cluster: &ClusterCache) -> Result<(), ApiError> {
 pub fn needs_leader(request: &Attributes) -> bool {
     match request {
         Attributes::Resource { verb, resource, .. } => {
-            let is_computed = matches!(&**resource, "leasedemands" | "proxymetrics");
+            let is_computed = matches!(
+                &**resource,
+                "leaseadmissions" | "leasedemands" | "proxymetrics"
+            );
             is_computed || !matches!(&**verb, "get" | "list" | "watch")
         },
         Attributes::NonResource { .. } => false,

@@ -1,6 +1,7 @@
 {{- if and (include "proxy-operator.enabled" .) .Values.proxies.enabled }}
 {{- $pod := dict "root" . "name" "lease-apiserver" "own" .Values.leaseApiserver }}
 {{- $etcd := .Values.leaseApiserver.etcd }}
+{{- $admission := .Values.leaseApiserver.admission | default dict }}
 {{- if and (gt (int .Values.leaseApiserver.replicas) 1) (not $etcd.servers) }}
 {{- fail "leaseApiserver.replicas: more than one replica needs leaseApiserver.etcd.servers" }}
 {{- end }}
@@ -76,6 +77,9 @@ spec:
         {{- end }}
         {{- with .Values.namespaces }}
         - --namespaces={{ join "," . }}
+        {{- end }}
+        {{- if $admission.enforce }}
+        - --enforce-admission
         {{- end }}
         {{- range .Values.leaseApiserver.extraArgs }}
         - {{ . | quote }}

@@ -59,6 +59,32 @@ metadata:
 {{- end }}
 {{- end }}
 {{- if .Values.proxies.enabled }}
+{{- $admission := .Values.leaseApiserver.admission | default dict }}
+{{- if and $admission.enforce $admission.params }}
+---
+# The parameters of admission policies.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: lease-apiserver-admission-params
+  labels: {app.kubernetes.io/part-of: proxy-operator}
+rules:
+{{- range $admission.params }}
+- {apiGroups: {{ toJson .apiGroups }}, resources: {{ toJson .resources }}, verbs: [get, list]}
+{{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: lease-apiserver-admission-params
+  labels: {app.kubernetes.io/part-of: proxy-operator}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: lease-apiserver-admission-params
+subjects:
+- {kind: ServiceAccount, name: lease-apiserver, namespace: {{ .Release.Namespace }}}
+{{- end }}
 {{- range $secrets := .Values.secretNamespaces }}
 {{- range list "proxy-operator" "lease-apiserver" }}
 ---

@@ -248,6 +248,11 @@ pub(crate) async fn start_lease_apiserver_with(
         cluster,
         &["apply", "-f", "config/rbac/lease-apiserver.yaml"],
     );
+    serve_leases(cluster, name, &["--store", store]).await
+}
+
+/// Starts lease-apiserver with the roles that the cluster has, and registers it. `flags` must have `--store`.
+pub(crate) async fn serve_leases(cluster: &Cluster, name: &str, flags: &[&str]) -> Process {
     let port = cluster.free_port().unwrap();
     let registered = cluster
         .register_apiservice(LEASE_GROUP, LEASE_VERSION, port)
@@ -265,7 +270,8 @@ pub(crate) async fn start_lease_apiserver_with(
             "--secure-port",
             &port.to_string(),
         ])
-        .args(["--store", store, "--admin-address"])
+        .args(flags)
+        .arg("--admin-address")
         .arg(format!("127.0.0.1:{}", cluster.free_port().unwrap()))
         .arg("--tls-cert-file")
         .arg(&registered.files.cert)

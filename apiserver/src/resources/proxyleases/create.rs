@@ -14,7 +14,7 @@ use http::StatusCode;
 use kube::ResourceExt;
 
 use super::credentials::create_response;
-use super::holder::{token_pod, validate_owners};
+use super::holder::{set_holder, token_pod, validate_owners};
 use super::size_limit::validate_size;
 use super::{LeaseStrategy, MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, invalid, not_listed, status};
 use crate::allocator::constraints::{Candidates, LeaseConstraints};
@@ -88,6 +88,12 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
             seen.push(*scheme);
         }
         errors
+    }
+
+    /// Policies see a lease that has no proxy yet, with its holder and the domain of its target.
+    fn complete_for_admission(&self, ctx: &RequestCtx, lease: &mut ProxyLease) {
+        let holder = set_holder(&ctx.user, lease);
+        status::set_pending(lease, holder, ctx.now);
     }
 
     async fn plan(

@@ -78,6 +78,41 @@ pub(super) fn validate_owners(lease: &ProxyLease) -> Vec<FieldError> {
     .collect()
 }
 
+/// Determines the holder of a new lease, and makes its pod an owner of the lease.
+///
+/// This is the pod among the owners, or else the pod of the user's token. So a dispatcher can create leases for
+/// its workers.
+pub(super) fn set_holder(user: &User, lease: &mut ProxyLease) -> Holder {
+    let mut holder = Holder {
+        username: user.name.clone(),
+        pod_name: None,
+        pod_uid: None,
+    };
+    if let Some(owner) = pod_owner(lease) {
+        holder.pod_name = Some(owner.name.clone());
+        holder.pod_uid = Some(owner.uid.clone());
+        return holder;
+    }
+    let Some(pod) = token_pod(user) else {
+        return holder;
+    };
+    // The garbage collector deletes objects whose owner is in another namespace.
+    if lease.metadata.namespace.as_ref() == Some(&pod.namespace) {
+        let owners = lease.metadata.owner_references.get_or_insert_default();
+        owners.push(OwnerReference {
+            api_version: "v1".to_owned(),
+            kind: "Pod".to_owned(),
+            name: pod.name.clone(),
+            uid: pod.uid.clone(),
+            controller: None,
+            block_owner_deletion: None,
+        });
+    }
+    holder.pod_name = Some(pod.name);
+    holder.pod_uid = Some(pod.uid);
+    holder
+}
+
 impl LeaseStrategy {
     /// Fails if the user neither holds the lease nor has the verb `manage`. `action` is what the user wants to do,
     /// such as "renew".
@@ -126,55 +161,29 @@ impl LeaseStrategy {
         Err(ApiError::forbidden(self.resource(), lease, &why))
     }
 
-    /// Determines the holder of a new lease, and makes its pod an owner of the lease.
-    ///
-    /// This is the pod among the owners, or else the pod of the user's token. So a dispatcher can create leases for
-    /// its workers.
+    /// As [`set_holder`], but fails if an owner or the pod of the user's token does not exist.
     pub(super) async fn assign_holder(
         &self,
         user: &User,
         lease: &mut ProxyLease,
     ) -> Result<Holder, ApiError> {
-        let mut holder = Holder {
-            username: user.name.clone(),
-            pod_name: None,
-            pod_uid: None,
-        };
         self.check_owners(lease, &[]).await?;
-        if let Some(owner) = pod_owner(lease) {
-            holder.pod_name = Some(owner.name.clone());
-            holder.pod_uid = Some(owner.uid.clone());
-            return Ok(holder);
+        if pod_owner(lease).is_none()
+            && let Some(TokenPod {
+                namespace,
+                name,
+                uid,
+            }) = &token_pod(user)
+        {
+            self.check_watched(lease, namespace)?;
+            if !self.is_pod_running(namespace, name, uid).await? {
+                let why =
+                    format!("the pod {namespace}/{name} that the token is bound to has ended");
+                let lease = lease.name_any();
+                return Err(ApiError::forbidden(self.resource(), &lease, &why));
+            }
         }
-        let Some(pod) = token_pod(user) else {
-            return Ok(holder);
-        };
-        let TokenPod {
-            namespace,
-            name,
-            uid,
-        } = &pod;
-        self.check_watched(lease, namespace)?;
-        if !self.is_pod_running(namespace, name, uid).await? {
-            let why = format!("the pod {namespace}/{name} that the token is bound to has ended");
-            let lease = lease.name_any();
-            return Err(ApiError::forbidden(self.resource(), &lease, &why));
-        }
-        // The garbage collector deletes objects whose owner is in another namespace.
-        if lease.metadata.namespace.as_ref() == Some(namespace) {
-            let owners = lease.metadata.owner_references.get_or_insert_default();
-            owners.push(OwnerReference {
-                api_version: "v1".to_owned(),
-                kind: "Pod".to_owned(),
-                name: name.clone(),
-                uid: uid.clone(),
-                controller: None,
-                block_owner_deletion: None,
-            });
-        }
-        holder.pod_name = Some(pod.name);
-        holder.pod_uid = Some(pod.uid);
-        Ok(holder)
+        Ok(set_holder(user, lease))
     }
 
     /// Fails if an owner does not exist, because the garbage collector would delete the lease at once. Does not check

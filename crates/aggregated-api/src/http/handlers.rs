@@ -7,6 +7,7 @@ use http::{HeaderMap, Method, StatusCode};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::admission::validation;
 use super::body::{check_subresource_body, delete_options};
 use super::request::{ResourceRequest, ShutdownToken};
 use super::response::{HandlerResult, list, object, value};
@@ -50,6 +51,9 @@ impl Router {
             let stored = stored.ok_or_else(ApiError::method_not_allowed)?;
             return self.watch(&stored, request, authorized).await;
         }
+        let admission = self.admission.as_ref();
+        let validation =
+            admission.and_then(|admission| validation(admission, request, &authorized));
         let AuthorizedRequest {
             info,
             parts,
@@ -79,6 +83,7 @@ impl Router {
                 now: self.clock.now(),
                 clock: Arc::clone(&self.clock),
                 deadline,
+                validation,
                 authorizer: Arc::clone(&self.authorizer),
                 warnings,
             },

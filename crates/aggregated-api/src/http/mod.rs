@@ -1,5 +1,6 @@
 //! The API as a [`tower::Service`]. [`Server`](crate::server::Server) serves it on a port.
 
+mod admission;
 mod body;
 mod compress;
 mod documents;

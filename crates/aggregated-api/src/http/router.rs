@@ -20,7 +20,7 @@ use super::filters::deadline::Deadline;
 use super::health::Health;
 use super::request::{RequestInfo, ResourceRequest};
 use super::response::{HandlerResult, raw_json};
-use crate::admission::NamespaceLifecycle;
+use crate::admission::{NamespaceLifecycle, ValidatingAdmission};
 use crate::auth::{Authorizer, User};
 use crate::codec::negotiate::{Negotiated, Representation};
 use crate::error::ApiError;
@@ -40,6 +40,7 @@ pub(super) struct Router {
     pub(super) metrics: Registry,
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) namespaces: Arc<dyn NamespaceLifecycle>,
+    pub(super) admission: Option<Arc<ValidatingAdmission>>,
     pub(super) clock: Arc<dyn Clock>,
 }
 

@@ -31,7 +31,7 @@ use super::filters::response_format::format_response;
 use super::filters::warnings::add_warnings;
 use super::health::{Health, ReadyCheck};
 use super::router::{Kinds, METRICS, RegisteredKind, Router, VERSION, route};
-use crate::admission::NamespaceLifecycle;
+use crate::admission::{NamespaceLifecycle, ValidatingAdmission};
 use crate::auth::{Authenticator, Authorizer};
 use crate::registry::ComputedResource;
 use crate::registry::resource::{AnyResource, Resource};
@@ -44,6 +44,7 @@ pub struct ApiServiceBuilder {
     authenticator: Arc<dyn Authenticator>,
     authorizer: Arc<dyn Authorizer>,
     namespaces: Arc<dyn NamespaceLifecycle>,
+    admission: Option<Arc<ValidatingAdmission>>,
     clock: Arc<dyn Clock>,
     kinds: Vec<Arc<dyn AnyResource>>,
     ready_checks: Vec<(String, ReadyCheck)>,
@@ -68,6 +69,7 @@ impl ApiService {
             authenticator,
             authorizer,
             namespaces,
+            admission: None,
             clock,
             kinds: Vec::new(),
             ready_checks: Vec::new(),
@@ -89,6 +91,13 @@ impl ApiServiceBuilder {
     #[must_use]
     pub fn computed_resource<T: Object>(mut self, resource: ComputedResource<T>) -> Self {
         self.kinds.push(Arc::new(resource));
+        self
+    }
+
+    /// Checks the writes of stored kinds by the cluster's validating policies and webhooks.
+    #[must_use]
+    pub fn validating_admission(mut self, admission: Arc<ValidatingAdmission>) -> Self {
+        self.admission = Some(admission);
         self
     }
 
@@ -138,6 +147,7 @@ impl ApiServiceBuilder {
             metrics: registry.clone(),
             authorizer: Arc::clone(&self.authorizer),
             namespaces: self.namespaces,
+            admission: self.admission,
             clock: Arc::clone(&self.clock),
         });
         let leader_filter = LeaderFilter {

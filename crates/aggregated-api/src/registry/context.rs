@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 
+use crate::admission::Validation;
 use crate::auth::{Attributes, Authorizer, Decision, User};
 use crate::error::ApiError;
 
@@ -27,6 +28,8 @@ pub struct RequestCtx {
     pub clock: Arc<dyn Clock>,
     /// Value of [`Clock::elapsed`] at which the request times out.
     pub deadline: Duration,
+    /// `None` if no policy and no webhook can match the request.
+    pub(crate) validation: Option<Box<Validation>>,
     pub(crate) authorizer: Arc<dyn Authorizer>,
     pub(crate) warnings: Warnings,
 }
@@ -40,6 +43,7 @@ impl RequestCtx {
             dry_run: false,
             now: clock.now(),
             deadline: clock.elapsed() + TIMEOUT,
+            validation: None,
             clock,
             authorizer,
             warnings: Warnings::default(),

@@ -128,6 +128,12 @@ pub trait CreateStrategy<T: Object>: Send + Sync + 'static {
         subdomain_errors(name)
     }
 
+    /// Adds what `plan` will set and is known already, such as the user who holds the object, to the copy that admission
+    /// policies and webhooks get. It must not add secrets. Pure.
+    fn complete_for_admission(&self, ctx: &RequestCtx, object: &mut T) {
+        let _ = (ctx, object);
+    }
+
     /// Decides what to store. `existing` is the stored object of the same name. May reserve something in memory, but must
     /// not change anything else.
     async fn plan(

@@ -67,6 +67,13 @@ impl<T: Object> Version<T> {
         self.index == 0
     }
 
+    /// An object in this version, without its resourceVersion.
+    pub(super) fn to_json(&self, object: T) -> Result<Value, ApiError> {
+        (self.encode)(object)
+            .and_then(|json| serde_json::from_slice(&json))
+            .map_err(|e| ApiError::internal("an object cannot be converted", e))
+    }
+
     /// Reads an object of this version that the schema has validated.
     pub(crate) fn decode_body(&self, value: Value) -> Result<T, ApiError> {
         let ResourceInfo { kind, version, .. } = &*self.info;

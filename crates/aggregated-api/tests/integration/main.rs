@@ -13,6 +13,7 @@ mod common;
 #[path = "../common/etcd.rs"]
 mod etcd;
 
+mod admission;
 mod computed_resources;
 mod delegated_auth;
 mod documents;

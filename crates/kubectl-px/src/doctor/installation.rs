@@ -16,6 +16,7 @@ use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock, chain};
 
 use super::admin_api::{self, AdminApi};
+use super::admission;
 use super::finding::{Finding, Level};
 use super::next_step::{ROLLOUT_REMEDY, provisioning_remedy, withheld_remedy};
 use crate::error::Error;
@@ -32,6 +33,7 @@ pub(crate) async fn check(
         read_lease_store(session).await,
         read_leader(session, operator_namespace).await,
     ];
+    findings.extend(admission::read(session).await);
     let (proxies, all_namespaces) = list_readable::<Proxy>(session).await?;
     let (pools, _) = list_readable::<ProxyPool>(session).await?;
     if !all_namespaces {

@@ -1,6 +1,7 @@
 //! `kubectl px doctor`: finds problems, and says what to do. Changes nothing.
 
 mod admin_api;
+mod admission;
 mod finding;
 mod history;
 mod installation;

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::super::collection::{Collection, revision_of};
 use super::super::metadata;
 use super::super::strategy::{CreatePlan, CreateStrategy, Object};
+use super::admission::Subject;
 use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse, encoded, stored_entry};
 use crate::admission::{NamespaceError, NamespaceLifecycle};
 use crate::codec::decode::Decoded;
@@ -98,6 +99,17 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             let name = new.meta().name.as_deref().unwrap_or_default();
             namespace_error(error, write.collection.resource(), name)
         })
+    }
+
+    fn subject(
+        &self,
+        write: &Write<'_, T>,
+        new: &T,
+        (): &(),
+    ) -> Result<Option<Subject<T>>, ApiError> {
+        let mut new = new.clone();
+        self.strategy.complete_for_admission(write.ctx, &mut new);
+        Ok(Some(Subject::Create(new)))
     }
 
     async fn plan(&mut self, write: &Write<'_, T>, mut new: T, (): ()) -> Result<Plan, ApiError> {

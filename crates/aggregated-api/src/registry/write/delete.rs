@@ -7,6 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::super::collection::set_deletion_timestamp;
 use super::super::entry::Entry;
 use super::super::strategy::{DeleteStrategy, Object};
+use super::admission::Subject;
 use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse};
 use crate::error::{ApiError, GroupResource};
 use crate::options::{DeleteOptions, Propagation};
@@ -31,6 +32,15 @@ impl<T: Object> Operation<T> for Delete<'_, T> {
         let object = write.collection.versions.decode(old)?;
         self.check_preconditions(write, &object, old)?;
         Ok(Draft::Stored(object))
+    }
+
+    fn subject(
+        &self,
+        _: &Write<'_, T>,
+        object: &T,
+        _: &Arc<Entry>,
+    ) -> Result<Option<Subject<T>>, ApiError> {
+        Ok(Some(Subject::Delete(object.clone())))
     }
 
     async fn plan(

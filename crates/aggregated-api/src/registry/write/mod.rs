@@ -7,6 +7,7 @@ use bytes::Bytes;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
+use self::admission::Subject;
 use super::collection::Collection;
 use super::context::RequestCtx;
 use super::entry::{Entry, encode};
@@ -18,6 +19,7 @@ use crate::error::{ApiError, FieldError};
 use crate::options::{DeleteOptions, FieldValidation};
 use crate::store::{Outcome, Revision};
 
+mod admission;
 mod body;
 mod create;
 mod delete;
@@ -86,7 +88,7 @@ pub(crate) struct Write<'a, T> {
 }
 
 /// The steps of one kind of request, in the order in which [`run`] calls them.
-pub(super) trait Operation<T: Object>: Send {
+pub(super) trait Operation<T: Object>: Send + Sync {
     /// What `read` returns.
     type Old: Send + Sync;
     /// Whether `read` needs the latest state. A create does not, because its commit checks that the object does not exist.
@@ -129,6 +131,14 @@ pub(super) trait Operation<T: Object>: Send {
         let _ = (write, new);
         std::future::ready(Ok(()))
     }
+
+    /// What the cluster's policies and webhooks get. `None` if they have checked the request before.
+    fn subject(
+        &self,
+        write: &Write<'_, T>,
+        new: &T,
+        old: &Self::Old,
+    ) -> Result<Option<Subject<T>>, ApiError>;
 
     /// Calls the `plan` of the strategy.
     fn plan(
@@ -214,6 +224,9 @@ pub(super) async fn run<T: Object, O: Operation<T>>(
                 return Err(write.body_checks().invalid(name, &errors));
             }
             operation.admit(write, &new).await?;
+            write
+                .check_policies(|| operation.subject(write, &new, &old))
+                .await?;
             new
         };
         match operation.plan(write, new, old).await? {

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::super::entry::Entry;
 use super::super::strategy::{Object, SubresourceStrategy, SubresourceWrite};
+use super::admission::{Subject, subresource_body};
 use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse, run};
 use crate::codec::decode::Decoded;
 use crate::error::ApiError;
@@ -81,6 +82,10 @@ impl<T: Object, S: SubresourceStrategy<T>> AnySubresource<T> for Subresource<S> 
             ))
         })?;
         let (strategy, body) = (&*self.strategy, &body);
+        // Here, because a strategy may also respond without a parent.
+        write
+            .check_policies(|| subresource_body(write, S::KIND, body).map(Some))
+            .await?;
         let result = run(write, CreateSubresource::<T, S> { strategy, body }).await;
         if let Err(error) = &result
             && error.code() == StatusCode::NOT_FOUND
@@ -122,6 +127,15 @@ impl<T: Object, S: SubresourceStrategy<T>> Operation<T> for CreateSubresource<'_
 
     fn mutate(&mut self, write: &Write<'_, T>, old: &Arc<Entry>) -> Result<Draft<T>, ApiError> {
         write.collection.versions.decode(old).map(Draft::Stored)
+    }
+
+    fn subject(
+        &self,
+        _: &Write<'_, T>,
+        _: &T,
+        _: &Arc<Entry>,
+    ) -> Result<Option<Subject<T>>, ApiError> {
+        Ok(None)
     }
 
     async fn plan(

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::super::entry::Entry;
 use super::super::metadata;
 use super::super::strategy::{Object, UpdateStrategy};
+use super::admission::Subject;
 use super::{
     Change, Draft, Operation, Part, Plan, Transaction, Write, WriteResponse, encoded, stored_entry,
 };
@@ -96,6 +97,22 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         errors
     }
 
+    fn subject(
+        &self,
+        _: &Write<'_, T>,
+        new: &T,
+        old: &Old<T>,
+    ) -> Result<Option<Subject<T>>, ApiError> {
+        let revision = old.entry.revision.to_string();
+        let (mut new, mut old) = (new.clone(), old.object.clone());
+        if has_new_spec(&encoded(&mut new)?, &encoded(&mut old)?) {
+            new.meta_mut().generation = next_generation(old.meta());
+        }
+        new.meta_mut().resource_version = Some(revision.clone());
+        old.meta_mut().resource_version = Some(revision);
+        Ok(Some(Subject::Update { new, old }))
+    }
+
     async fn plan(
         &mut self,
         write: &Write<'_, T>,
@@ -116,7 +133,7 @@ impl<T: Object> Operation<T> for Update<'_, T> {
             return Ok(Plan::Respond(WriteResponse::Stored(stored)));
         }
         if has_new_spec(&value, &before) {
-            new.meta_mut().generation = old.meta().generation.map(|n| n + 1).or(Some(1));
+            new.meta_mut().generation = next_generation(old.meta());
             value = encoded(&mut new)?;
         }
         if value.len() > before.len() {
@@ -253,4 +270,8 @@ fn has_new_spec(new: &[u8], old: &[u8]) -> bool {
         value
     };
     spec(new) != spec(old)
+}
+
+fn next_generation(old: &ObjectMeta) -> Option<i64> {
+    old.generation.map(|n| n + 1).or(Some(1))
 }

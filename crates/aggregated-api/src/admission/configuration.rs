@@ -1,0 +1,230 @@
+//! Watches the policies, bindings and webhooks, and keeps those that can match the group of the server.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use futures::stream::{BoxStream, select_all};
+use futures::{Stream, StreamExt};
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Client, Resource, ResourceExt};
+use runtime_kit::chain;
+use serde::de::DeserializeOwned;
+
+use super::matching::Labels;
+use super::policy::{Binding, Policy};
+use super::report::Check;
+use super::request::Target;
+use super::webhook::Webhook;
+
+/// Policies can be large, and most are dropped at once.
+const PAGE_SIZE: u32 = 100;
+
+/// What requests are checked by, in the order of the names.
+#[derive(Default)]
+pub(super) struct Configuration {
+    /// Only those that have bindings.
+    pub(super) policies: Vec<(Arc<Policy>, Vec<Arc<Binding>>)>,
+    pub(super) webhooks: Vec<Arc<Webhook>>,
+    /// Why it is not complete.
+    pub(super) unlisted: Option<Unlisted>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Unlisted {
+    Starting,
+    Failed(String),
+}
+
+impl Configuration {
+    pub(super) fn checks(&self) -> impl Iterator<Item = &Check> {
+        let policies = self.policies.iter().map(|(policy, _)| &policy.check);
+        policies.chain(self.webhooks.iter().map(|webhook| &webhook.check))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.webhooks.is_empty()
+    }
+
+    pub(super) fn may_match(&self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
+        let (mut policies, mut webhooks) = (self.policies.iter(), self.webhooks.iter());
+        policies.any(|(policy, bindings)| {
+            let mut bindings = bindings.iter();
+            policy.matcher.may_match(target, namespace)
+                && bindings.any(|binding| binding.matcher.may_match(target, namespace))
+        }) || webhooks.any(|webhook| webhook.matcher.may_match(target, namespace))
+    }
+}
+
+/// The prepared objects of one kind.
+type Listed<T> = Result<Vec<Arc<T>>, Unlisted>;
+
+enum Update {
+    Policies(Listed<Policy>),
+    Bindings(Listed<Binding>),
+    Webhooks(Listed<Webhook>),
+}
+
+/// A configuration after each change. It never ends.
+pub(super) fn watch(client: &Client, group: &str) -> impl Stream<Item = Configuration> + use<> {
+    let updates = select_all([
+        watch_kind(client, group, Update::Policies, |group, policy| {
+            Vec::from_iter(Policy::new(group, policy))
+        }),
+        watch_kind(client, group, Update::Bindings, |group, binding| {
+            Vec::from_iter(Binding::new(group, binding))
+        }),
+        watch_kind(client, group, Update::Webhooks, Webhook::all_of),
+    ]);
+    let mut policies = Err(Unlisted::Starting);
+    let mut bindings = Err(Unlisted::Starting);
+    let mut webhooks = Err(Unlisted::Starting);
+    updates.map(move |update| {
+        match update {
+            Update::Policies(listed) => policies = listed,
+            Update::Bindings(listed) => bindings = listed,
+            Update::Webhooks(listed) => webhooks = listed,
+        }
+        combine(&policies, &bindings, &webhooks).unwrap_or_else(|unlisted| Configuration {
+            unlisted: Some(unlisted.clone()),
+            ..Configuration::default()
+        })
+    })
+}
+
+fn combine<'a>(
+    policies: &'a Listed<Policy>,
+    bindings: &'a Listed<Binding>,
+    webhooks: &'a Listed<Webhook>,
+) -> Result<Configuration, &'a Unlisted> {
+    let (policies, bindings) = (policies.as_ref()?, bindings.as_ref()?);
+    let bound = policies.iter().filter_map(|policy| {
+        let own = bindings.iter().filter(|b| b.policy == policy.check.name);
+        let own: Vec<_> = own.cloned().collect();
+        (!own.is_empty()).then(|| (Arc::clone(policy), own))
+    });
+    Ok(Configuration {
+        policies: bound.collect(),
+        webhooks: webhooks.as_ref()?.clone(),
+        unlisted: None,
+    })
+}
+
+/// `prepare` returns the parts of an object that can match the group.
+fn watch_kind<K, T>(
+    client: &Client,
+    group: &str,
+    update: fn(Listed<T>) -> Update,
+    prepare: fn(&str, K) -> Vec<T>,
+) -> BoxStream<'static, Update>
+where
+    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
+    T: Send + Sync + 'static,
+{
+    let config = watcher::Config::default().page_size(PAGE_SIZE);
+    let events = watcher(Api::<K>::all(client.clone()), config).default_backoff();
+    let state = KindState {
+        group: group.into(),
+        prepare,
+        current: None,
+        listing: BTreeMap::new(),
+        is_failing: false,
+    };
+    let updates = futures::stream::unfold(
+        (events.boxed(), state),
+        move |(mut events, mut state)| async move {
+            loop {
+                if let Some(listed) = state.handle(events.next().await?).await {
+                    return Some((update(listed), (events, state)));
+                }
+            }
+        },
+    );
+    updates.boxed()
+}
+
+type ByName<T> = BTreeMap<String, Vec<Arc<T>>>;
+
+struct KindState<K, T> {
+    group: Arc<str>,
+    prepare: fn(&str, K) -> Vec<T>,
+    /// `None` until the first list is complete. While the watch fails, it stays in force.
+    current: Option<ByName<T>>,
+    listing: ByName<T>,
+    is_failing: bool,
+}
+
+impl<K, T> KindState<K, T>
+where
+    K: Resource<DynamicType = ()> + Send + 'static,
+    T: Send + Sync + 'static,
+{
+    /// Returns the new state, if it may have changed.
+    async fn handle(&mut self, event: watcher::Result<Event<K>>) -> Option<Listed<T>> {
+        match event {
+            Err(error) => return self.fail(&error),
+            Ok(Event::Init) => {
+                self.listing.clear();
+                return None;
+            },
+            Ok(Event::InitApply(object)) => {
+                let (name, parts) = self.prepare(object).await;
+                if !parts.is_empty() {
+                    self.listing.insert(name, parts);
+                }
+                return None;
+            },
+            Ok(Event::InitDone) => self.current = Some(std::mem::take(&mut self.listing)),
+            Ok(Event::Apply(object)) => {
+                let (name, parts) = self.prepare(object).await;
+                let current = self.current.as_mut()?;
+                if parts.is_empty() {
+                    current.remove(&name)?;
+                } else {
+                    current.insert(name, parts);
+                }
+            },
+            Ok(Event::Delete(object)) => drop(self.current.as_mut()?.remove(&object.name_any())?),
+        }
+        self.is_failing = false;
+        let current = self.current.as_ref()?;
+        Some(Ok(current.values().flatten().cloned().collect()))
+    }
+
+    /// Compiles on another thread.
+    fn prepare(&self, object: K) -> impl Future<Output = (String, Vec<Arc<T>>)> + use<K, T> {
+        let (name, group, prepare) = (object.name_any(), Arc::clone(&self.group), self.prepare);
+        let parts = tokio::task::spawn_blocking(move || prepare(&group, object));
+        async move {
+            match parts.await.map_err(tokio::task::JoinError::try_into_panic) {
+                Ok(parts) => (name, parts.into_iter().map(Arc::new).collect()),
+                // To go on without the object would let requests pass.
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                // The process ends.
+                Err(Err(_)) => std::future::pending().await,
+            }
+        }
+    }
+
+    fn fail(&mut self, error: &watcher::Error) -> Option<Listed<T>> {
+        let why = if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error {
+            // A cluster that does not serve the kind has no such objects.
+            if status.code == 404 && self.current.is_none() {
+                return Some(Ok(Vec::new()));
+            }
+            status.message.clone()
+        } else {
+            chain(error).to_string()
+        };
+        let kind = K::plural(&());
+        if !std::mem::replace(&mut self.is_failing, true) {
+            tracing::warn!(
+                why,
+                "{kind} cannot be watched, trying again (this needs list and watch on them)"
+            );
+        }
+        let why = format!("{kind} cannot be listed: {why}");
+        self.current.is_none().then_some(Err(Unlisted::Failed(why)))
+    }
+}

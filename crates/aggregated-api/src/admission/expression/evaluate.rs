@@ -1,0 +1,233 @@
+//! Evaluates a syntax tree, by the [definition of CEL](https://github.com/google/cel-spec/blob/master/doc/langdef.md).
+
+use std::collections::HashMap;
+
+use kube_cel::cel::common::ast::{
+    CallExpr, EntryExpr, Expr, ListExpr, LiteralValue, MapExpr, SelectExpr, operators as op,
+};
+use kube_cel::cel::{IdedExpr, Value};
+
+use super::macros::Macro;
+use super::operators::{self, Lookup};
+use super::value::{self, BYTES_PER_UNIT, Error, Outcome, as_optional, failed, no_overload};
+use super::{Scope, authorizer, functions};
+
+/// Levels of recursion, those of variables included.
+pub(super) const MAX_DEPTH: usize = 128;
+
+pub(super) const GLOBALS: [&str; 7] = [
+    "authorizer",
+    "namespaceObject",
+    "object",
+    "oldObject",
+    "params",
+    "request",
+    "variables",
+];
+
+impl<'a> Scope<'a> {
+    pub(super) fn eval(&mut self, node: &'a IdedExpr) -> Outcome {
+        if self.depth >= MAX_DEPTH {
+            let why = format!("it has more than {MAX_DEPTH} levels");
+            return Err(Error::Aborted(why));
+        }
+        self.budget.spend(1)?;
+        self.depth += 1;
+        let outcome = match &node.expr {
+            Expr::Literal(literal) => self.literal(literal),
+            Expr::Ident(name) => self.ident(name),
+            Expr::Select(select) => self.select(select),
+            Expr::List(list) => self.list(list),
+            Expr::Map(map) => self.map(map),
+            Expr::Comprehension(comprehension) => self.comprehension(comprehension),
+            Expr::Call(call) => self.call(call),
+            Expr::Struct(_) | Expr::Unspecified => Err(no_overload()),
+        };
+        self.depth -= 1;
+        outcome
+    }
+
+    pub(super) fn eval_bool(&mut self, node: &'a IdedExpr) -> Result<bool, Error> {
+        match self.eval(node)? {
+            Value::Bool(value) => Ok(value),
+            _ => Err(no_overload()),
+        }
+    }
+
+    fn literal(&mut self, literal: &LiteralValue) -> Outcome {
+        let value = Value::try_from(literal.to_val().as_ref()).map_err(|_| no_overload())?;
+        if matches!(value, Value::String(_) | Value::Bytes(_)) {
+            self.budget.weigh(&value)?;
+        }
+        Ok(value)
+    }
+
+    fn local(&self, name: &str) -> Option<&Outcome> {
+        let found = self.locals.iter().rfind(|(local, _)| *local == name);
+        found.map(|(_, outcome)| outcome)
+    }
+
+    fn ident(&self, name: &str) -> Outcome {
+        if let Some(outcome) = self.local(name) {
+            return outcome.clone();
+        }
+        let inputs = self.variant.inputs(self.request);
+        Ok(match name {
+            "object" => inputs.object.clone(),
+            "oldObject" => inputs.old_object.clone(),
+            "request" => inputs.request.clone(),
+            "params" => self.params.clone(),
+            "namespaceObject" => self.namespace.clone(),
+            "authorizer" => authorizer::of_user(self.request.user),
+            _ => value::type_named(name)
+                .ok_or_else(|| Error::Aborted(format!("{name} is supported only with a field")))?,
+        })
+    }
+
+    fn select(&mut self, select: &'a SelectExpr) -> Outcome {
+        let field = select.field.as_str();
+        if let Expr::Ident(name) = &select.operand.expr
+            && self.local(name).is_none()
+        {
+            match name.as_str() {
+                "variables" if select.test => return self.variable(field).map(|_| true.into()),
+                "variables" => return self.variable(field),
+                "authorizer" => return Ok(authorizer::of_request(self.request)),
+                _ => {},
+            }
+        }
+        let operand = self.eval(&select.operand)?;
+        let lookup = if select.test {
+            Lookup::Presence
+        } else {
+            Lookup::Value
+        };
+        operators::look_up(&operand, &field.into(), lookup)
+    }
+
+    /// A variable of the policy is evaluated when it is first needed.
+    fn variable(&mut self, name: &'a str) -> Outcome {
+        if let Some(outcome) = self.results.get(name) {
+            return outcome.clone();
+        }
+        let found = self.variables.iter().find(|(known, _)| known == name);
+        let (_, expression) = found.ok_or_else(|| failed(format!("no such key: {name}")))?;
+        let Ok(tree) = &expression.tree else {
+            return Err(Error::Aborted(expression.problem().unwrap_or_default()));
+        };
+        let locals = std::mem::take(&mut self.locals);
+        let outcome = self.eval(tree);
+        self.locals = locals;
+        let outcome = match outcome {
+            Ok(value) => Ok(value),
+            Err(Error::Failed(why)) => Err(failed(format!(
+                "composited variable {name:?} fails to evaluate: {why}"
+            ))),
+            Err(error) => return Err(error),
+        };
+        self.results.insert(name, outcome.clone());
+        outcome
+    }
+
+    /// An element of a list or map. An optional one (`?x`) is left out if it has no value.
+    fn element(&mut self, node: &'a IdedExpr, is_optional: bool) -> Result<Option<Value>, Error> {
+        let value = self.eval(node)?;
+        // Otherwise `[x, x]` would double the size of a value at no cost.
+        self.budget.weigh(&value)?;
+        if is_optional {
+            return Ok(as_optional(&value).ok_or_else(no_overload)?.cloned());
+        }
+        Ok(Some(value))
+    }
+
+    fn list(&mut self, list: &'a ListExpr) -> Outcome {
+        let mut items = Vec::new();
+        for (index, node) in list.elements.iter().enumerate() {
+            items.extend(self.element(node, list.optional_indices.contains(&index))?);
+        }
+        Ok(value::list(items))
+    }
+
+    fn map(&mut self, map: &'a MapExpr) -> Outcome {
+        let mut entries = HashMap::new();
+        for entry in &map.entries {
+            let EntryExpr::MapEntry(entry) = &entry.expr else {
+                return Err(no_overload());
+            };
+            let key = self.eval(&entry.key)?;
+            self.budget.weigh(&key)?;
+            if let Some(value) = self.element(&entry.value, entry.optional)? {
+                entries.insert(value::key(key)?, value);
+            }
+        }
+        Ok(value::map(entries))
+    }
+
+    fn call(&mut self, call: &'a CallExpr) -> Outcome {
+        match (call.func_name.as_str(), call.target.as_deref(), &*call.args) {
+            (op::LOGICAL_AND, _, [left, right]) => self.logic(left, right, false),
+            (op::LOGICAL_OR, _, [left, right]) => self.logic(left, right, true),
+            (op::CONDITIONAL, _, [condition, yes, no]) => {
+                let is_true = self.eval_bool(condition)?;
+                self.eval(if is_true { yes } else { no })
+            },
+            (op::NOT_STRICTLY_FALSE, _, [operand]) => match self.eval(operand) {
+                Err(Error::Failed(_)) => Ok(true.into()),
+                other => other,
+            },
+            (op::ADD, _, [result, item]) if matches!(&result.expr, Expr::Ident(name) if name.starts_with('@')) => {
+                self.accumulate(item)
+            },
+            (name @ ("or" | "orValue"), Some(target), [other]) => {
+                let first = self.eval(target)?;
+                match as_optional(&first).ok_or_else(no_overload)? {
+                    None => self.eval(other),
+                    Some(value) if name == "orValue" => Ok(value.clone()),
+                    Some(_) => Ok(first),
+                }
+            },
+            _ => match Macro::of(call) {
+                Some(found) => self.expand(&found),
+                None => self.function(call),
+            },
+        }
+    }
+
+    /// `&&` or `||`. An operand with the `deciding` value outweighs an error of the other one.
+    fn logic(&mut self, left: &'a IdedExpr, right: &'a IdedExpr, deciding: bool) -> Outcome {
+        let mut outcome = Ok(Value::Bool(!deciding));
+        for operand in [left, right] {
+            match self.eval_bool(operand) {
+                Ok(value) if value == deciding => return Ok(value.into()),
+                Ok(_) => {},
+                Err(error @ Error::Failed(_)) => outcome = outcome.and(Err(error)),
+                Err(error) => return Err(error),
+            }
+        }
+        outcome
+    }
+
+    /// A function or operator that needs the values of all its operands.
+    fn function(&mut self, call: &'a CallExpr) -> Outcome {
+        let (name, operands) = functions::resolve(call);
+        let mut values = Vec::with_capacity(operands.len());
+        for operand in operands {
+            values.push(self.eval(operand)?);
+        }
+        let outcome = if let Some(outcome) = authorizer::call(&name, &values, &self.answers) {
+            if matches!(outcome, Err(Error::Ask(_))) {
+                self.budget.spend(authorizer::COST)?;
+            }
+            outcome
+        } else if functions::arity(&name).is_some() {
+            functions::call(&name, &values, &mut self.budget)
+        } else {
+            operators::apply(&name, &values, &mut self.budget)
+        };
+        // An error may quote an operand, and is copied like a value.
+        outcome.map_err(|error| match error {
+            Error::Failed(why) => failed(runtime_kit::shortened(&why, 30 * BYTES_PER_UNIT)),
+            other => other,
+        })
+    }
+}

@@ -1,0 +1,255 @@
+//! The functions that kube-apiserver has. Most are those of `cel` and kube-cel. The others are here, because their results
+//! there differ from those of kube-apiserver, or because they are called often.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+use kube_cel::KubeCelExt;
+use kube_cel::cel::common::ast::{CallExpr, Expr, operators as op};
+use kube_cel::cel::{Context, ExecutionError, IdedExpr, Value};
+use runtime_kit::shortened;
+
+use super::value::{self, BYTES_PER_UNIT, Budget, Outcome, as_optional, failed, no_overload};
+use super::{operators, patterns, urls};
+
+static LIBRARY: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
+
+/// The numbers of operands that a function supports, with its receiver. The library ignores further ones, such as the time
+/// zone of `getHours`.
+#[rustfmt::skip]
+pub(super) fn arity(name: &str) -> Option<RangeInclusive<usize>> {
+    Some(match name {
+        "optional.none" | "format.byte" | "format.date" | "format.datetime" | "format.dns1035Label"
+        | "format.dns1035LabelPrefix" | "format.dns1123Label" | "format.dns1123LabelPrefix" | "format.dns1123Subdomain"
+        | "format.dns1123SubdomainPrefix" | "format.labelValue" | "format.qualifiedName" | "format.uri"
+        | "format.uuid" => 0..=0,
+        "allowed" | "asApproximateFloat" | "asInteger" | "bool" | "bytes" | "cidr" | "distinct" | "double" | "duration"
+        | "dyn" | "error" | "errored" | "family" | "first" | "format.named" | "getDate" | "getDayOfMonth" | "getDayOfWeek"
+        | "getDayOfYear" | "getEscapedPath" | "getFullYear" | "getHost" | "getHostname" | "getHours" | "getMilliseconds"
+        | "getMinutes" | "getMonth" | "getPort" | "getQuery" | "getScheme" | "getSeconds" | "hasValue" | "int" | "ip"
+        | "ip.isCanonical" | "isCIDR" | "isGlobalUnicast" | "isIP" | "isInteger" | "isLinkLocalMulticast"
+        | "isLinkLocalUnicast" | "isLoopback" | "isQuantity" | "isSemver" | "isSorted" | "isURL" | "isUnspecified" | "last"
+        | "lists.range" | "lowerAscii" | "major" | "masked" | "max" | "min" | "minor" | "optional.of"
+        | "optional.ofNonZeroValue" | "patch" | "prefixLength" | "quantity" | "reason" | "reverse" | "semver" | "sign"
+        | "size" | "sort" | "string" | "strings.quote" | "sum" | "timestamp" | "trim" | "type" | "uint" | "upperAscii"
+        | "url" | "value" => 1..=1,
+        "flatten" | "join" => 1..=2,
+        "add" | "charAt" | "check" | "compareTo" | "contains" | "containsCIDR" | "containsIP" | "endsWith" | "find"
+        | "format" | "group" | "isGreaterThan" | "isLessThan" | "matches" | "name" | "namespace" | "or" | "orValue" | "path"
+        | "resource" | "sets.contains" | "sets.equivalent" | "sets.intersects" | "startsWith" | "sub" | "subresource"
+        | "validate" => 2..=2,
+        "findAll" | "indexOf" | "lastIndexOf" | "split" | "substring" => 2..=3,
+        "serviceAccount" | "slice" => 3..=3,
+        "replace" => 3..=4,
+        _ => return None,
+    })
+}
+
+/// The name of the function and its operands. In `sets.contains(a, b)`, `sets` is a part of the name.
+pub(super) fn resolve(call: &CallExpr) -> (Cow<'_, str>, Vec<&IdedExpr>) {
+    let target = call.target.as_deref();
+    if let Some(Expr::Ident(prefix)) = target.map(|target| &target.expr) {
+        let name = format!("{prefix}.{}", call.func_name);
+        if arity(&name).is_some() {
+            return (name.into(), call.args.iter().collect());
+        }
+    }
+    let operands = target.into_iter().chain(&call.args).collect();
+    (call.func_name.as_str().into(), operands)
+}
+
+pub(super) fn call(name: &str, operands: &[Value], budget: &mut Budget) -> Outcome {
+    use Value::{Bool, Bytes, Duration, Int, List, Map, String, Timestamp};
+    match (name, operands) {
+        ("dyn", [value]) => return Ok(value.clone()),
+        ("type", [value]) => return Ok(value::type_of(value)),
+        ("size", [List(items)]) => return Ok(value::int(items.len())),
+        ("size", [Map(map)]) => return Ok(value::int(map.map.len())),
+        ("hasValue" | "value", [optional]) => {
+            return match (name, as_optional(optional).ok_or_else(no_overload)?) {
+                ("hasValue", value) => Ok(value.is_some().into()),
+                (_, Some(value)) => Ok(value.clone()),
+                (_, None) => Err(failed("optional.none() dereference")),
+            };
+        },
+        _ => {},
+    }
+    let weights = operands.iter().map(|operand| budget.weigh(operand));
+    let weights = weights.collect::<Result<Vec<_>, _>>()?;
+    budget.spend(extra_cost(name, operands, &weights))?;
+    if let Some(outcome) = urls::call(name, operands) {
+        let result = outcome?;
+        return budget.weigh(&result).map(|_| result);
+    }
+    match (name, operands) {
+        ("size", [String(text)]) => Ok(value::int(text.chars().count())),
+        ("size", [Bytes(bytes)]) => Ok(value::int(bytes.len())),
+        ("contains", [String(text), String(part)]) => Ok(text.contains(&**part).into()),
+        ("startsWith", [String(text), String(part)]) => Ok(text.starts_with(&**part).into()),
+        ("endsWith", [String(text), String(part)]) => Ok(text.ends_with(&**part).into()),
+        ("matches" | "find" | "findAll", [String(text), String(pattern), limit @ ..]) => {
+            let regex = patterns::compile(pattern, budget)?;
+            let mut found = regex.find_iter(text).map(|found| found.as_str().into());
+            Ok(match (name, limit) {
+                ("matches", _) => regex.is_match(text).into(),
+                ("find", _) => found.next().unwrap_or_else(|| "".into()),
+                (_, []) => value::list(found.collect()),
+                (_, [Int(n)]) => value::list(found.take(count(*n)).collect()),
+                _ => return Err(no_overload()),
+            })
+        },
+        ("size" | "contains" | "startsWith" | "endsWith" | "matches" | "find" | "findAll", _) => {
+            Err(no_overload())
+        },
+        // A negative limit is none.
+        ("replace" | "split", [rest @ .., Int(..0)]) => call(name, rest, budget),
+        ("split", [String(text), String(separator), limit @ ..]) if separator.is_empty() => {
+            let limit = match limit {
+                [Int(n)] => count(*n),
+                _ => usize::MAX,
+            };
+            let starts: Vec<_> = text.char_indices().map(|(i, _)| i).take(limit).collect();
+            let ends = starts.iter().skip(1).copied().chain([text.len()]);
+            let parts = starts.iter().zip(ends).map(|(&a, b)| text[a..b].into());
+            Ok(value::list(parts.collect()))
+        },
+        ("join", [List(items), ..]) if !items.iter().all(|item| matches!(item, String(_))) => {
+            Err(no_overload())
+        },
+        ("sum", [List(items)]) => {
+            let mut items = items.iter().cloned();
+            let first = items.next().unwrap_or(Int(0));
+            if matches!(first, String(_) | Bytes(_) | List(_)) {
+                return Err(no_overload());
+            }
+            items.try_fold(first, |sum, item| operators::arithmetic(op::ADD, sum, item))
+        },
+        ("min" | "max", [other]) if !matches!(other, List(_)) => Err(no_overload()),
+        ("bool", [value @ Bool(_)])
+        | ("bytes", [value @ Bytes(_)])
+        | ("duration", [value @ Duration(_)])
+        | ("timestamp", [value @ Timestamp(_)]) => Ok(value.clone()),
+        ("bool", [String(text)]) => match text.as_str() {
+            "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true.into()),
+            "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false.into()),
+            _ => Err(conversion_error("bool")),
+        },
+        ("int", [Timestamp(time)]) => Ok(time.timestamp().into()),
+        ("int" | "uint", [Value::Float(number)]) if number.is_nan() => {
+            Err(failed("integer overflow"))
+        },
+        ("int" | "uint" | "double", [String(_)]) => {
+            library(name, operands, budget).map_err(|error| match error {
+                value::Error::Failed(_) => conversion_error(name),
+                other => other,
+            })
+        },
+        ("string", [Bool(value)]) => Ok(value.to_string().into()),
+        ("string", [Duration(duration)]) => Ok(format!("{}s", duration.as_seconds_f64()).into()),
+        ("string", [Timestamp(time)]) => {
+            let time = time.to_rfc3339().parse::<jiff::Timestamp>();
+            Ok(time.map_err(|_| no_overload())?.to_string().into())
+        },
+        // The library reads `1h30` as one hour.
+        ("duration", [String(text)]) => {
+            let syntax = r"^(0|-?((\d+\.?\d*|\.\d+)(ns|us|ms|s|m|h))+)$";
+            if !patterns::compile(syntax, budget)?.is_match(text) {
+                return Err(conversion_error("google.protobuf.Duration"));
+            }
+            library(name, operands, budget)
+        },
+        // The library overflows when it compares quantities with very different exponents.
+        ("quantity", [String(text)]) => {
+            let quantity = [library(name, operands, budget)?];
+            let size = library("asApproximateFloat", &quantity, budget)?;
+            let is_too_fine = patterns::compile(r"\.\d{10}|[eE]-0*[1-9]\d", budget)?.is_match(text);
+            if is_too_fine || !matches!(size, Value::Float(size) if size.abs() < 1e19) {
+                return Err(failed("the quantity is too large or has too many digits"));
+            }
+            let [quantity] = quantity;
+            Ok(quantity)
+        },
+        ("format.named", _) => {
+            let format = library(name, operands, budget)?;
+            Ok(value::optional(
+                Some(format).filter(|found| *found != Value::Null),
+            ))
+        },
+        // Hours and days are those of UTC.
+        ("timestamp", _) => match library(name, operands, budget)? {
+            Timestamp(time) => Ok(Timestamp(time.to_utc().fixed_offset())),
+            _ => Err(no_overload()),
+        },
+        _ => library(name, operands, budget),
+    }
+}
+
+/// A limit as a number. A negative one is no limit.
+fn count(limit: i64) -> usize {
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}
+
+fn conversion_error(to: &str) -> value::Error {
+    failed(format!("type conversion error from 'string' to '{to}'"))
+}
+
+/// The cost of functions whose work or result can be much larger than their operands.
+fn extra_cost(name: &str, operands: &[Value], weights: &[usize]) -> usize {
+    use Value::{Int, List, String};
+    let product = |a: usize, b: usize| a.saturating_mul(b);
+    match (name, operands, weights) {
+        ("lists.range", [Int(length)], _) => usize::try_from(*length).unwrap_or(0),
+        ("distinct", [List(items)], [weight]) => product(items.len(), *weight),
+        ("sets.contains" | "sets.equivalent" | "sets.intersects", [List(items), _], [_, other]) => {
+            product(items.len(), *other)
+        },
+        ("join", [List(items), _], [_, separator]) => product(items.len(), *separator),
+        ("replace", [String(text), String(old), ..], [_, _, new, ..]) => {
+            product(text.matches(&**old).count(), *new)
+        },
+        ("split", [String(text), String(separator), ..], _) => text.matches(&**separator).count(),
+        ("findAll", [String(text), ..], [weight, pattern, ..]) => {
+            product(text.len(), weight / 100 + pattern)
+        },
+        ("matches" | "find" | "indexOf" | "lastIndexOf", [String(_), ..], [text, part, ..]) => {
+            product(*text, *part)
+        },
+        // A precision such as that of `%.9999f`.
+        ("format", [String(text), _], _) => {
+            let precisions = text.split("%.").skip(1).map(|rest| {
+                let mut digits = rest.split(|c: char| !c.is_ascii_digit());
+                digits.next().and_then(|d| d.parse().ok()).unwrap_or(0)
+            });
+            precisions.fold(0, usize::saturating_add) / BYTES_PER_UNIT
+        },
+        _ => 0,
+    }
+}
+
+/// Calls a function of `cel` or kube-cel, which can only be done by an expression.
+fn library(name: &str, operands: &[Value], budget: &mut Budget) -> Outcome {
+    let node = |expr| IdedExpr { id: 0, expr };
+    let mut context = LIBRARY.new_inner_scope();
+    let mut args = Vec::new();
+    for (index, operand) in operands.iter().enumerate() {
+        context.add_variable_from_value(format!("@{index}"), operand.clone());
+        args.push(node(Expr::Ident(format!("@{index}"))));
+    }
+    let has_receiver = !(name.contains('.') || args.len() == 1);
+    let has_receiver = has_receiver || matches!(name, "flatten" | "join" | "min" | "max");
+    let call = CallExpr {
+        func_name: name.to_owned(),
+        target: has_receiver.then(|| Box::new(args.remove(0))),
+        args,
+    };
+    let result = context.resolve(&node(Expr::Call(call)));
+    let result = result.map_err(|error| match error {
+        ExecutionError::FunctionError { function, message } => {
+            failed(format!("{function}: {}", shortened(&message, 200)))
+        },
+        _ => no_overload(),
+    })?;
+    budget.weigh(&result)?;
+    Ok(result)
+}

@@ -1,0 +1,123 @@
+//! Operators, and the access to fields and elements.
+
+use std::cmp::Ordering;
+
+use kube_cel::cel::common::ast::operators as op;
+use kube_cel::cel::objects::Key;
+use kube_cel::cel::{ExecutionError, Value};
+
+use super::value::{self, Budget, Error, Outcome, as_optional, failed, no_overload};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lookup {
+    /// `a.b` and `a[b]`.
+    Value,
+    /// `a.?b` and `a[?b]`.
+    Optional,
+    /// `has(a.b)`.
+    Presence,
+}
+
+pub(super) fn apply(name: &str, operands: &[Value], budget: &mut Budget) -> Outcome {
+    match (name, operands) {
+        (op::LOGICAL_NOT, [Value::Bool(value)]) => Ok(Value::Bool(!value)),
+        (op::NEGATE, [Value::Int(value)]) => arithmetic(op::SUBSTRACT, 0.into(), (*value).into()),
+        (op::NEGATE, [Value::Float(value)]) => Ok(Value::Float(-value)),
+        (op::NEGATE, [Value::Duration(value)]) => Ok(Value::Duration(-*value)),
+        (op::INDEX | op::OPT_INDEX | op::OPT_SELECT, [container, key]) => {
+            budget.weigh(key)?;
+            let lookup = match name {
+                op::INDEX => Lookup::Value,
+                _ => Lookup::Optional,
+            };
+            look_up(container, key, lookup)
+        },
+        (op::IN, [key, map @ Value::Map(_)]) => {
+            budget.weigh(key)?;
+            look_up(map, key, Lookup::Presence)
+        },
+        (op::EQUALS | op::NOT_EQUALS, [other, Value::Null] | [Value::Null, other]) => {
+            Ok((matches!(other, Value::Null) == (name == op::EQUALS)).into())
+        },
+        (_, [left, right]) => {
+            budget.weigh(left)?;
+            budget.weigh(right)?;
+            binary(name, left, right)
+        },
+        _ => Err(no_overload()),
+    }
+}
+
+fn binary(name: &str, left: &Value, right: &Value) -> Outcome {
+    Ok(Value::Bool(match (name, right) {
+        (op::EQUALS, _) => left == right,
+        (op::NOT_EQUALS, _) => left != right,
+        (op::IN, Value::List(items)) => items.contains(left),
+        (op::LESS, _) => compare(left, right)?.is_lt(),
+        (op::LESS_EQUALS, _) => compare(left, right)?.is_le(),
+        (op::GREATER, _) => compare(left, right)?.is_gt(),
+        (op::GREATER_EQUALS, _) => compare(left, right)?.is_ge(),
+        _ => return arithmetic(name, left.clone(), right.clone()),
+    }))
+}
+
+pub(super) fn compare(left: &Value, right: &Value) -> Result<Ordering, Error> {
+    match (left, right) {
+        (Value::Bytes(left), Value::Bytes(right)) => Ok(left.cmp(right)),
+        (Value::Null, _) => Err(no_overload()),
+        _ => left.partial_cmp(right).ok_or_else(no_overload),
+    }
+}
+
+pub(super) fn arithmetic(name: &str, left: Value, right: Value) -> Outcome {
+    if let (op::ADD, Value::Bytes(left), Value::Bytes(right)) = (name, &left, &right) {
+        return Ok([left.as_slice(), right.as_slice()].concat().into());
+    }
+    let result = match name {
+        op::ADD => left + right,
+        op::SUBSTRACT => left - right,
+        op::MULTIPLY => left * right,
+        op::DIVIDE => left / right,
+        op::MODULO => left % right,
+        _ => return Err(no_overload()),
+    };
+    result.map_err(|error| match error {
+        ExecutionError::DivisionByZero(_) => failed("division by zero"),
+        ExecutionError::RemainderByZero(_) => failed("modulus by zero"),
+        ExecutionError::Overflow(..) => failed("integer overflow"),
+        _ => no_overload(),
+    })
+}
+
+pub(super) fn look_up(container: &Value, key: &Value, mut lookup: Lookup) -> Outcome {
+    // After `.?`, all further steps are optional.
+    let container = match as_optional(container) {
+        Some(inner) => {
+            if lookup == Lookup::Value {
+                lookup = Lookup::Optional;
+            }
+            inner.unwrap_or(&Value::Null)
+        },
+        None => container,
+    };
+    let key = match key {
+        Value::Float(number) => number.to_string().parse().map(Key::Int).ok(),
+        other => other.clone().try_into().ok(),
+    };
+    let key: Key = key.ok_or_else(|| failed("unsupported key type"))?;
+    let found = match (container, &key) {
+        (Value::Map(map), _) => map.get(&key),
+        (Value::List(items), Key::Int(i)) => usize::try_from(*i).ok().and_then(|i| items.get(i)),
+        (Value::List(items), Key::Uint(i)) => usize::try_from(*i).ok().and_then(|i| items.get(i)),
+        (Value::List(_), Key::Bool(_)) => return Err(no_overload()),
+        (Value::List(_), _) => return Err(failed("unsupported index type 'string' in list")),
+        _ => None,
+    };
+    match (lookup, found, container) {
+        (Lookup::Presence, ..) => Ok(found.is_some().into()),
+        (Lookup::Optional, ..) => Ok(value::optional(found.cloned())),
+        (Lookup::Value, Some(found), _) => Ok(found.clone()),
+        (Lookup::Value, None, Value::List(_)) => Err(failed(format!("index out of bounds: {key}"))),
+        (Lookup::Value, None, _) => Err(failed(format!("no such key: {key}"))),
+    }
+}

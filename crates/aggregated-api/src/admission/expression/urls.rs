@@ -1,0 +1,118 @@
+//! URLs as Go reads them. kube-cel reads them as a browser does: it drops the port 443, and gives `/path` a host.
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+use kube_cel::cel::Value;
+use kube_cel::cel::objects::{Key, Opaque};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use regex::Regex;
+
+use super::value::{self, Outcome, downcast, failed, no_overload};
+
+const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
+
+/// The parts of a URL reference, as in appendix B of RFC 3986.
+const PARTS: &str = r"^(?:([a-zA-Z][a-zA-Z0-9+.-]*):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?";
+const AUTHORITY: &str = r"^(?:[0-9A-Za-z._:~!$&'()*+,;=%@-]*@)?((?:\[([0-9A-Fa-f:.]+)\]|([0-9A-Za-z._~!$&'()*+,;=[^\x00-\x7f]-]*))(?::([0-9]*))?)$";
+
+static PATTERNS: LazyLock<Option<(Regex, Regex)>> =
+    LazyLock::new(|| Regex::new(PARTS).ok().zip(Regex::new(AUTHORITY).ok()));
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Url {
+    scheme: String,
+    host: String,
+    hostname: String,
+    port: String,
+    path: String,
+    query: String,
+}
+
+impl Opaque for Url {
+    fn runtime_type_name(&self) -> &'static str {
+        "kubernetes.URL"
+    }
+}
+
+impl Url {
+    /// An absolute URL or an absolute path.
+    fn parse(text: &str) -> Option<Self> {
+        let (parts, authority) = PATTERNS.as_ref()?;
+        let parts = parts.captures(text)?;
+        let [scheme, whole, path, query] =
+            [1, 2, 3, 4].map(|i| parts.get(i).map_or("", |m| m.as_str()));
+        let authority = authority.captures(whole)?;
+        let [host, ip, name, port] =
+            [1, 2, 3, 4].map(|i| authority.get(i).map_or("", |m| m.as_str()));
+        // In `mailto:a`, what follows the scheme is no path.
+        let path = if path.starts_with('/') { path } else { "" };
+        let is_escape = |rest: &str| {
+            rest.get(..2)
+                .is_some_and(|hex| hex.bytes().all(|b| b.is_ascii_hexdigit()))
+        };
+        let is_valid = (!scheme.is_empty() || text.starts_with('/'))
+            && !text.contains(|c: char| c.is_ascii_control())
+            && path.split('%').skip(1).all(is_escape);
+        is_valid.then(|| Self {
+            scheme: scheme.to_ascii_lowercase(),
+            host: host.to_owned(),
+            hostname: [ip, name].concat(),
+            port: port.to_owned(),
+            path: utf8_percent_encode(path, ESCAPED_IN_PATH).to_string(),
+            query: query.to_owned(),
+        })
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        2 * self.host.len() + self.scheme.len() + self.path.len() + self.query.len()
+    }
+
+    fn query(&self) -> Value {
+        let mut values: HashMap<Key, Vec<Value>> = HashMap::new();
+        let pairs = self.query.split('&').filter(|pair| !pair.contains(';'));
+        for (name, value) in pairs.flat_map(|pair| url::form_urlencoded::parse(pair.as_bytes())) {
+            values
+                .entry((*name).into())
+                .or_default()
+                .push((*value).into());
+        }
+        let values = values.into_iter();
+        value::map(values.map(|(name, all)| (name, value::list(all))).collect())
+    }
+}
+
+/// `None` if it is no function of URLs.
+pub(super) fn call(name: &str, operands: &[Value]) -> Option<Outcome> {
+    let get = |part: fn(&Url) -> Value| {
+        operands
+            .first()
+            .and_then(downcast)
+            .map(part)
+            .ok_or_else(no_overload)
+    };
+    Some(match (name, operands) {
+        ("isURL", [Value::String(text)]) => Ok(Url::parse(text).is_some().into()),
+        ("url", [Value::String(text)]) => Url::parse(text)
+            .map(|url| Value::Opaque(Arc::new(url)))
+            .ok_or_else(|| failed("URL parse error during conversion from string")),
+        ("isURL" | "url", _) => Err(no_overload()),
+        ("getScheme", _) => get(|url| url.scheme.as_str().into()),
+        ("getHost", _) => get(|url| url.host.as_str().into()),
+        ("getHostname", _) => get(|url| url.hostname.as_str().into()),
+        ("getPort", _) => get(|url| url.port.as_str().into()),
+        ("getEscapedPath", _) => get(|url| url.path.as_str().into()),
+        ("getQuery", _) => get(Url::query),
+        _ => return None,
+    })
+}

@@ -1,0 +1,162 @@
+//! Which requests a policy, a binding or a webhook applies to.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::admissionregistration::v1::{
+    MatchResources, NamedRuleWithOperations, ValidatingWebhook,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::core::{Selector, SelectorExt};
+use serde_json::Value;
+
+use super::request::{Request, Target, Variant};
+
+pub(super) type Labels = BTreeMap<String, String>;
+
+pub(super) struct Matcher {
+    /// `None` matches all requests.
+    rules: Option<Vec<Rule>>,
+    excluded: Vec<Rule>,
+    /// Whether a rule for one version of a resource also matches requests for its other versions.
+    equivalent: bool,
+    namespaces: Selector,
+    objects: Selector,
+}
+
+impl Matcher {
+    /// `None` if it can match no request for the group.
+    pub(super) fn new(group: &str, resources: MatchResources) -> Option<Self> {
+        let of_group = |rules: Vec<NamedRuleWithOperations>| -> Vec<Rule> {
+            let rules = rules.into_iter();
+            let rules = rules.filter(|rule| has(rule.api_groups.as_deref(), group));
+            rules.map(Rule).collect()
+        };
+        let rules = resources.resource_rules.filter(|rules| !rules.is_empty());
+        let rules = rules.map(of_group);
+        if rules.as_ref().is_some_and(Vec::is_empty) {
+            return None;
+        }
+        Some(Self {
+            rules,
+            excluded: of_group(resources.exclude_resource_rules.unwrap_or_default()),
+            equivalent: resources.match_policy.as_deref() != Some("Exact"),
+            namespaces: selector(resources.namespace_selector),
+            objects: selector(resources.object_selector),
+        })
+    }
+
+    pub(super) fn of_webhook(group: &str, webhook: &ValidatingWebhook) -> Option<Self> {
+        let rules = webhook.rules.clone().filter(|rules| !rules.is_empty())?;
+        let rules = rules.into_iter().map(|rule| NamedRuleWithOperations {
+            api_groups: rule.api_groups,
+            api_versions: rule.api_versions,
+            operations: rule.operations,
+            resource_names: None,
+            resources: rule.resources,
+            scope: rule.scope,
+        });
+        let resources = MatchResources {
+            exclude_resource_rules: None,
+            match_policy: webhook.match_policy.clone(),
+            namespace_selector: webhook.namespace_selector.clone(),
+            object_selector: webhook.object_selector.clone(),
+            resource_rules: Some(rules.collect()),
+        };
+        Self::new(group, resources)
+    }
+
+    /// The part of [`Self::matches`] that needs no object. `namespace` is `None` if its labels are not known.
+    pub(super) fn may_match(&self, target: &Target<'_>, namespace: Option<&Labels>) -> bool {
+        let has_rule = |rules: &Vec<Rule>| rules.iter().any(|rule| rule.covers(target));
+        self.rules.as_ref().is_none_or(has_rule)
+            && namespace.is_none_or(|labels| self.namespaces.matches(labels))
+    }
+
+    /// The objects in the version that matches. `namespace` is `None` at cluster scope.
+    pub(super) fn matches<'a>(
+        &self,
+        request: &'a Request<'_>,
+        namespace: Option<&Labels>,
+    ) -> Option<&'a Variant> {
+        let Variant {
+            object, old_object, ..
+        } = &request.requested;
+        let is_selected = self.may_match(&request.target, namespace)
+            && (self.selects(object) || self.selects(old_object));
+        if !is_selected || self.find(&self.excluded, request).is_some() {
+            return None;
+        }
+        match &self.rules {
+            None => Some(&request.requested),
+            Some(rules) => self.find(rules, request),
+        }
+    }
+
+    fn selects(&self, object: &Value) -> bool {
+        if self.objects.selects_all() {
+            return true;
+        }
+        let labels = object["metadata"]["labels"].as_object().into_iter();
+        let labels = labels
+            .flatten()
+            .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
+        !object.is_null() && self.objects.matches(&labels.collect())
+    }
+
+    fn find<'a>(&self, rules: &[Rule], request: &'a Request<'_>) -> Option<&'a Variant> {
+        let requested = &request.requested;
+        if rules.iter().any(|rule| rule.matches(request, requested)) {
+            return Some(requested);
+        }
+        let mut rules = rules.iter().filter(|_| self.equivalent);
+        rules.find_map(|rule| {
+            let mut equivalents = request.equivalents.iter();
+            equivalents.find(|variant| rule.matches(request, variant))
+        })
+    }
+}
+
+/// kube-apiserver stores only valid selectors. If one has an operator of a later version, it is safer to check too much.
+fn selector(selector: Option<LabelSelector>) -> Selector {
+    Selector::try_from(selector.unwrap_or_default()).unwrap_or_else(|error| {
+        tracing::warn!(%error, "a selector of a policy or webhook is not supported, and selects everything");
+        Selector::default()
+    })
+}
+
+/// A rule for the group of this server.
+struct Rule(NamedRuleWithOperations);
+
+impl Rule {
+    fn covers(&self, target: &Target<'_>) -> bool {
+        let is_in_scope = match self.0.scope.as_deref() {
+            Some("Cluster") => target.namespace.is_empty(),
+            Some("Namespaced") => !target.namespace.is_empty(),
+            Some(_) | None => true,
+        };
+        // `*` has no subresources, but `things/*` also has `things`.
+        let is_resource = |entry: &String| {
+            let (resource, subresource) = entry.split_once('/').unwrap_or((entry, ""));
+            fits(resource, target.resource) && fits(subresource, target.subresource)
+        };
+        is_in_scope
+            && has(self.0.operations.as_deref(), target.operation.name())
+            && self.0.resources.iter().flatten().any(is_resource)
+    }
+
+    fn matches(&self, request: &Request<'_>, variant: &Variant) -> bool {
+        let names = self.0.resource_names.as_deref().unwrap_or_default();
+        self.covers(&request.target)
+            && has(self.0.api_versions.as_deref(), &variant.version)
+            && (names.is_empty() || names.iter().any(|name| name == request.name))
+    }
+}
+
+fn fits(pattern: &str, value: &str) -> bool {
+    pattern == "*" || pattern == value
+}
+
+fn has(patterns: Option<&[String]>, value: &str) -> bool {
+    let mut patterns = patterns.unwrap_or_default().iter();
+    patterns.any(|pattern| fits(pattern, value))
+}

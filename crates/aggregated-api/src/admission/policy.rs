@@ -1,0 +1,262 @@
+//! ValidatingAdmissionPolicy and its bindings, with the verdicts and messages of kube-apiserver.
+
+use http::StatusCode;
+use k8s_openapi::api::admissionregistration::v1::{
+    ParamRef, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
+
+use super::expression::{Expression, Scope, Value};
+use super::matching::Matcher;
+use super::namespace_objects::NamespaceObject;
+use super::params::{ParamKind, Params};
+use super::report::{Check, CheckKind, Reporter};
+use super::request::{Request, Variant};
+use crate::error::ApiError;
+
+/// A longer result of a `messageExpression` is not used.
+const MAX_MESSAGE_BYTES: usize = 5 << 10;
+const MAX_ANNOTATION_BYTES: usize = 10 << 10;
+
+pub(super) struct Policy {
+    pub(super) check: Check,
+    pub(super) matcher: Matcher,
+    param_kind: Option<ParamKind>,
+    conditions: Vec<Expression>,
+    variables: Vec<(String, Expression)>,
+    validations: Vec<Validation>,
+    annotations: Vec<(String, Expression)>,
+}
+
+struct Validation {
+    expression: Expression,
+    message_expression: Option<Expression>,
+    message: String,
+    reason: Option<String>,
+}
+
+pub(super) struct Binding {
+    name: String,
+    pub(super) policy: String,
+    pub(super) matcher: Matcher,
+    param_ref: Option<ParamRef>,
+    actions: Vec<String>,
+}
+
+impl Policy {
+    /// `None` if it cannot match the group.
+    pub(super) fn new(group: &str, policy: ValidatingAdmissionPolicy) -> Option<Self> {
+        let spec = policy.spec?;
+        let matcher = Matcher::new(group, spec.match_constraints?)?;
+        let conditions = Expression::conditions(spec.match_conditions.as_deref());
+        let variables = spec.variables.into_iter().flatten();
+        let variables: Vec<_> = variables
+            .map(|variable| (variable.name, Expression::compile(&variable.expression)))
+            .collect();
+        let annotations = spec.audit_annotations.into_iter().flatten();
+        let annotations: Vec<_> = annotations
+            .map(|note| (note.key, Expression::compile(&note.value_expression)))
+            .collect();
+        let validations = spec.validations.into_iter().flatten().map(|validation| {
+            let message = validation.message.filter(|text| !text.trim().is_empty());
+            let fallback = || format!("failed expression: {}", validation.expression.trim());
+            let message_expression = validation.message_expression.as_deref();
+            Validation {
+                expression: Expression::compile(&validation.expression),
+                message_expression: message_expression.map(Expression::compile),
+                message: message.map_or_else(fallback, |text| text.trim().to_owned()),
+                reason: validation.reason,
+            }
+        });
+        let validations: Vec<_> = validations.collect();
+        let defect = (conditions.iter())
+            .chain(variables.iter().chain(&annotations).map(|(_, value)| value))
+            .chain(validations.iter().map(|validation| &validation.expression))
+            .find_map(Expression::problem);
+        let (name, failure_policy) = (policy.metadata.name?, spec.failure_policy.as_deref());
+        Some(Self {
+            check: Check::new(CheckKind::Policy, name, failure_policy, defect),
+            matcher,
+            param_kind: spec.param_kind.map(ParamKind::new),
+            conditions,
+            variables,
+            validations,
+            annotations,
+        })
+    }
+}
+
+impl Binding {
+    /// `None` if it cannot match the group.
+    pub(super) fn new(group: &str, binding: ValidatingAdmissionPolicyBinding) -> Option<Self> {
+        let spec = binding.spec;
+        Some(Self {
+            name: binding.metadata.name?,
+            policy: spec.policy_name,
+            matcher: Matcher::new(group, spec.match_resources.unwrap_or_default())?,
+            param_ref: spec.param_ref,
+            actions: spec.validation_actions,
+        })
+    }
+}
+
+/// The evaluation of a policy with one of its bindings.
+pub(super) struct Evaluation<'a> {
+    pub(super) policy: &'a Policy,
+    pub(super) binding: &'a Binding,
+    pub(super) request: &'a Request<'a>,
+    pub(super) variant: &'a Variant,
+    pub(super) namespace: Option<&'a NamespaceObject>,
+    pub(super) reporter: &'a Reporter,
+    /// Gets the first denial. The evaluation continues, because the client gets all warnings.
+    pub(super) denial: &'a mut Option<ApiError>,
+}
+
+impl<'a> Evaluation<'a> {
+    pub(super) async fn run(mut self, params: &Params) {
+        let (Some(kind), Some(reference)) = (&self.policy.param_kind, &self.binding.param_ref)
+        else {
+            return self.validate(Value::Null).await;
+        };
+        let namespace = self.request.target.namespace;
+        match params.find(kind, reference, namespace).await {
+            Ok(found) => {
+                for params in &*found {
+                    self.validate(params.clone()).await;
+                }
+            },
+            // As in kube-apiserver, this denies whatever the actions of the binding are.
+            Err(why) if self.counts_failure(&why) => {
+                self.deny(&format!("failed to configure binding: {why}"), None);
+            },
+            Err(_) => {},
+        }
+    }
+
+    async fn validate(&mut self, params: Value) {
+        let policy = self.policy;
+        let mut scope = Scope::new(self.request, self.variant, &policy.variables);
+        scope.params = params.clone();
+        match scope.matches(&policy.conditions).await {
+            Ok(true) => {},
+            Ok(false) => return,
+            Err(why) => return self.fail(&why),
+        }
+        // Conditions do not see the namespace, so their variables cannot be used again.
+        let mut scope = Scope::new(self.request, self.variant, &policy.variables);
+        scope.params = params;
+        scope.namespace = self.namespace.map_or(Value::Null, NamespaceObject::value);
+        let mut is_valid = true;
+        for validation in &policy.validations {
+            match scope.evaluate(&validation.expression).await {
+                Ok(Value::Bool(true)) => continue,
+                Ok(_) => {
+                    let message = self.message(validation, &mut scope).await;
+                    self.act(&message, validation.reason.as_deref());
+                },
+                Err(why) => self.fail(&why),
+            }
+            is_valid = false;
+        }
+        if is_valid {
+            self.reporter.count(&policy.check, "allowed");
+        }
+        for (key, expression) in &policy.annotations {
+            match scope.evaluate(expression).await {
+                Ok(Value::String(text)) if !text.trim().is_empty() => {
+                    self.audit(key, text.trim());
+                },
+                Err(why) if self.counts_failure(&why) => self.deny(&why, None),
+                Ok(_) | Err(_) => {},
+            }
+        }
+    }
+
+    async fn message(&self, validation: &'a Validation, scope: &mut Scope<'a>) -> String {
+        if let Some(expression) = &validation.message_expression {
+            match scope.evaluate(expression).await {
+                Ok(Value::String(text)) => {
+                    let text = text.trim();
+                    if (1..=MAX_MESSAGE_BYTES).contains(&text.len()) && !text.contains('\n') {
+                        return text.to_owned();
+                    }
+                },
+                Ok(_) => {},
+                Err(why) => self.reporter.fail(&self.policy.check, &why),
+            }
+        }
+        validation.message.clone()
+    }
+
+    /// Reports a failure. Returns whether the `failurePolicy` lets it count against the request.
+    fn counts_failure(&self, why: &str) -> bool {
+        self.reporter.fail(&self.policy.check, why);
+        !self.policy.check.ignores_failures
+    }
+
+    fn fail(&mut self, why: &str) {
+        if self.counts_failure(why) {
+            self.act(why, None);
+        }
+    }
+
+    /// Takes the `validationActions` of the binding.
+    fn act(&mut self, message: &str, reason: Option<&str>) {
+        let (policy, binding) = (self.policy, self.binding);
+        for action in &binding.actions {
+            match action.as_str() {
+                "Warn" => {
+                    self.reporter.count(&policy.check, "warned");
+                    (self.request.warn)(format!(
+                        "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {message}",
+                        policy.check.name, binding.name
+                    ));
+                },
+                "Audit" => {
+                    self.reporter.count(&policy.check, "audited");
+                    self.audit("validation_failure", message);
+                },
+                _ => self.deny(message, reason),
+            }
+        }
+    }
+
+    /// The audit log is that of kube-apiserver, to which an aggregated server can add nothing.
+    fn audit(&self, key: &str, value: &str) {
+        let Request {
+            target, name, user, ..
+        } = self.request;
+        tracing::info!(
+            policy = self.policy.check.name,
+            binding = self.binding.name,
+            user = user.name,
+            operation = target.operation.name(),
+            resource = target.resource,
+            namespace = target.namespace,
+            name,
+            key,
+            value = runtime_kit::shortened(value, MAX_ANNOTATION_BYTES),
+            "admission audit"
+        );
+    }
+
+    fn deny(&mut self, message: &str, reason: Option<&str>) {
+        self.reporter.count(&self.policy.check, "denied");
+        let reason = reason.unwrap_or("Invalid");
+        let code = match reason {
+            "Unauthorized" => StatusCode::UNAUTHORIZED,
+            "Forbidden" => StatusCode::FORBIDDEN,
+            "RequestEntityTooLarge" => StatusCode::PAYLOAD_TOO_LARGE,
+            _ => StatusCode::UNPROCESSABLE_ENTITY,
+        };
+        let why = format!(
+            "ValidatingAdmissionPolicy '{}' with binding '{}' denied request: {message}",
+            self.policy.check.name, self.binding.name
+        );
+        let request = self.request;
+        self.denial.get_or_insert_with(|| {
+            ApiError::new(code, reason, request.forbidden(&why).to_string())
+                .regarding(&request.group_resource(), request.name)
+                .cause("", why, "")
+        });
+    }
+}

@@ -1,0 +1,144 @@
+//! Tells administrators which policies and webhooks apply, and which of them fail: by log, metric and [`Report`].
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::{IntCounterVec, Opts, Registry};
+use runtime_kit::clock::Clock;
+
+/// A check that keeps failing is logged once in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a report shows a failure.
+const FAILURE_RETENTION: Duration = Duration::from_hours(1);
+const MAX_PROBLEM_BYTES: usize = 1000;
+
+/// The policies and webhooks whose rules include the group of the server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// Why they are not known yet.
+    pub unlisted: Option<String>,
+    /// The policies that have a binding, then the webhooks.
+    pub checks: Vec<CheckReport>,
+}
+
+/// A policy or a webhook.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckReport {
+    /// Which of the two it is.
+    pub kind: CheckKind,
+    /// The name of a policy. For a webhook, `<configuration>/<webhook>`.
+    pub name: String,
+    /// Whether its `failurePolicy` is `Ignore`.
+    pub ignores_failures: bool,
+    /// Why it can never be evaluated, or its last failure within an hour.
+    pub problem: Option<String>,
+}
+
+/// The two kinds of validating admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckKind {
+    /// A ValidatingAdmissionPolicy.
+    Policy,
+    /// A webhook of a ValidatingWebhookConfiguration.
+    Webhook,
+}
+
+impl fmt::Display for CheckKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Policy => "policy",
+            Self::Webhook => "webhook",
+        })
+    }
+}
+
+/// What policies and webhooks have in common.
+pub(super) struct Check {
+    kind: CheckKind,
+    pub(super) name: String,
+    pub(super) ignores_failures: bool,
+    /// Why it, or a part of it, can never be evaluated.
+    defect: Option<String>,
+    /// The last failure that was logged, and when.
+    failure: Mutex<Option<(Duration, String)>>,
+}
+
+impl Check {
+    pub(super) fn new(
+        kind: CheckKind,
+        name: String,
+        failure_policy: Option<&str>,
+        defect: Option<String>,
+    ) -> Self {
+        Self {
+            kind,
+            name,
+            ignores_failures: failure_policy == Some("Ignore"),
+            defect,
+            failure: Mutex::new(None),
+        }
+    }
+}
+
+pub(super) struct Reporter {
+    results: IntCounterVec,
+    clock: Arc<dyn Clock>,
+}
+
+impl Reporter {
+    pub(super) fn new(metrics: &Registry, clock: Arc<dyn Clock>) -> prometheus::Result<Self> {
+        let help = "Results of validating admission policies and webhooks: allowed, denied, warned, audited, or error if one \
+                    could not be evaluated or called.";
+        let options = Opts::new("apiserver_admission_results_total", help);
+        let results = IntCounterVec::new(options, &["kind", "result"])?;
+        for kind in ["policy", "webhook"] {
+            for result in ["allowed", "denied", "error"] {
+                results.with_label_values(&[kind, result]);
+            }
+        }
+        metrics.register(Box::new(results.clone()))?;
+        Ok(Self { results, clock })
+    }
+
+    pub(super) fn count(&self, check: &Check, result: &str) {
+        let labels = [&*check.kind.to_string(), result];
+        self.results.with_label_values(&labels).inc();
+    }
+
+    /// A check could not be evaluated or called.
+    pub(super) fn fail(&self, check: &Check, why: &str) {
+        self.count(check, "error");
+        let now = self.clock.elapsed();
+        let mut last = check.failure.lock();
+        if last
+            .as_ref()
+            .is_none_or(|(at, _)| now >= *at + LOG_INTERVAL)
+        {
+            let why = runtime_kit::shortened(why, MAX_PROBLEM_BYTES);
+            let Check {
+                kind,
+                name,
+                ignores_failures,
+                ..
+            } = check;
+            tracing::warn!(%kind, name, ignored = ignores_failures, why, "an admission check failed");
+            *last = Some((now, format!("at {:.0}: {why}", self.clock.now())));
+        }
+    }
+
+    pub(super) fn describe(&self, check: &Check) -> CheckReport {
+        let failure = check.failure.lock().clone();
+        let failure = failure.filter(|(at, _)| self.clock.elapsed() < *at + FAILURE_RETENTION);
+        let defect = check.defect.as_ref();
+        CheckReport {
+            kind: check.kind,
+            name: check.name.clone(),
+            ignores_failures: check.ignores_failures,
+            problem: defect
+                .map(|why| runtime_kit::shortened(why, MAX_PROBLEM_BYTES))
+                .or_else(|| failure.map(|(_, why)| why)),
+        }
+    }
+}

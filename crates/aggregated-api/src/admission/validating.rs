@@ -1,0 +1,240 @@
+//! [`ValidatingAdmission`]: checks writes by the cluster's policies, then by its webhooks.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use futures::StreamExt;
+use futures::future::join_all;
+use kube::Client;
+use prometheus::Registry;
+use runtime_kit::clock::Clock;
+use serde_json::{Map, Value};
+use tokio::sync::watch;
+
+use super::configuration::{self, Configuration, Unlisted};
+use super::expression::Scope;
+use super::matching::Labels;
+use super::namespace_objects::{NamespaceObject, NamespaceObjects};
+use super::params::Params;
+use super::policy::Evaluation;
+use super::report::{CheckReport, Report, Reporter};
+use super::request::{Request, Target};
+use crate::error::ApiError;
+
+/// What a server does with the policies and webhooks that match its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It names them in the log and in the [`Report`], and admits all requests.
+    Report,
+    /// It also checks each write by them. It refuses writes until it has listed them.
+    Enforce,
+}
+
+/// The cluster's ValidatingAdmissionPolicies and validating webhooks, for one API group. Give it to
+/// [`ApiServiceBuilder::validating_admission`](crate::http::ApiServiceBuilder::validating_admission), and
+/// [run](Self::run) it.
+///
+/// It needs `list` and `watch` on `validatingadmissionpolicies`, `validatingadmissionpolicybindings` and
+/// `validatingwebhookconfigurations`, and must be allowed to read namespaces and the parameters of policies.
+pub struct ValidatingAdmission {
+    client: Client,
+    group: String,
+    mode: Mode,
+    configuration: ArcSwap<Configuration>,
+    namespaces: NamespaceObjects,
+    params: Params,
+    reporter: Reporter,
+}
+
+impl ValidatingAdmission {
+    /// Adds its metric to `metrics`.
+    ///
+    /// # Errors
+    /// The metric is already registered.
+    pub fn new(
+        client: Client,
+        group: &str,
+        mode: Mode,
+        clock: Arc<dyn Clock>,
+        metrics: &Registry,
+    ) -> Result<Arc<Self>, prometheus::Error> {
+        Ok(Arc::new(Self {
+            group: group.to_owned(),
+            mode,
+            configuration: ArcSwap::from_pointee(Configuration {
+                unlisted: Some(Unlisted::Starting),
+                ..Configuration::default()
+            }),
+            namespaces: NamespaceObjects::new(client.clone()),
+            params: Params::new(client.clone(), Arc::clone(&clock)),
+            reporter: Reporter::new(metrics, clock)?,
+            client,
+        }))
+    }
+
+    /// Watches the policies and webhooks until the future is dropped.
+    pub async fn run(&self) {
+        let (needs_namespaces, mut needed) = watch::channel(false);
+        let configurations = async {
+            let mut configurations = configuration::watch(&self.client, &self.group).boxed();
+            let mut logged = Vec::new();
+            while let Some(configuration) = configurations.next().await {
+                needs_namespaces
+                    .send_replace(self.mode == Mode::Enforce && !configuration.is_empty());
+                self.configuration.store(Arc::new(configuration));
+                let checks = self.report().checks;
+                for check in checks.iter().filter(|check| !logged.contains(*check)) {
+                    self.log(check);
+                }
+                logged = checks;
+            }
+        };
+        let namespaces = async {
+            while needed.wait_for(|needed| *needed).await.is_ok() {
+                let unneeded = async { needed.wait_for(|needed| !needed).await.is_ok() };
+                tokio::select! {
+                    () = self.namespaces.watch() => {},
+                    _ = unneeded => {},
+                }
+                self.namespaces.forget();
+            }
+        };
+        Box::pin(async { tokio::join!(configurations, namespaces) }).await;
+    }
+
+    fn log(&self, check: &CheckReport) {
+        let (kind, name, group) = (check.kind, &check.name, &self.group);
+        match self.mode {
+            Mode::Report => {
+                tracing::warn!("the admission {kind} {name} matches {group}, but is not enforced");
+            },
+            Mode::Enforce => tracing::info!("the admission {kind} {name} is enforced for {group}"),
+        }
+        if let Some(why) = &check.problem {
+            tracing::warn!(
+                why,
+                "the admission {kind} {name} fails, so its failurePolicy applies"
+            );
+        }
+    }
+
+    /// Whether writes are checked.
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// Whether the first attempt to list the policies and webhooks has not ended yet.
+    pub fn is_starting(&self) -> bool {
+        self.configuration.load().unlisted == Some(Unlisted::Starting)
+    }
+
+    /// The policies and webhooks that match the group now.
+    pub fn report(&self) -> Report {
+        let configuration = self.configuration.load();
+        let checks = configuration.checks();
+        Report {
+            unlisted: configuration.unlisted.clone().map(|why| match why {
+                Unlisted::Starting => "the policies and webhooks are not listed yet".to_owned(),
+                Unlisted::Failed(why) => why,
+            }),
+            checks: checks.map(|check| self.reporter.describe(check)).collect(),
+        }
+    }
+
+    /// Whether a write needs a [`Validation`]. This is all that a write costs if nothing matches it.
+    pub(crate) fn concerns(&self, target: &Target<'_>) -> bool {
+        if self.mode == Mode::Report || target.group != self.group {
+            return false;
+        }
+        let configuration = self.configuration.load();
+        if !configuration.may_match(target, None) {
+            return configuration.unlisted.is_some();
+        }
+        let namespace = self.namespaces.known(target.namespace);
+        namespace.is_none_or(|namespace| configuration.may_match(target, Some(&namespace.labels)))
+    }
+
+    async fn check_policies(
+        &self,
+        configuration: &Configuration,
+        request: &Request<'_>,
+        namespace: Option<&NamespaceObject>,
+    ) -> Result<(), ApiError> {
+        let labels = namespace.map(|namespace| &namespace.labels);
+        let mut denial = None;
+        for (policy, bindings) in &configuration.policies {
+            let Some(variant) = policy.matcher.matches(request, labels) else {
+                continue;
+            };
+            for binding in bindings {
+                if binding.matcher.matches(request, labels).is_some() {
+                    let evaluation = Evaluation {
+                        policy,
+                        binding,
+                        request,
+                        variant,
+                        namespace,
+                        reporter: &self.reporter,
+                        denial: &mut denial,
+                    };
+                    evaluation.run(&self.params).await;
+                }
+            }
+        }
+        denial.map_or(Ok(()), Err)
+    }
+
+    async fn call_webhooks(
+        &self,
+        configuration: &Configuration,
+        request: &Request<'_>,
+        namespace: Option<&Labels>,
+    ) -> Result<(), ApiError> {
+        let mut calls = Vec::new();
+        for webhook in &configuration.webhooks {
+            let Some(variant) = webhook.matcher.matches(request, namespace) else {
+                continue;
+            };
+            let mut scope = Scope::new(request, variant, &[]);
+            match scope.matches(&webhook.conditions).await {
+                Ok(true) => calls.push(webhook.validate(request, variant, &self.reporter)),
+                Ok(false) => {},
+                Err(why) => {
+                    self.reporter.fail(&webhook.check, &why);
+                    if !webhook.check.ignores_failures {
+                        return Err(request.forbidden(&why));
+                    }
+                },
+            }
+        }
+        join_all(calls).await.into_iter().collect()
+    }
+}
+
+/// The admission of one HTTP request, which may write several objects.
+pub(crate) struct Validation {
+    pub(crate) admission: Arc<ValidatingAdmission>,
+    pub(crate) subresource: String,
+    /// For [`Request::options`].
+    pub(crate) options: Map<String, Value>,
+}
+
+impl Validation {
+    pub(crate) async fn check(&self, request: &Request<'_>) -> Result<(), ApiError> {
+        let admission = &*self.admission;
+        let configuration = admission.configuration.load_full();
+        if configuration.unlisted.is_some() {
+            let why = "the cluster's admission policies are not listed yet; try again, or see the log of this API server";
+            return Err(ApiError::service_unavailable(why).retry_after(1));
+        }
+        let namespace = admission.namespaces.get(request.target.namespace).await?;
+        let namespace = namespace.as_deref();
+        admission
+            .check_policies(&configuration, request, namespace)
+            .await?;
+        let labels = namespace.map(|namespace| &namespace.labels);
+        admission
+            .call_webhooks(&configuration, request, labels)
+            .await
+    }
+}

@@ -1,0 +1,223 @@
+//! Validating webhooks, with the verdicts and messages of kube-apiserver.
+
+mod endpoint;
+
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::StatusDetails;
+use serde::Deserialize;
+use serde_json::json;
+use uuid::Uuid;
+
+use self::endpoint::Endpoint;
+use super::expression::Expression;
+use super::matching::Matcher;
+use super::report::{Check, CheckKind, Reporter};
+use super::request::{Request, Variant};
+use crate::error::{ApiError, GroupResource};
+
+const V1: &str = "admission.k8s.io/v1";
+/// More warnings do not fit into a response.
+const MAX_WARNINGS: usize = 256;
+
+pub(super) struct Webhook {
+    pub(super) check: Check,
+    pub(super) matcher: Matcher,
+    pub(super) conditions: Vec<Expression>,
+    /// Without the name of its configuration.
+    name: String,
+    /// The `apiVersion` of its AdmissionReviews.
+    api_version: Option<String>,
+    supports_dry_run: bool,
+    endpoint: Endpoint,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Review {
+    api_version: String,
+    kind: String,
+    response: Option<Response>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Response {
+    uid: String,
+    allowed: bool,
+    status: Option<Status>,
+    patch: Option<String>,
+    patch_type: Option<String>,
+    warnings: Option<Vec<String>>,
+    audit_annotations: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Default, Deserialize)]
+struct Status {
+    code: Option<i32>,
+    reason: Option<String>,
+    message: Option<String>,
+    details: Option<StatusDetails>,
+}
+
+impl Webhook {
+    /// The webhooks of a configuration that can match the group.
+    pub(super) fn all_of(group: &str, configuration: ValidatingWebhookConfiguration) -> Vec<Self> {
+        let parent = configuration.metadata.name.unwrap_or_default();
+        let webhooks = configuration.webhooks.into_iter().flatten();
+        let webhooks = webhooks.filter_map(|webhook| {
+            let matcher = Matcher::of_webhook(group, &webhook)?;
+            let conditions = Expression::conditions(webhook.match_conditions.as_deref());
+            let defect = conditions.iter().find_map(Expression::problem);
+            let name = format!("{parent}/{}", webhook.name);
+            let failure_policy = webhook.failure_policy.as_deref();
+            let mut versions = webhook.admission_review_versions.iter();
+            let version = versions.find(|version| matches!(version.as_str(), "v1" | "v1beta1"));
+            Some(Self {
+                check: Check::new(CheckKind::Webhook, name, failure_policy, defect),
+                matcher,
+                conditions,
+                api_version: version.map(|version| format!("admission.k8s.io/{version}")),
+                supports_dry_run: matches!(&*webhook.side_effects, "None" | "NoneOnDryRun"),
+                endpoint: Endpoint::new(webhook.client_config, webhook.timeout_seconds),
+                name: webhook.name,
+            })
+        });
+        webhooks.collect()
+    }
+
+    pub(super) async fn validate(
+        &self,
+        request: &Request<'_>,
+        variant: &Variant,
+        reporter: &Reporter,
+    ) -> Result<(), ApiError> {
+        let name = &self.name;
+        if request.dry_run && !self.supports_dry_run {
+            let why = format!("admission webhook {name:?} does not support dry run");
+            return Err(ApiError::bad_request(why));
+        }
+        let response = match self.call(request, variant).await {
+            Ok(response) => response,
+            Err(why) => {
+                reporter.fail(&self.check, &why);
+                if self.check.ignores_failures {
+                    return Ok(());
+                }
+                let message = format!("failed calling webhook {name:?}: {why}");
+                return Err(ApiError::internal(&message, "its failurePolicy is Fail"));
+            },
+        };
+        let warnings = response.warnings.into_iter().flatten();
+        let warnings = warnings.filter(|text| !text.is_empty());
+        warnings.take(MAX_WARNINGS).for_each(request.warn);
+        if let Some(annotations) = response.audit_annotations.filter(|all| !all.is_empty()) {
+            let (namespace, object) = (request.target.namespace, request.name);
+            tracing::debug!(
+                webhook = name,
+                namespace,
+                name = object,
+                ?annotations,
+                "admission audit"
+            );
+        }
+        if response.allowed {
+            reporter.count(&self.check, "allowed");
+            return Ok(());
+        }
+        reporter.count(&self.check, "denied");
+        Err(denial(name, response.status.unwrap_or_default()))
+    }
+
+    async fn call(&self, request: &Request<'_>, variant: &Variant) -> Result<Response, String> {
+        let api_version = self.api_version.as_deref();
+        let api_version = api_version.ok_or("it accepts neither AdmissionReview v1 nor v1beta1")?;
+        let uid = Uuid::new_v4().to_string();
+        let mut described = request.describe(variant);
+        described["uid"] = uid.as_str().into();
+        described["object"] = variant.object.clone();
+        described["oldObject"] = variant.old_object.clone();
+        let review =
+            json!({"kind": "AdmissionReview", "apiVersion": api_version, "request": described});
+        let body = self.endpoint.post(review.to_string()).await;
+        let review = body
+            .and_then(|body| serde_json::from_slice(&body).map_err(|error| error.to_string()))
+            .map_err(|why| format!("failed to call webhook: {why}"))?;
+        verify(review, &uid, api_version == V1)
+            .map_err(|why| format!("received invalid webhook response: {why}"))
+    }
+}
+
+/// Only v1 has rules for the response.
+fn verify(review: Review, uid: &str, is_v1: bool) -> Result<Response, String> {
+    let response = review.response.ok_or("webhook response was absent")?;
+    if !is_v1 {
+        return Ok(response);
+    }
+    if response.uid != uid {
+        return Err(format!(
+            "expected response.uid={uid:?}, got {:?}",
+            response.uid
+        ));
+    }
+    if review.api_version != V1 || review.kind != "AdmissionReview" {
+        let slash = if review.api_version.contains('/') {
+            ""
+        } else {
+            "/"
+        };
+        return Err(format!(
+            "expected webhook response of {V1}, Kind=AdmissionReview, got {slash}{}, Kind={}",
+            review.api_version, review.kind
+        ));
+    }
+    if response
+        .patch
+        .as_ref()
+        .is_some_and(|patch| !patch.is_empty())
+    {
+        return Err("validating webhook may not return response.patch".to_owned());
+    }
+    if response.patch_type.is_some() {
+        return Err("validating webhook may not return response.patchType".to_owned());
+    }
+    Ok(response)
+}
+
+fn denial(webhook: &str, status: Status) -> ApiError {
+    let code = status.code.and_then(|code| u16::try_from(code).ok());
+    let code = code.filter(|code| *code >= 400);
+    let code = code.and_then(|code| StatusCode::from_u16(code).ok());
+    let (reason, message) = (
+        status.reason.unwrap_or_default(),
+        status.message.unwrap_or_default(),
+    );
+    let explanation = match [&message, &reason]
+        .into_iter()
+        .find(|text| !text.is_empty())
+    {
+        Some(text) => format!(": {text}"),
+        None => " without explanation".to_owned(),
+    };
+    let message = format!("admission webhook {webhook:?} denied the request{explanation}");
+    let mut error = ApiError::new(code.unwrap_or(StatusCode::BAD_REQUEST), &reason, message);
+    let Some(details) = status.details else {
+        return error;
+    };
+    let kind = GroupResource {
+        group: details.group.unwrap_or_default(),
+        resource: details.kind.unwrap_or_default(),
+    };
+    error = error.regarding(&kind, &details.name.unwrap_or_default());
+    for cause in details.causes.into_iter().flatten() {
+        let [reason, message, field] =
+            [cause.reason, cause.message, cause.field].map(Option::unwrap_or_default);
+        error = error.cause(&reason, message, &field);
+    }
+    match details.retry_after_seconds.map(u32::try_from) {
+        Some(Ok(seconds @ 1..)) => error.retry_after(seconds),
+        Some(_) | None => error,
+    }
+}

@@ -1,0 +1,277 @@
+//! Validating admission gives the verdicts of kube-apiserver. The same kind is served as a custom resource and by a server
+//! in this process. Both get the policies and webhooks of one cluster, and the same requests.
+
+mod servers;
+mod webhook;
+
+use futures::StreamExt;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use self::servers::{GROUP, Servers, Side, Step};
+use self::webhook::TestWebhook;
+
+/// It has a namespace of the same name.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Case {
+    name: String,
+    /// Merged into a policy for all operations on gadgets, and into its binding.
+    policy: Option<Value>,
+    binding: Option<Value>,
+    /// Each is merged into a webhook for all operations on gadgets. `path` selects its response.
+    webhooks: Vec<Value>,
+    /// kube-apiserver neither refuses a request nor warns.
+    passes: bool,
+    /// Messages are compared up to this text.
+    same_until: Option<String>,
+    /// Only one dry run is sent.
+    is_short: bool,
+}
+
+fn merged(mut base: Value, change: Option<&Value>) -> Value {
+    json_patch::merge(&mut base, change.unwrap_or(&json!({})));
+    base
+}
+
+/// Completes rules that leave out fields.
+fn complete_rules(rules: Option<&mut Value>) {
+    let all = json!({"apiGroups": [GROUP], "apiVersions": ["*"], "operations": ["*"], "resources": ["gadgets"]});
+    for rule in rules.and_then(Value::as_array_mut).into_iter().flatten() {
+        *rule = merged(all.clone(), Some(rule));
+    }
+}
+
+impl Case {
+    async fn install(&self, servers: &Servers, webhook: &TestWebhook) {
+        let name = &self.name;
+        let metadata =
+            json!({"name": name, "labels": {"team": "a"}, "annotations": {"a.io/limit": "4"}});
+        servers
+            .create("/api/v1/namespaces", json!({"metadata": metadata}))
+            .await;
+        let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": name}});
+        let create = async |resource: &str, mut object: Value| {
+            object["metadata"] = json!({"name": name});
+            let path = format!("/apis/admissionregistration.k8s.io/v1/{resource}");
+            servers.create(&path, object).await;
+        };
+        if self.policy.is_some() {
+            let policy = json!({"matchConstraints": {"resourceRules": [{}]}, "validations": [{"expression": "false"}]});
+            let mut policy = merged(policy, self.policy.as_ref());
+            let binding = json!({"policyName": name, "validationActions": ["Deny"], "matchResources": {"namespaceSelector": selector}});
+            let mut binding = merged(binding, self.binding.as_ref());
+            for resources in [
+                &mut policy["matchConstraints"],
+                &mut binding["matchResources"],
+            ] {
+                complete_rules(resources.get_mut("resourceRules"));
+                complete_rules(resources.get_mut("excludeResourceRules"));
+            }
+            create("validatingadmissionpolicies", json!({"spec": policy})).await;
+            create(
+                "validatingadmissionpolicybindings",
+                json!({"spec": binding}),
+            )
+            .await;
+        }
+        let webhooks = self.webhooks.iter().enumerate().map(|(index, change)| {
+            let base = json!({
+                "name": format!("hook-{index}.example.com"), "rules": [{}], "namespaceSelector": selector,
+                "admissionReviewVersions": ["v1"], "sideEffects": "None", "timeoutSeconds": 30,
+                "clientConfig": webhook.client_config(change["path"].as_str().unwrap()),
+            });
+            let mut webhook = merged(base, Some(change));
+            webhook.as_object_mut().unwrap().remove("path");
+            complete_rules(webhook.get_mut("rules"));
+            webhook
+        });
+        let webhooks: Vec<_> = webhooks.collect();
+        if !webhooks.is_empty() {
+            create(
+                "validatingwebhookconfigurations",
+                json!({"webhooks": webhooks}),
+            )
+            .await;
+        }
+    }
+
+    /// Returns the differences.
+    async fn compare(&self, servers: &Servers, webhook: &TestWebhook) -> Vec<String> {
+        let mut differences = Vec::new();
+        let mut has_effect = false;
+        let steps = Step::all(&self.name);
+        for step in steps
+            .iter()
+            .take(if self.is_short { 1 } else { usize::MAX })
+        {
+            let mut results = Vec::new();
+            for side in [Side::Kubernetes, Side::Ours] {
+                let mut result = servers.send(side, step).await;
+                result["reviews"] = webhook.take_reviews(&self.name);
+                self.normalize(step, &mut result);
+                results.push(result);
+            }
+            has_effect |= results[0].get("error").is_some() || results[0]["warnings"] != json!([]);
+            if results[0] != results[1] {
+                let patch = json_patch::diff(&results[0], &results[1]);
+                let (name, expected) = (&self.name, &results[0]);
+                differences.push(format!(
+                    "{name}, {}:\n  kube-apiserver: {expected}\n  we: {patch}",
+                    step.name
+                ));
+                break;
+            }
+        }
+        if differences.is_empty() && has_effect == self.passes {
+            differences.push(format!("{}: `passes` is wrong", self.name));
+        }
+        differences
+    }
+
+    fn normalize(&self, step: &Step, value: &mut Value) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(step, item)),
+            Value::Object(fields) => {
+                // kube-apiserver shows the items of a deletecollection without their names.
+                if step.name == "deletecollection" {
+                    fields.remove("name");
+                }
+                fields
+                    .values_mut()
+                    .for_each(|field| self.normalize(step, field));
+            },
+            Value::String(text) => {
+                if step.name == "deletecollection" {
+                    *text = text.replace(" \"Unknown\"", "").replace(" \"g\"", "");
+                }
+                if let Some(end) = self.same_until.as_ref().and_then(|end| text.find(end)) {
+                    text.truncate(end);
+                }
+            },
+            Value::Null | Value::Bool(_) | Value::Number(_) => {},
+        }
+    }
+}
+
+/// Each line is a validation that warns. The text of the error may differ if the line begins with `~`.
+fn expression_cases() -> Vec<Case> {
+    let lines = include_str!("expressions.txt").lines();
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let (inexact, exact): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with('~'));
+    // More would exceed the limit of the warnings of a response.
+    let chunks = exact.chunks(12).chain(inexact.chunks(12));
+    let cases = chunks.enumerate().map(|(index, lines)| {
+        let lines_and_one = lines.iter().chain(&["false"]);
+        let validations =
+            lines_and_one.map(|line| json!({"expression": line.trim_start_matches('~')}));
+        Case {
+            name: format!("expressions-{index}"),
+            policy: Some(json!({"validations": validations.collect::<Vec<_>>()})),
+            binding: Some(json!({"validationActions": ["Warn"]})),
+            same_until: lines[0].starts_with('~').then(|| "in error".to_owned()),
+            is_short: true,
+            ..Case::default()
+        }
+    });
+    cases.collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
+    let (servers, webhook) = tokio::join!(Servers::start(), TestWebhook::start());
+    let mut cases: Vec<Case> = serde_saphyr::from_str(include_str!("policies.yaml")).unwrap();
+    cases.extend(serde_saphyr::from_str::<Vec<Case>>(include_str!("webhooks.yaml")).unwrap());
+    cases.extend(expression_cases());
+    for (name, limit) in [("strict", "1"), ("lax", "9")] {
+        let map = json!({"metadata": {"name": name, "labels": {"limits": "yes"}}, "data": {"max": limit}});
+        servers
+            .create("/api/v1/namespaces/default/configmaps", map)
+            .await;
+    }
+    for case in &cases {
+        case.install(&servers, &webhook).await;
+    }
+    // Each kind has one watch, so all cases are in force when the last one is.
+    let last = json!({"name": "last", "policy": {}, "binding": {"validationActions": ["Warn"]}, "webhooks": [{"path": "deny"}]});
+    let last: Case = serde_json::from_value(last).unwrap();
+    last.install(&servers, &webhook).await;
+    for side in [Side::Kubernetes, Side::Ours] {
+        servers::wait_for("the last case", async || {
+            let result = servers.send(side, &Step::all("last")[0]).await;
+            result["code"] == 403 && result["warnings"] != json!([])
+        })
+        .await;
+    }
+
+    let compared = futures::stream::iter(&cases).map(|case| case.compare(&servers, &webhook));
+    let differences = compared.buffered(4).concat().await;
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+
+    let report = servers.admission.report();
+    let problem = |name: &str| {
+        let check = report.checks.iter().find(|check| check.name == name);
+        check.unwrap().problem.clone().unwrap_or_default()
+    };
+    assert!(problem("error-ignored").contains("no such key: missing"));
+    assert!(problem("broken-ignored/hook-0.example.com").contains("500"));
+    assert_eq!(problem("deny"), "");
+    assert!(
+        !report
+            .checks
+            .iter()
+            .any(|check| check.name == "other-group")
+    );
+
+    what_we_cannot_evaluate_follows_the_failure_policy(&servers, &webhook).await;
+}
+
+/// kube-apiserver admits these requests.
+async fn what_we_cannot_evaluate_follows_the_failure_policy(
+    servers: &Servers,
+    webhook: &TestWebhook,
+) {
+    let zone = json!([{"expression": "timestamp(object.metadata.creationTimestamp).getHours('Europe/Berlin') < 24 || true"}]);
+    let cases = [
+        (
+            json!({"name": "zone", "policy": {"validations": zone}}),
+            422,
+            "getHours is not supported",
+        ),
+        (
+            json!({"name": "zone-ignored", "policy": {"validations": zone, "failurePolicy": "Ignore"}}),
+            201,
+            "getHours is not supported",
+        ),
+        (
+            json!({"name": "unreadable", "policy": {"paramKind": {"apiVersion": "v1", "kind": "Secret"}, "validations": [{"expression": "true"}]},
+            "binding": {"paramRef": {"name": "a", "parameterNotFoundAction": "Allow"}}}),
+            422,
+            "cannot get resource \"secrets\"",
+        ),
+        (
+            json!({"name": "huge", "webhooks": [{"path": "huge"}]}),
+            500,
+            "length limit exceeded",
+        ),
+    ];
+    for (case, code, problem) in cases {
+        let case: Case = serde_json::from_value(case).unwrap();
+        case.install(servers, webhook).await;
+        servers::wait_for(&case.name, async || {
+            let result = servers.send(Side::Ours, &Step::all(&case.name)[0]).await;
+            let mut checks = servers.admission.report().checks.into_iter();
+            let check = checks.find(|check| check.name.split('/').next() == Some(&case.name));
+            let reported = check.and_then(|check| check.problem).unwrap_or_default();
+            result["code"] == code && reported.contains(problem)
+        })
+        .await;
+    }
+
+    let policy = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies/zone";
+    servers.delete(policy).await;
+    servers::wait_for("the end of the policy", async || {
+        servers.send(Side::Ours, &Step::all("zone")[0]).await["code"] == 201
+    })
+    .await;
+}

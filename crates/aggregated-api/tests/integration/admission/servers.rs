@@ -1,0 +1,289 @@
+//! The two servers of gadgets, and the requests that they get.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::admission::{Mode, StaticNamespaces, ValidatingAdmission};
+use aggregated_api::auth::SubjectAccessReviewAuthorizer;
+use aggregated_api::auth::testing::HeaderIdentity;
+use aggregated_api::http::ApiService;
+use aggregated_api::registry::{Collection, Convert, Resource, StoreCache};
+use aggregated_api::store::redb::{self, RedbStore};
+use devcluster::{Cluster, Options};
+use http::Request;
+use http_body_util::BodyExt;
+use kube::core::crd::merge_crds;
+use kube::{Client, CustomResource, CustomResourceExt};
+use runtime_kit::clock::SystemClock;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+use tower::ServiceExt;
+
+pub(super) const GROUP: &str = "wardle.example.com";
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+macro_rules! gadget {
+    ($module:ident, $version:literal) => {
+        mod $module {
+            use super::{BTreeMap, CustomResource, Deserialize, GadgetStatus, JsonSchema, Serialize};
+
+            #[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+            #[kube(group = "wardle.example.com", version = $version, kind = "Gadget", namespaced, status = "GadgetStatus")]
+            #[kube(scale(spec_replicas_path = ".spec.size", status_replicas_path = ".status.size"))]
+            pub(super) struct GadgetSpec {
+                size: i32,
+                #[serde(default = "super::default_ttl")]
+                ttl: String,
+                ratio: f64,
+                sites: Vec<String>,
+                limits: BTreeMap<String, i32>,
+                #[serde(default, skip_serializing_if = "Option::is_none")]
+                target: Option<String>,
+            }
+        }
+    };
+}
+gadget!(v1, "v1");
+gadget!(v2, "v2");
+
+fn default_ttl() -> String {
+    "15m".to_owned()
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+struct GadgetStatus {
+    size: i32,
+}
+
+impl Convert<v1::Gadget> for v2::Gadget {
+    fn from_hub(hub: v1::Gadget) -> Self {
+        serde_json::from_value(json!(hub)).unwrap()
+    }
+
+    fn into_hub(self) -> v1::Gadget {
+        serde_json::from_value(json!(self)).unwrap()
+    }
+}
+
+pub(super) struct Step {
+    pub(super) name: &'static str,
+    method: &'static str,
+    path: String,
+    body: Value,
+}
+
+impl Step {
+    /// The life of a gadget. The first step is a dry run.
+    pub(super) fn all(namespace: &str) -> Vec<Self> {
+        let gadget = |version: &str| {
+            json!({
+                "apiVersion": format!("{GROUP}/{version}"), "kind": "Gadget",
+                "metadata": {"name": "g", "labels": {"a.io/b": "c", "tier": "low"}},
+                "spec": {"size": 3, "ratio": 0.5, "sites": ["a.example", "grün.example"], "limits": {"x-y": 1, "z": 0}},
+            })
+        };
+        let relabel = json!({"metadata": {"labels": {"tier": "high"}}});
+        let options =
+            json!({"propagationPolicy": "Background", "gracePeriodSeconds": 0, "dryRun": ["All"]});
+        let steps = [
+            ("dry run", "POST", "v1", "?dryRun=All", gadget("v1")),
+            (
+                "create",
+                "POST",
+                "v1",
+                "?fieldManager=m&fieldValidation=Strict",
+                gadget("v1"),
+            ),
+            (
+                "patch",
+                "PATCH",
+                "v1",
+                "/g?fieldManager=m",
+                json!({"spec": {"size": 5}}),
+            ),
+            ("relabel in v2", "PATCH", "v2", "/g", relabel),
+            (
+                "status",
+                "PATCH",
+                "v1",
+                "/g/status",
+                json!({"status": {"size": 1}}),
+            ),
+            (
+                "scale",
+                "PATCH",
+                "v1",
+                "/g/scale",
+                json!({"spec": {"replicas": 7}}),
+            ),
+            ("dry delete", "DELETE", "v1", "/g", options),
+            (
+                "delete",
+                "DELETE",
+                "v1",
+                "/g?propagationPolicy=Background",
+                Value::Null,
+            ),
+            ("create in v2", "POST", "v2", "", gadget("v2")),
+            ("deletecollection", "DELETE", "v1", "", Value::Null),
+        ];
+        let steps = steps.map(|(name, method, version, rest, body)| Self {
+            name,
+            method,
+            path: format!("/apis/{GROUP}/{version}/namespaces/{namespace}/gadgets{rest}"),
+            body,
+        });
+        steps.into()
+    }
+
+    fn request(&self) -> Request<Vec<u8>> {
+        let media = match self.method {
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let body = Some(&self.body).filter(|body| !body.is_null());
+        let request = Request::builder().method(self.method).uri(&self.path);
+        let request = request
+            .header("content-type", media)
+            .header("x-test-user", "alice");
+        let request = request
+            .header("x-test-group", "makers")
+            .header("x-test-group", "system:authenticated");
+        request
+            .body(body.map(Value::to_string).unwrap_or_default().into_bytes())
+            .unwrap()
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Side {
+    Kubernetes,
+    Ours,
+}
+
+pub(super) struct Servers {
+    pub(super) admission: Arc<ValidatingAdmission>,
+    admin: Client,
+    alice: Client,
+    ours: ApiService,
+    _watches: AbortOnDropHandle<()>,
+    _cluster: Cluster,
+}
+
+impl Servers {
+    pub(super) async fn start() -> Self {
+        // With the cache, an update may first be checked against an outdated object.
+        let options = Options::default().apiserver_arg("--watch-cache=false");
+        let cluster = Cluster::start(options).await.unwrap();
+        let admin = cluster.client().await.unwrap();
+        let clock = SystemClock::shared();
+        let metrics = prometheus::Registry::new();
+        let server = cluster.user_client("server", &[]).await.unwrap();
+        let admission =
+            ValidatingAdmission::new(server, GROUP, Mode::Enforce, Arc::clone(&clock), &metrics)
+                .unwrap();
+        let store = Arc::new(RedbStore::in_memory(redb::Options::default()).unwrap());
+        let cache = StoreCache::start(store).await.unwrap();
+        let gadgets = Collection::<v1::Gadget>::with_versions(&cache, Arc::clone(&clock), |all| {
+            all.add::<v2::Gadget>()
+        });
+        let authorizer = SubjectAccessReviewAuthorizer::new(admin.clone(), Arc::clone(&clock));
+        let ours = ApiService::builder(
+            Arc::new(HeaderIdentity),
+            Arc::new(authorizer),
+            Arc::new(StaticNamespaces::all()),
+            clock,
+        )
+        .resource(Resource::crud(gadgets.unwrap()))
+        .validating_admission(Arc::clone(&admission));
+        let running = Arc::clone(&admission);
+        let servers = Self {
+            admission,
+            admin,
+            alice: cluster.user_client("alice", &["makers"]).await.unwrap(),
+            ours: ours.build(&metrics).unwrap(),
+            _watches: AbortOnDropHandle::new(tokio::spawn(async move { running.run().await })),
+            _cluster: cluster,
+        };
+        let crd = merge_crds(vec![v1::Gadget::crd(), v2::Gadget::crd()], "v1").unwrap();
+        servers
+            .create(
+                "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+                json!(crd),
+            )
+            .await;
+        servers.allow("alice", json!([{"apiGroups": [GROUP], "resources": ["*"], "verbs": ["create", "patch", "delete", "deletecollection"]}])).await;
+        let reads = ["get", "list", "watch"];
+        servers.allow("server", json!([
+            {"apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"], "verbs": reads},
+            {"apiGroups": [""], "resources": ["namespaces", "configmaps"], "verbs": reads},
+        ])).await;
+        servers
+    }
+
+    async fn allow(&self, user: &str, rules: Value) {
+        let metadata = json!({"name": user});
+        let role = json!({"metadata": metadata, "rules": rules});
+        self.create(&format!("/apis/{RBAC}/v1/clusterroles"), role)
+            .await;
+        let binding = json!({
+            "metadata": metadata, "subjects": [{"kind": "User", "name": user}],
+            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": user},
+        });
+        self.create(&format!("/apis/{RBAC}/v1/clusterrolebindings"), binding)
+            .await;
+    }
+
+    pub(super) async fn create(&self, path: &str, object: Value) {
+        let request = Request::post(path).header("content-type", "application/json");
+        let request = request.body(object.to_string().into_bytes()).unwrap();
+        if let Err(error) = self.admin.request_text(request).await {
+            panic!("{}: {error}", object["metadata"]);
+        }
+    }
+
+    pub(super) async fn delete(&self, path: &str) {
+        let request = Request::delete(path).body(Vec::new()).unwrap();
+        self.admin.request_text(request).await.unwrap();
+    }
+
+    /// Returns the code, the warnings, and the `Status` of an error.
+    pub(super) async fn send(&self, side: Side, step: &Step) -> Value {
+        let request = step.request();
+        let (head, body) = match side {
+            Side::Kubernetes => {
+                let response = self.alice.send(request.map(Into::into)).await;
+                let (head, body) = response.unwrap().into_parts();
+                (head, body.collect().await.unwrap().to_bytes())
+            },
+            Side::Ours => {
+                let response = self
+                    .ours
+                    .clone()
+                    .oneshot(request.map(axum::body::Body::from));
+                let (head, body) = response.await.unwrap().into_parts();
+                (head, body.collect().await.unwrap().to_bytes())
+            },
+        };
+        let warnings = head.headers.get_all("warning").iter();
+        let mut warnings: Vec<_> = warnings
+            .map(|text| String::from_utf8_lossy(text.as_bytes()))
+            .collect();
+        warnings.sort();
+        let mut result = json!({"code": head.status.as_u16(), "warnings": warnings});
+        if !head.status.is_success() {
+            result["error"] = serde_json::from_slice(&body).unwrap_or_default();
+        }
+        result
+    }
+}
+
+pub(super) async fn wait_for(what: &str, mut check: impl AsyncFnMut() -> bool) {
+    let probe = async || Ok(check().await.then_some(()));
+    devcluster::wait_for(what, Duration::from_mins(2), probe)
+        .await
+        .unwrap();
+}

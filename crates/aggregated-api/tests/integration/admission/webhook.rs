@@ -1,0 +1,168 @@
+//! A webhook on loopback. The path of a request selects the response.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use devcluster::Authority;
+use http::{HeaderMap, StatusCode, Uri};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use k8s_openapi::ByteString;
+use parking_lot::Mutex;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::Barrier;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::AbortOnDropHandle;
+
+/// By namespace and path.
+type Reviews = Arc<Mutex<BTreeMap<String, BTreeMap<String, Vec<Value>>>>>;
+
+pub(super) struct TestWebhook {
+    port: u16,
+    authority: Authority,
+    reviews: Reviews,
+    _server: AbortOnDropHandle<()>,
+}
+
+impl TestWebhook {
+    pub(super) async fn start() -> Self {
+        runtime_kit::tls::install_default_provider();
+        let authority = Authority::new("webhooks").unwrap();
+        let pair = authority.serving(&["127.0.0.1"]).unwrap();
+        let certificate = CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
+        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = TlsAcceptor::from(Arc::new(
+            tls.with_single_cert(vec![certificate], key).unwrap(),
+        ));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let reviews = Reviews::default();
+        let router = Router::new()
+            .fallback(respond)
+            .with_state(Arc::clone(&reviews));
+        let server = tokio::spawn(async move {
+            let mut connections = tokio::task::JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                let (tls, service) = (tls.clone(), TowerToHyperService::new(router.clone()));
+                connections.spawn(async move {
+                    let stream = TokioIo::new(tls.accept(stream).await.ok()?);
+                    http1::Builder::new()
+                        .serve_connection(stream, service)
+                        .await
+                        .ok()
+                });
+            }
+        });
+        Self {
+            port,
+            authority,
+            reviews,
+            _server: AbortOnDropHandle::new(server),
+        }
+    }
+
+    pub(super) fn client_config(&self, path: &str) -> Value {
+        let other = Authority::new("other").unwrap();
+        let authority = if path == "untrusted" {
+            &other
+        } else {
+            &self.authority
+        };
+        let url = format!("https://127.0.0.1:{}/{path}", self.port);
+        json!({"url": url, "caBundle": ByteString(authority.pem().into())})
+    }
+
+    /// The requests for a namespace since the last call.
+    pub(super) fn take_reviews(&self, namespace: &str) -> Value {
+        json!(self.reviews.lock().remove(namespace))
+    }
+}
+
+/// Removes what differs between two servers.
+fn comparable(mut review: Value) -> Value {
+    let request = &mut review["request"];
+    assert_eq!(request["uid"].take().as_str().unwrap().len(), 36);
+    request["userInfo"].as_object_mut().unwrap().remove("extra");
+    for object in ["object", "oldObject"] {
+        let metadata = request[object].get_mut("metadata");
+        let Some(metadata) = metadata.and_then(Value::as_object_mut) else {
+            continue;
+        };
+        metadata.remove("managedFields");
+        for field in ["uid", "resourceVersion", "creationTimestamp"] {
+            metadata
+                .entry(field)
+                .and_modify(|value| *value = json!("set"));
+        }
+    }
+    review
+}
+
+async fn respond(
+    State(reviews): State<Reviews>,
+    uri: Uri,
+    headers: HeaderMap,
+    Json(review): Json<Value>,
+) -> Response {
+    let request = &review["request"];
+    let namespace = request["namespace"].as_str().unwrap();
+    let path = uri.path().trim_start_matches('/');
+    let mut seen = comparable(review.clone());
+    seen["hasCredentials"] = headers.contains_key("authorization").into();
+    seen["hasTimeout"] = uri
+        .query()
+        .is_some_and(|query| query.starts_with("timeout="))
+        .into();
+    // A request that times out may arrive late or never.
+    if path != "slow" {
+        let mut reviews = reviews.lock();
+        let of_namespace = reviews.entry(namespace.to_owned()).or_default();
+        of_namespace.entry(path.to_owned()).or_default().push(seen);
+    }
+    let mut response = match path {
+        "allow" | "untrusted" | "no-kind" => json!({"allowed": true}),
+        "warn" => {
+            json!({"allowed": true, "warnings": ["take \"care\"", "", "and more"], "auditAnnotations": {"a": "b"}})
+        },
+        "deny" => {
+            json!({"allowed": false, "warnings": ["sorry"], "status": {"metadata": {}, "code": 403, "reason": "Forbidden", "message": "[sites] not this one"}})
+        },
+        "lines" => {
+            json!({"allowed": false, "status": {"status": "Failure", "message": "\n\nresource was blocked\n\nsites:\n  rule: no\n"}})
+        },
+        "details" => {
+            json!({"allowed": false, "status": {"code": 200, "reason": "Odd", "details": {"name": "n", "causes": [{"reason": "R", "message": "m", "field": "spec"}]}}})
+        },
+        "silent" => json!({}),
+        "patch" => json!({"allowed": true, "patch": "W10=", "patchType": "JSONPatch"}),
+        "other-uid" => json!({"allowed": true, "uid": "other"}),
+        "no-response" => Value::Null,
+        "huge" => json!({"allowed": true, "padding": "a".repeat(2 << 20)}),
+        "text" => return "allowed".into_response(),
+        "slow" => std::future::pending().await,
+        // Responds only when the other webhook has been called, too.
+        "first" | "second" => {
+            static BOTH: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(2));
+            BOTH.wait().await;
+            json!({"allowed": true, "warnings": [path]})
+        },
+        _ => return StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    };
+    if let Some(fields) = response.as_object_mut() {
+        fields
+            .entry("uid")
+            .or_insert_with(|| request["uid"].clone());
+    }
+    if path == "no-kind" {
+        return Json(json!({"response": response})).into_response();
+    }
+    Json(json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response})).into_response()
+}

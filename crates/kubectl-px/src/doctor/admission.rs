@@ -1,0 +1,138 @@
+//! Asks lease-apiserver which admission policies and webhooks match the lease API, and whether they work.
+
+use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
+use kube::Api;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use serde::Deserialize;
+
+use super::finding::{Finding, Level};
+use crate::session::Session;
+
+const SUBJECT: &str = "admission";
+
+/// A `LeaseAdmission`.
+#[derive(Deserialize)]
+struct Admission {
+    spec: Spec,
+    status: Status,
+}
+
+#[derive(Deserialize)]
+struct Spec {
+    enforced: bool,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    problem: Option<String>,
+    checks: Vec<Check>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Check {
+    kind: String,
+    name: String,
+    ignores_failures: bool,
+    problem: Option<String>,
+}
+
+pub(super) async fn read(session: &Session) -> Vec<Finding> {
+    let kind = GroupVersionKind::gvk(LEASE_GROUP, LEASE_VERSION, "LeaseAdmission");
+    let resource = ApiResource::from_gvk(&kind);
+    let api: Api<DynamicObject> = Api::all_with(session.client.clone(), &resource);
+    let admission = match api.get("cluster").await {
+        Ok(object) => serde_json::from_value(object.data).map_err(|error| error.to_string()),
+        // lease-apiserver is older or does not run, which other findings say.
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
+        Err(kube::Error::Api(status)) => Err(status.message),
+        Err(error) => Err(runtime_kit::chain(&error).to_string()),
+    };
+    match admission {
+        Ok(admission) => check(&admission),
+        Err(why) => vec![Finding::new(
+            Level::Note,
+            SUBJECT,
+            format!("cannot be read: {why}"),
+        )],
+    }
+}
+
+fn check(Admission { spec, status }: &Admission) -> Vec<Finding> {
+    if let Some(why) = &status.problem {
+        let finding = if spec.enforced {
+            Finding::new(
+                Level::Fail,
+                SUBJECT,
+                format!("all writes are refused: {why}"),
+            )
+        } else {
+            Finding::new(Level::Note, SUBJECT, format!("not enforced, and {why}"))
+        };
+        return vec![finding.remedy("upgrade the roles of lease-apiserver, see docs/upgrade.md")];
+    }
+    let name = |check: &Check| format!("{} {}", check.kind, check.name);
+    let names: Vec<_> = status.checks.iter().map(name).collect();
+    let names = names.join(", ");
+    let summary = if names.is_empty() {
+        Finding::new(
+            Level::Ok,
+            SUBJECT,
+            "no policy or webhook matches the lease API",
+        )
+    } else if spec.enforced {
+        Finding::new(Level::Ok, SUBJECT, format!("enforced: {names}"))
+    } else {
+        let message = format!("these match the lease API, but are not enforced: {names}");
+        Finding::new(Level::Warn, SUBJECT, message)
+            .remedy("set leaseApiserver.admission.enforce in the chart, see docs/admission.md")
+    };
+    let problems = status.checks.iter().filter_map(|check| {
+        let why = check.problem.as_ref()?;
+        let (name, policy) = (
+            name(check),
+            if check.ignores_failures {
+                "Ignore"
+            } else {
+                "Fail"
+            },
+        );
+        let message = format!("{name} fails, and has the failurePolicy {policy}: {why}");
+        let remedy = "correct it, or exclude the lease API from its rules, see docs/admission.md";
+        Some(Finding::new(Level::Warn, SUBJECT, message).remedy(remedy))
+    });
+    std::iter::once(summary).chain(problems).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn findings(enforced: bool, status: &Value) -> Vec<(Level, String)> {
+        let admission = json!({"spec": {"enforced": enforced}, "status": status});
+        let findings = check(&serde_json::from_value(admission).unwrap());
+        findings.into_iter().map(|f| (f.level, f.message)).collect()
+    }
+
+    #[test]
+    fn unlisted_policies_are_a_failure_only_if_they_are_enforced() {
+        let status = json!({"problem": "forbidden", "checks": []});
+        assert_eq!(findings(true, &status)[0].0, Level::Fail);
+        assert_eq!(findings(false, &status)[0].0, Level::Note);
+    }
+
+    #[test]
+    fn a_failure_that_is_ignored_is_shown() {
+        let check = json!({"kind": "webhook", "name": "a/b", "ignoresFailures": true, "problem": "timeout"});
+        let failure = "webhook a/b fails, and has the failurePolicy Ignore: timeout";
+        assert_eq!(
+            findings(true, &json!({"checks": [check]})),
+            [
+                (Level::Ok, "enforced: webhook a/b".to_owned()),
+                (Level::Warn, failure.to_owned())
+            ]
+        );
+    }
+}
