@@ -4,25 +4,30 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Uri;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
-use kube::client::Body;
-use kube::{Client, Config};
 use runtime_kit::{chain, shortened};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use tokio::time::timeout;
 
+use super::tls;
+
+type Client = hyper_util::client::legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// Shorter than that of usual servers, so that they do not close a connection while a request is sent.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_IDLE_CONNECTIONS: usize = 32;
 const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 pub(super) struct Endpoint {
     config: WebhookClientConfig,
     timeout_seconds: u64,
-    /// Created for the first call, with the path and query of its requests.
-    client: OnceLock<Result<(Client, String), String>>,
+    /// Created for the first call.
+    client: OnceLock<Result<Client, String>>,
 }
 
 impl Endpoint {
@@ -37,14 +42,15 @@ impl Endpoint {
 
     /// Returns the body of a successful response.
     pub(super) async fn post(&self, body: String) -> Result<Bytes, String> {
-        let (client, path) = self.client.get_or_init(|| self.connect()).as_ref()?;
-        let request = http::Request::post(path)
+        let client = self.client.get_or_init(|| self.new_client()).as_ref()?;
+        let seconds = self.timeout_seconds;
+        let request = http::Request::post(format!("{}?timeout={seconds}s", url(&self.config)))
             .header(CONTENT_TYPE, "application/json")
             .header(ACCEPT, "application/json")
-            .body(Body::from(body.into_bytes()))
+            .body(Full::from(body))
             .map_err(|error| error.to_string())?;
         let call = async {
-            let response = client.send(request).await;
+            let response = client.request(request).await;
             let response = response.map_err(|error| chain(&error).to_string())?;
             let status = response.status();
             let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
@@ -57,35 +63,25 @@ impl Endpoint {
             }
             Ok(body)
         };
-        let seconds = self.timeout_seconds;
         let response = timeout(Duration::from_secs(seconds), call).await;
         response.unwrap_or_else(|_| Err(format!("it did not respond within {seconds} s")))
     }
 
-    fn connect(&self) -> Result<(Client, String), String> {
-        let invalid = |error: http::uri::InvalidUri| format!("its URL is invalid: {error}");
-        let url: Uri = url(&self.config).parse().map_err(invalid)?;
-        let authority = url.authority().ok_or("its URL has no host")?;
-        let mut config = Config::new(format!("https://{authority}").parse().map_err(invalid)?);
-        config.default_retry = false;
-        if let Some(bundle) = self
-            .config
-            .ca_bundle
-            .as_ref()
-            .filter(|pem| !pem.0.is_empty())
-        {
-            let certificates = CertificateDer::pem_slice_iter(&bundle.0).flatten();
-            let certificates: Vec<_> = certificates.map(|der| der.to_vec()).collect();
-            if certificates.is_empty() {
-                return Err("its caBundle has no certificate".to_owned());
-            }
-            config.root_cert = Some(certificates);
-        }
-        let client = Client::try_from(config).map_err(|error| chain(&error).to_string())?;
-        Ok((
-            client,
-            format!("{}?timeout={}s", url.path(), self.timeout_seconds),
-        ))
+    fn new_client(&self) -> Result<Client, String> {
+        let ca_bundle = self.config.ca_bundle.as_ref();
+        let tls = tls::client_config(ca_bundle.map_or(&[], |pem| &pem.0))?;
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let mut connector = HttpsConnector::from((tcp, tls));
+        connector.enforce_https();
+        Ok(
+            hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(IDLE_TIMEOUT)
+                .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
+                .build(connector),
+        )
     }
 }
 

@@ -1,6 +1,7 @@
 //! Validating webhooks, with the verdicts and messages of kube-apiserver.
 
 mod endpoint;
+mod tls;
 
 use std::collections::BTreeMap;
 

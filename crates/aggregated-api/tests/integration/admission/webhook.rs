@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use devcluster::Authority;
+use devcluster::{Authority, CertPair};
 use http::{HeaderMap, StatusCode, Uri};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -18,66 +18,91 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::Barrier;
+use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
-use tokio_util::task::AbortOnDropHandle;
 
 /// By namespace and path.
 type Reviews = Arc<Mutex<BTreeMap<String, BTreeMap<String, Vec<Value>>>>>;
 
 pub(super) struct TestWebhook {
-    port: u16,
-    authority: Authority,
+    /// The port and the `caBundle`, by the path that uses them. The empty path is for all others.
+    ports: BTreeMap<&'static str, (u16, String)>,
     reviews: Reviews,
-    _server: AbortOnDropHandle<()>,
+    _servers: JoinSet<()>,
+}
+
+/// A certificate that is its own CA, as those of `openssl req -x509`.
+fn self_signed(name: &str, last_year: i32) -> (CertPair, String) {
+    let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let cert = params.self_signed(&key).unwrap().pem();
+    (
+        CertPair {
+            cert: cert.clone(),
+            key: key.serialize_pem(),
+        },
+        cert,
+    )
+}
+
+async fn serve(listener: TcpListener, pair: CertPair, router: Router) {
+    let certificate = CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
+    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = tls.with_single_cert(vec![certificate], key).unwrap();
+    let tls = TlsAcceptor::from(Arc::new(tls));
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        let (tls, service) = (tls.clone(), TowerToHyperService::new(router.clone()));
+        connections.spawn(async move {
+            let stream = TokioIo::new(tls.accept(stream).await.ok()?);
+            http1::Builder::new()
+                .serve_connection(stream, service)
+                .await
+                .ok()
+        });
+    }
 }
 
 impl TestWebhook {
     pub(super) async fn start() -> Self {
         runtime_kit::tls::install_default_provider();
-        let authority = Authority::new("webhooks").unwrap();
-        let pair = authority.serving(&["127.0.0.1"]).unwrap();
-        let certificate = CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap();
-        let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
-        let tls = TlsAcceptor::from(Arc::new(
-            tls.with_single_cert(vec![certificate], key).unwrap(),
-        ));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let [ca, other] = ["webhooks", "other"].map(|name| Authority::new(name).unwrap());
+        let issued = |trusted: &Authority| {
+            (
+                ca.serving(&["127.0.0.1"]).unwrap(),
+                trusted.pem().to_owned(),
+            )
+        };
         let reviews = Reviews::default();
         let router = Router::new()
             .fallback(respond)
             .with_state(Arc::clone(&reviews));
-        let server = tokio::spawn(async move {
-            let mut connections = tokio::task::JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                let (tls, service) = (tls.clone(), TowerToHyperService::new(router.clone()));
-                connections.spawn(async move {
-                    let stream = TokioIo::new(tls.accept(stream).await.ok()?);
-                    http1::Builder::new()
-                        .serve_connection(stream, service)
-                        .await
-                        .ok()
-                });
-            }
-        });
+        let (mut ports, mut servers) = (BTreeMap::new(), JoinSet::new());
+        for (path, (pair, bundle)) in [
+            ("", issued(&ca)),
+            ("untrusted", issued(&other)),
+            ("self-signed", self_signed("127.0.0.1", 3000)),
+            ("other-name", self_signed("other.example", 3000)),
+            ("expired", self_signed("127.0.0.1", 2000)),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            ports.insert(path, (listener.local_addr().unwrap().port(), bundle));
+            servers.spawn(serve(listener, pair, router.clone()));
+        }
         Self {
-            port,
-            authority,
+            ports,
             reviews,
-            _server: AbortOnDropHandle::new(server),
+            _servers: servers,
         }
     }
 
     pub(super) fn client_config(&self, path: &str) -> Value {
-        let other = Authority::new("other").unwrap();
-        let authority = if path == "untrusted" {
-            &other
-        } else {
-            &self.authority
-        };
-        let url = format!("https://127.0.0.1:{}/{path}", self.port);
-        json!({"url": url, "caBundle": ByteString(authority.pem().into())})
+        let (port, bundle) = self.ports.get(path).unwrap_or_else(|| &self.ports[""]);
+        let url = format!("https://127.0.0.1:{port}/{path}");
+        json!({"url": url, "caBundle": ByteString(bundle.clone().into())})
     }
 
     /// The requests for a namespace since the last call.
@@ -128,7 +153,9 @@ async fn respond(
         of_namespace.entry(path.to_owned()).or_default().push(seen);
     }
     let mut response = match path {
-        "allow" | "untrusted" | "no-kind" => json!({"allowed": true}),
+        "allow" | "no-kind" | "self-signed" | "untrusted" | "other-name" | "expired" => {
+            json!({"allowed": true})
+        },
         "warn" => {
             json!({"allowed": true, "warnings": ["take \"care\"", "", "and more"], "auditAnnotations": {"a": "b"}})
         },

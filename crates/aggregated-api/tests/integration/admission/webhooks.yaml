@@ -38,4 +38,7 @@
 - {name: broken, webhooks: [{path: broken}], sameUntil: failed to call webhook}
 - {name: broken-ignored, webhooks: [{path: broken, failurePolicy: Ignore}], passes: true}
 - {name: untrusted, webhooks: [{path: untrusted}], sameUntil: failed to call webhook, isShort: true}
+- {name: self-signed, webhooks: [{path: self-signed}], passes: true, isShort: true}
+- {name: other-name, webhooks: [{path: other-name}], sameUntil: failed to call webhook, isShort: true}
+- {name: expired, webhooks: [{path: expired}], sameUntil: failed to call webhook, isShort: true}
 - {name: slow, webhooks: [{path: slow, timeoutSeconds: 1}], sameUntil: failed to call webhook, isShort: true}
