@@ -8,60 +8,10 @@ use aggregated_api::error::ApiError;
 use aggregated_api::http::ApiServiceBuilder;
 use aggregated_api::registry::{ComputedResource, InvalidResource, ReadStrategy, RequestCtx};
 use async_trait::async_trait;
-use kube::CustomResource;
+use crawl_api::lease_admission::{
+    AdmissionCheck, LeaseAdmission, LeaseAdmissionSpec, LeaseAdmissionStatus, NAME,
+};
 use runtime_kit::admin::Health;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-/// The name of the only `LeaseAdmission`.
-const NAME: &str = "cluster";
-
-/// How lease-apiserver is configured.
-#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
-#[kube(
-    group = "leases.crawl.example.com",
-    version = "v1alpha1",
-    kind = "LeaseAdmission",
-    plural = "leaseadmissions",
-    singular = "leaseadmission",
-    status = "LeaseAdmissionStatus",
-    doc = "The admission policies and webhooks of the cluster that match the lease API. lease-apiserver computes it for each request. Its name is cluster.",
-    printcolumn(
-        name = "Enforced",
-        json_path = ".spec.enforced",
-        type_ = "boolean",
-        description = "Whether writes are checked"
-    )
-)]
-pub struct LeaseAdmissionSpec {
-    /// Whether writes are checked: the flag --enforce-admission.
-    pub enforced: bool,
-}
-
-/// What lease-apiserver has found.
-#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
-pub struct LeaseAdmissionStatus {
-    /// Why the policies and webhooks are not known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-    /// The policies with a binding, and the webhooks, whose rules include this API group.
-    pub checks: Vec<AdmissionCheck>,
-}
-
-/// A ValidatingAdmissionPolicy or a validating webhook.
-#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct AdmissionCheck {
-    /// `policy` or `webhook`.
-    pub kind: String,
-    /// The name of a policy. For a webhook, the name of its configuration, a slash, and its own name.
-    pub name: String,
-    /// Whether its failurePolicy is Ignore.
-    pub ignores_failures: bool,
-    /// Why it can never be evaluated, or its last failure within an hour.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
-}
 
 /// Adds admission and its resource to a server.
 pub fn serve(

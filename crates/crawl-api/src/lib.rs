@@ -19,6 +19,7 @@ mod crd_compatibility_tests;
 pub mod crds;
 pub mod endpoint;
 pub mod lease;
+pub mod lease_admission;
 pub mod lease_credentials;
 pub mod lease_demand;
 pub mod lease_report;

@@ -167,9 +167,7 @@ impl LeaseIndex {
                 .as_ref()
                 .and_then(|request| self.requests.get(request)),
         ];
-        uids.into_iter()
-            .flatten()
-            .find_map(|uid| self.get(uid))
+        uids.into_iter().flatten().find_map(|uid| self.get(uid))
     }
 
     pub(crate) fn of_request(&self, request: &RequestKey) -> Option<&TrackedLease> {

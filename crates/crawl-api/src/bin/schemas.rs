@@ -2,6 +2,7 @@
 
 use crawl_api::cooldown::ProxyCooldown;
 use crawl_api::lease::{LeaseRenewal, ProxyLease};
+use crawl_api::lease_admission::LeaseAdmission;
 use crawl_api::lease_credentials::LeaseCredentials;
 use crawl_api::lease_demand::LeaseDemand;
 use crawl_api::lease_report::LeaseReport;
@@ -32,6 +33,7 @@ fn main() -> Result<(), serde_json::Error> {
         ProxyMetrics::crd(),
         LeaseDemand::crd(),
         LeaseReview::crd(),
+        LeaseAdmission::crd(),
     ]);
     let bodies = [
         body::<LeaseRenewal>(),

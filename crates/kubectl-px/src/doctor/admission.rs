@@ -1,48 +1,17 @@
 //! Asks lease-apiserver which admission policies and webhooks match the lease API, and whether they work.
 
-use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
+use crawl_api::lease_admission::{AdmissionCheck, LeaseAdmission, NAME};
 use kube::Api;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use serde::Deserialize;
 
 use super::finding::{Finding, Level};
 use crate::session::Session;
 
 const SUBJECT: &str = "admission";
 
-/// A `LeaseAdmission`.
-#[derive(Deserialize)]
-struct Admission {
-    spec: Spec,
-    status: Status,
-}
-
-#[derive(Deserialize)]
-struct Spec {
-    enforced: bool,
-}
-
-#[derive(Deserialize)]
-struct Status {
-    problem: Option<String>,
-    checks: Vec<Check>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Check {
-    kind: String,
-    name: String,
-    ignores_failures: bool,
-    problem: Option<String>,
-}
-
 pub(super) async fn read(session: &Session) -> Vec<Finding> {
-    let kind = GroupVersionKind::gvk(LEASE_GROUP, LEASE_VERSION, "LeaseAdmission");
-    let resource = ApiResource::from_gvk(&kind);
-    let api: Api<DynamicObject> = Api::all_with(session.client.clone(), &resource);
-    let admission = match api.get("cluster").await {
-        Ok(object) => serde_json::from_value(object.data).map_err(|error| error.to_string()),
+    let api: Api<LeaseAdmission> = Api::all(session.client.clone());
+    let admission = match api.get(NAME).await {
+        Ok(admission) => Ok(admission),
         // lease-apiserver is older or does not run, which other findings say.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
         Err(kube::Error::Api(status)) => Err(status.message),
@@ -58,7 +27,10 @@ pub(super) async fn read(session: &Session) -> Vec<Finding> {
     }
 }
 
-fn check(Admission { spec, status }: &Admission) -> Vec<Finding> {
+fn check(admission: &LeaseAdmission) -> Vec<Finding> {
+    let (spec, Some(status)) = (&admission.spec, &admission.status) else {
+        return Vec::new();
+    };
     if let Some(why) = &status.problem {
         let finding = if spec.enforced {
             Finding::new(
@@ -71,7 +43,7 @@ fn check(Admission { spec, status }: &Admission) -> Vec<Finding> {
         };
         return vec![finding.remedy("upgrade the roles of lease-apiserver, see docs/upgrade.md")];
     }
-    let name = |check: &Check| format!("{} {}", check.kind, check.name);
+    let name = |check: &AdmissionCheck| format!("{} {}", check.kind, check.name);
     let names: Vec<_> = status.checks.iter().map(name).collect();
     let names = names.join(", ");
     let summary = if names.is_empty() {
@@ -111,7 +83,7 @@ mod tests {
     use super::*;
 
     fn findings(enforced: bool, status: &Value) -> Vec<(Level, String)> {
-        let admission = json!({"spec": {"enforced": enforced}, "status": status});
+        let admission = json!({"metadata": {}, "spec": {"enforced": enforced}, "status": status});
         let findings = check(&serde_json::from_value(admission).unwrap());
         findings.into_iter().map(|f| (f.level, f.message)).collect()
     }
