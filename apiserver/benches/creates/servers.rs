@@ -32,7 +32,7 @@ pub(crate) async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> R
         .register_apiservice(LEASE_GROUP, LEASE_VERSION, port)
         .await?;
     let kubeconfig = cluster.user_kubeconfig("lease-apiserver", &["system:masters"])?;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_lease-apiserver"));
+    let mut command = Command::new(release_folder().join("lease-apiserver"));
     command
         .arg("--kubeconfig")
         .arg(kubeconfig)
@@ -139,15 +139,20 @@ async fn wait_for_port(process: &Process, address: &str) -> Result<()> {
     Ok(waited.await?)
 }
 
-/// The folder of release builds: that of the lease-apiserver this benchmark was built with.
+/// The folder of the programs that are measured.
 fn release_folder() -> PathBuf {
+    std::env::var_os("BENCH_PROGRAMS").map_or_else(built_folder, PathBuf::from)
+}
+
+/// The folder of the lease-apiserver that this benchmark was built with.
+fn built_folder() -> PathBuf {
     let program = Path::new(env!("CARGO_BIN_EXE_lease-apiserver"));
     program.parent().map(Path::to_owned).unwrap_or_default()
 }
 
 /// `<target>/bench`, where results and data go.
 pub(crate) fn bench_folder() -> PathBuf {
-    release_folder()
+    built_folder()
         .parent()
         .unwrap_or_else(|| Path::new("."))
         .join("bench")
