@@ -427,6 +427,8 @@ impl ApiError {
     /// Sets `details.retryAfterSeconds` and the `Retry-After` header.
     #[must_use]
     pub fn retry_after(mut self, seconds: u32) -> Self {
+        // The field is signed. With a larger number, client-go cannot read the error.
+        let seconds = seconds.min(i32::MAX.cast_unsigned());
         self.0.details.get_or_insert_default().retry_after_seconds = Some(seconds);
         self
     }

@@ -2,6 +2,7 @@
 #![warn(missing_docs)]
 
 pub mod admission;
+mod apply;
 pub mod auth;
 mod codec;
 pub mod error;

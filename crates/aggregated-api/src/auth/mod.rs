@@ -14,6 +14,7 @@ mod delegated_call;
 mod front_proxy;
 mod identity_headers;
 mod peer;
+mod require;
 mod subject_access_review;
 pub mod testing;
 mod token_review;
@@ -26,6 +27,7 @@ pub(crate) mod test_client;
 pub(crate) mod test_pki;
 
 pub(crate) use self::identity_headers::IdentityHeaders;
+pub(crate) use self::require::require;
 #[cfg(test)]
 pub(crate) use self::trust::Trust;
 pub use self::{

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+use serde_saphyr::DuplicateKeyPolicy;
 
 use crate::error::ApiError;
 
@@ -53,7 +54,13 @@ pub(crate) fn decode(body: &[u8], format: Format) -> Result<Decoded, ApiError> {
         },
         Format::Yaml => {
             let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
-            serde_saphyr::from_str::<Value>(text).map_err(|e| malformed(&e))?
+            let options = serde_saphyr::options! {
+                duplicate_keys: DuplicateKeyPolicy::PassThrough,
+            };
+            serde_saphyr::with_deserializer_from_str_with_options(text, options, |reader| {
+                visitor.deserialize(reader)
+            })
+            .map_err(|e| malformed(&e))?
         },
         Format::Protobuf => return Err(malformed(&"protobuf is not supported")),
     };

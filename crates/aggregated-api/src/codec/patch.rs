@@ -1,4 +1,4 @@
-//! The patch formats: JSON merge patch (RFC 7386) and JSON patch (RFC 6902).
+//! The patch formats: JSON merge patch (RFC 7386), JSON patch (RFC 6902), and the manifest of a server-side apply.
 
 use http::{HeaderMap, StatusCode};
 use json_patch::PatchOperation;
@@ -9,9 +9,10 @@ use super::negotiate::content_type;
 use crate::error::ApiError;
 
 /// `Content-Type` of each supported format, for OpenAPI and for 415 responses.
-pub(crate) const MEDIA_TYPES: &[&str] = &[JSON_PATCH, MERGE_PATCH];
+pub(crate) const MEDIA_TYPES: &[&str] = &[JSON_PATCH, MERGE_PATCH, APPLY];
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
+const APPLY: &str = "application/apply-patch+yaml";
 
 /// Most operations in a JSON patch.
 const MAX_OPERATIONS: usize = 10_000;
@@ -23,10 +24,11 @@ const MAX_COPIED: usize = 3 * 1024 * 1024;
 const MAX_DEPTH: usize = 127;
 
 /// The format of a patch.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PatchFormat {
     Json,
     Merge,
+    Apply,
 }
 
 impl PatchFormat {
@@ -38,20 +40,24 @@ impl PatchFormat {
         match content_type(headers).as_str() {
             JSON_PATCH => Ok(Self::Json),
             MERGE_PATCH => Ok(Self::Merge),
+            APPLY => Ok(Self::Apply),
             _ => Err(ApiError::unsupported_media_type(MEDIA_TYPES)),
         }
     }
+}
 
-    /// Decodes a patch.
-    ///
-    /// # Errors
-    /// 400 when the body is not a patch of this format, 413 when it has too many operations.
-    pub(crate) fn decode(self, body: &[u8]) -> Result<Patch, ApiError> {
-        match self {
-            Self::Merge => decode(body, Format::Json).map(Patch::Merge),
-            Self::Json => decode_json_patch(body).map(Patch::Json),
-        }
-    }
+/// Decodes the body of a server-side apply, which is YAML or JSON.
+///
+/// # Errors
+/// 400 when it is not an object.
+pub(crate) fn decode_manifest(body: &[u8]) -> Result<Decoded, ApiError> {
+    let manifest = decode(body, Format::Json).or_else(|_| decode(body, Format::Yaml));
+    let why = match manifest {
+        Ok(manifest) if manifest.value.is_object() => return Ok(manifest),
+        Ok(_) => "it is not an object".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(ApiError::bad_request(format!("error decoding YAML: {why}")))
 }
 
 /// A decoded patch.
@@ -77,7 +83,9 @@ impl Patch {
     }
 }
 
-fn decode_json_patch(body: &[u8]) -> Result<json_patch::Patch, ApiError> {
+/// # Errors
+/// 400 when the body is not a JSON patch, 413 when it has too many operations.
+pub(crate) fn decode_json_patch(body: &[u8]) -> Result<json_patch::Patch, ApiError> {
     let patch: json_patch::Patch = serde_json::from_slice(body)
         .map_err(|e| ApiError::bad_request(format!("invalid JSON patch: {e}")))?;
     if patch.0.len() > MAX_OPERATIONS {

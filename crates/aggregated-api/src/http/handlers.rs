@@ -14,20 +14,20 @@ use super::response::{HandlerResult, list, object, value};
 use super::router::{AuthorizedRequest, RegisteredKind, Router};
 use super::watch::{self, EventEncoder};
 use crate::admission::NamespaceLifecycle;
-use crate::codec::decode::{Decoded, decode};
+use crate::codec::decode::{Decoded, Format, decode};
 use crate::codec::negotiate::{Representation, View, body_format};
-use crate::codec::patch::PatchFormat;
+use crate::codec::patch::{Patch, PatchFormat, decode_json_patch, decode_manifest};
 use crate::error::ApiError;
 use crate::names::path_segment_errors;
 use crate::options::{
     DeleteOptions, FieldSelector, FieldValidation, ListOptions, Query, ReadAt, WriteOptions,
-    parse_revision,
+    field_manager, parse_revision,
 };
 use crate::registry::context::RequestCtx;
 use crate::registry::entry::Entry;
 use crate::registry::resource::{AnyResource, SCALE, StoredResource};
 use crate::registry::watch::Watcher;
-use crate::registry::write::{Change, Part, WriteRequest, WriteResponse};
+use crate::registry::write::{Change, Manifest, Part, WriteRequest, WriteResponse};
 use crate::schema::discovery::{ServedKind, ServedSubresource};
 use crate::schema::resource_info::ResourceInfo;
 use crate::schema::scale;
@@ -86,6 +86,7 @@ impl Router {
                 validation,
                 authorizer: Arc::clone(&self.authorizer),
                 warnings,
+                field_manager: String::new(),
             },
         };
         let response = call.run(request.verb, subresource).await;
@@ -270,9 +271,17 @@ impl Call<'_> {
     async fn patch(&mut self) -> HandlerResult {
         let format = PatchFormat::from_headers(self.headers)?;
         let representation = self.representation.clone()?;
-        let field_validation = self.write_options("PatchOptions")?;
-        let patch = format.decode(&self.body)?;
-        let request = WriteRequest::Update(self.part, Change::Patch(patch));
+        let field_validation = self.parse_options("PatchOptions", format == PatchFormat::Apply)?;
+        let body = &self.body;
+        let change = match format {
+            PatchFormat::Json => Change::Patch(Patch::Json(decode_json_patch(body)?)),
+            PatchFormat::Merge => Change::Patch(Patch::Merge(decode(body, Format::Json)?)),
+            PatchFormat::Apply => Change::Apply(Manifest {
+                body: decode_manifest(body)?,
+                force: self.query.flag("force"),
+            }),
+        };
+        let request = WriteRequest::Update(self.part, change);
         let response = self.write(field_validation, request).await?;
         self.written(StatusCode::OK, response, representation)
     }
@@ -311,7 +320,12 @@ impl Call<'_> {
     }
 
     fn write_options(&mut self, kind: &str) -> Result<FieldValidation, ApiError> {
-        let options = WriteOptions::parse(self.query, kind)?;
+        self.parse_options(kind, false)
+    }
+
+    fn parse_options(&mut self, kind: &str, is_apply: bool) -> Result<FieldValidation, ApiError> {
+        let options = WriteOptions::parse(self.query, kind, is_apply)?;
+        self.ctx.field_manager = field_manager(self.query, self.headers);
         self.ctx.dry_run = options.dry_run;
         Ok(options.field_validation)
     }
@@ -347,6 +361,9 @@ impl Call<'_> {
         let info = self.resource.info();
         match response {
             WriteResponse::Stored(entry) => self.object(status, &entry, representation),
+            WriteResponse::Created(entry) => {
+                self.object(StatusCode::CREATED, &entry, representation)
+            },
             WriteResponse::Deleted(entry) => {
                 let plain = Representation {
                     view: View::Whole,

@@ -1,9 +1,12 @@
 //! Options of create, update and patch.
 
+use http::HeaderMap;
+use http::header::USER_AGENT;
 use serde::Serialize;
 
 use super::{META_GROUP, Query};
 use crate::error::{ApiError, FieldError};
+use crate::schema::object_meta::{MAX_MANAGER_BYTES, validate_manager};
 
 /// How a write handles unknown and duplicate fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,22 +31,16 @@ impl WriteOptions {
     ///
     /// # Errors
     /// 422 for invalid parameters.
-    pub(crate) fn parse(query: &Query, kind: &str) -> Result<Self, ApiError> {
-        let mut errors = Vec::new();
+    pub(crate) fn parse(query: &Query, kind: &str, is_apply: bool) -> Result<Self, ApiError> {
         let manager = query.get("fieldManager").unwrap_or_default();
-        if manager.len() > 128 {
-            errors.push(FieldError::too_long("fieldManager", 128));
-        }
-        for (position, character) in manager.char_indices() {
-            if character.is_control() || (character.is_whitespace() && character != ' ') {
-                let code = u32::from(character);
-                let why = format!("invalid character U+{code:04X} (at position {position})");
-                errors.push(FieldError::invalid("fieldManager", &manager, &why));
-            }
+        let mut errors = validate_manager("fieldManager", manager);
+        if is_apply && manager.is_empty() {
+            let why = "is required for apply patch";
+            errors.push(FieldError::required("fieldManager", why));
         }
         let values: Vec<_> = query.all("dryRun").collect();
         let dry_run = parse_dry_run(&values, &mut errors);
-        if kind == "PatchOptions" && query.non_empty("force").is_some() {
+        if kind == "PatchOptions" && !is_apply && query.non_empty("force").is_some() {
             errors.push(FieldError::forbidden(
                 "force",
                 "may not be specified for non-apply patch",
@@ -84,4 +81,25 @@ pub(super) fn parse_dry_run<S: AsRef<str> + Serialize>(
         errors.push(FieldError::not_supported("dryRun", &values, &supported));
     }
     !values.is_empty()
+}
+
+/// The manager of a write: `fieldManager`, or else the name of the program in `User-Agent`.
+pub(crate) fn field_manager(query: &Query, headers: &HeaderMap) -> String {
+    let agent = headers
+        .get(USER_AGENT)
+        .and_then(|value| value.to_str().ok());
+    let program = agent.and_then(|agent| agent.split('/').next());
+    let Some(manager) = query.non_empty("fieldManager") else {
+        let printable = program
+            .unwrap_or_default()
+            .chars()
+            .filter(|c| !c.is_control());
+        let name: String = printable.take(MAX_MANAGER_BYTES.into()).collect();
+        return if name.is_empty() {
+            "unknown".to_owned()
+        } else {
+            name
+        };
+    };
+    manager.to_owned()
 }

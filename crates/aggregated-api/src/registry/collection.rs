@@ -9,6 +9,7 @@ use runtime_kit::clock::Clock;
 use super::cache::StoreCache;
 use super::entry::{Entry, encode};
 use super::kind_cache::{KindCache, ObjectCounts};
+use super::managed_fields::is_tracked;
 use super::strategy::{Object, TxnExtras};
 use super::version::Versions;
 use crate::error::{ApiError, GroupResource};
@@ -144,13 +145,24 @@ impl<T: Object> Collection<T> {
         self.put(object, key, 0, extras).await
     }
 
-    /// Replaces an object, if its resourceVersion is still the latest.
+    /// Replaces an object, if its resourceVersion is still the latest. If it has `managedFields`, the changed fields go to
+    /// the manager `apiserver`.
     ///
     /// # Errors
     /// The store fails, or the object has no resourceVersion.
-    pub async fn replace(&self, object: T, extras: TxnExtras) -> Result<Written<T>, ApiError> {
+    pub async fn replace(&self, mut object: T, extras: TxnExtras) -> Result<Written<T>, ApiError> {
         let read_at = revision_of(&object)?;
         let key = self.key_of(&object);
+        if is_tracked(&object) {
+            let read = || self.kind.get(&key).filter(|old| old.revision == read_at);
+            if read().is_none() {
+                self.cache.wait_until_fresh().await?;
+            }
+            let Some(old) = read() else {
+                return Ok(Written::Conflict);
+            };
+            self.track_own_change(&self.versions.decode(&old)?, &mut object)?;
+        }
         self.put(object, key, read_at, extras).await
     }
 

@@ -32,6 +32,8 @@ pub struct RequestCtx {
     pub(crate) validation: Option<Box<Validation>>,
     pub(crate) authorizer: Arc<dyn Authorizer>,
     pub(crate) warnings: Warnings,
+    /// Owns the fields that the request writes.
+    pub(crate) field_manager: String,
 }
 
 impl RequestCtx {
@@ -47,6 +49,7 @@ impl RequestCtx {
             clock,
             authorizer,
             warnings: Warnings::default(),
+            field_manager: String::new(),
         }
     }
 

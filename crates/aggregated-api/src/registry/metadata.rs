@@ -62,7 +62,6 @@ pub(super) fn keep_system_fields(new: &mut ObjectMeta, old: &ObjectMeta) {
     new.deletion_grace_period_seconds = old.deletion_grace_period_seconds;
     new.generation = old.generation;
     new.self_link = None;
-    new.managed_fields.clone_from(&old.managed_fields);
 }
 
 /// Removes owner references that repeat the uid of an earlier one. Returns those uids.

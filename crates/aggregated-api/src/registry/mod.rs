@@ -7,6 +7,7 @@ mod computed;
 pub(crate) mod context;
 pub(crate) mod entry;
 pub(crate) mod kind_cache;
+mod managed_fields;
 mod metadata;
 pub(crate) mod read;
 pub(crate) mod resource;

@@ -15,8 +15,8 @@ use super::strategy::{
 };
 use super::version::Version;
 use super::write::{
-    AnySubresource, Create, Delete, Part, Subresource, Update, Write, WriteRequest, WriteResponse,
-    run,
+    AnySubresource, Change, Create, Delete, Part, Subresource, Update, Write, WriteRequest,
+    WriteResponse, run, run_apply,
 };
 use crate::admission::NamespaceLifecycle;
 use crate::error::ApiError;
@@ -26,7 +26,7 @@ use crate::schema::resource_info::{InvalidResource, ResourceInfo};
 use crate::schema::scale;
 
 /// Name of the status subresource.
-const STATUS: &str = "status";
+pub(super) const STATUS: &str = "status";
 /// Name of the scale subresource, which is served if the kind declares it and can be updated.
 pub(crate) const SCALE: &str = "scale";
 
@@ -77,7 +77,7 @@ impl<T: Object> Resource<T> {
         self
     }
 
-    /// Adds `update` and `patch`.
+    /// Adds `update` and `patch`, with server-side apply.
     #[must_use]
     pub fn update(mut self, strategy: Arc<dyn UpdateStrategy<T>>) -> Self {
         self.update = Some(strategy);
@@ -307,15 +307,13 @@ impl<T: Object> AnyResource for ServedVersion<T> {
                     Part::Status => resource.status.as_deref(),
                 };
                 let strategy = strategy.ok_or_else(not_allowed)?;
-                run(
-                    &write,
-                    Update {
-                        strategy,
-                        part,
-                        change,
-                    },
-                )
-                .await?
+                if let Change::Apply(manifest) = change {
+                    let create = resource.create.as_deref();
+                    let create = create.map(|s| move |body| Create::new(s, namespaces, body));
+                    Box::pin(run_apply(&write, strategy, create, part, manifest)).await?
+                } else {
+                    run(&write, Update::new(strategy, part, change)).await?
+                }
             },
             WriteRequest::Delete(options) => {
                 let strategy = resource.delete.as_deref().ok_or_else(not_allowed)?;
@@ -329,6 +327,7 @@ impl<T: Object> AnyResource for ServedVersion<T> {
         };
         Ok(match response {
             WriteResponse::Stored(entry) => WriteResponse::Stored(self.convert(&entry)?),
+            WriteResponse::Created(entry) => WriteResponse::Created(self.convert(&entry)?),
             WriteResponse::Deleted(entry) => WriteResponse::Deleted(self.convert(&entry)?),
             WriteResponse::Subresource(body) => WriteResponse::Subresource(body),
         })

@@ -153,6 +153,13 @@ pub trait CreateStrategy<T: Object>: Send + Sync + 'static {
 /// The methods are called in this order: `prepare`, `validate`, `plan`. After a conflict, all are called again.
 #[async_trait]
 pub trait UpdateStrategy<T: Object>: Send + Sync + 'static {
+    /// Rewrites the values in the manifest of a server-side apply as `prepare` would store them, such as a host name in
+    /// lower case. Otherwise another spelling of the stored value conflicts with the manager of that field. The manifest is
+    /// in the version of the request, may lack any field, and is not validated yet. Pure.
+    fn normalize_manifest(&self, manifest: &mut serde_json::Value) {
+        let _ = manifest;
+    }
+
     /// Restores fields that clients may not change. Pure.
     fn prepare(&self, ctx: &RequestCtx, new: &mut T, old: &T) -> Result<(), ApiError> {
         let _ = (ctx, new, old);

@@ -132,6 +132,10 @@ impl<T: Object> Versions<T> {
         Ok(())
     }
 
+    pub(super) fn hub(&self) -> &Version<T> {
+        &self.hub
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Version<T>>> {
         std::iter::once(&self.hub).chain(&self.others)
     }

@@ -7,10 +7,11 @@ use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
 
-use super::openapi::collapse;
+use super::openapi::{add_merge_rules, collapse};
 use super::scale::ScalePaths;
 use super::structural::{Schema, SchemaError};
 use super::table::{Column, ColumnError};
+use crate::apply::Shape;
 use crate::error::GroupResource;
 
 /// Keys of served objects in the store: `/registry/<group>/<resource>/[<namespace>/]<name>`.
@@ -71,6 +72,8 @@ pub(crate) struct ResourceInfo {
     pub(crate) scale_paths: Option<ScalePaths>,
     /// Schema of the whole object.
     pub(crate) schema: Schema,
+    /// How server-side apply merges objects.
+    pub(crate) shape: Shape,
     pub(crate) columns: Vec<Column>,
     /// Fields for selectors, such as `status.healthy`.
     pub(crate) selectable_fields: Vec<String>,
@@ -105,7 +108,8 @@ impl ResourceInfo {
             .ok_or_else(|| incomplete("schema"))?;
         let openapi =
             serde_json::to_value(declared).map_err(|_| incomplete("schema that is JSON"))?;
-        let schema = whole_schema(&openapi).map_err(|error| InvalidResource::Schema {
+        let whole = whole_schema(&openapi);
+        let schema = Schema::parse(&whole).map_err(|error| InvalidResource::Schema {
             kind: kind.clone(),
             error,
         })?;
@@ -132,6 +136,7 @@ impl ResourceInfo {
             categories: names.categories.unwrap_or_default(),
             namespaced: crd.spec.scope == "Namespaced",
             schema,
+            shape: Shape::of(&whole),
             columns,
             selectable_fields: selectable.collect(),
             openapi,
@@ -156,7 +161,7 @@ impl ResourceInfo {
 }
 
 /// The schema of the whole object: the declared one with `apiVersion`, `kind` and `metadata`.
-fn whole_schema(declared: &Value) -> Result<Schema, SchemaError> {
+fn whole_schema(declared: &Value) -> Value {
     let mut whole = declared.clone();
     let metadata = SchemaSettings::openapi3()
         .with(|settings| settings.inline_subschemas = true)
@@ -167,8 +172,12 @@ fn whole_schema(declared: &Value) -> Result<Schema, SchemaError> {
         properties["apiVersion"] = json!({"type": "string"});
         properties["kind"] = json!({"type": "string"});
         properties["metadata"] = strip_constraints(metadata.to_value());
+        let metadata = &mut properties["metadata"];
+        add_merge_rules("ObjectMeta", metadata);
+        let owner = &mut metadata["properties"]["ownerReferences"]["items"];
+        add_merge_rules("OwnerReference", owner);
     }
-    Schema::parse(&whole)
+    whole
 }
 
 /// The schema of a subresource's body, for the OpenAPI documents and for validation. In `metadata` and `status`, which

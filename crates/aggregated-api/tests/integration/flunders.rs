@@ -295,15 +295,7 @@ async fn an_unsupported_media_type_error_lists_the_supported_ones() {
             "application/strategic-merge-patch+json",
             "*/*",
             415,
-            "accepted media types include: application/json-patch+json, application/merge-patch+json",
-        ),
-        (
-            "PATCH",
-            item("a"),
-            "application/apply-patch+yaml",
-            "*/*",
-            415,
-            "accepted media types",
+            "accepted media types include: application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
         ),
         (
             "POST",

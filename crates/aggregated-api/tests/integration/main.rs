@@ -14,6 +14,7 @@ mod common;
 mod etcd;
 
 mod admission;
+mod apply;
 mod computed_resources;
 mod delegated_auth;
 mod documents;

@@ -7,8 +7,8 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 
-use crate::auth::{Attributes, Authorizer, Decision, User, is_always_allowed};
-use crate::error::{ApiError, GroupResource};
+use crate::auth::{Authorizer, User, is_always_allowed, require};
+use crate::error::ApiError;
 use crate::http::request::RequestInfo;
 
 /// Rejects a request with 403 if the user is not authorized.
@@ -20,66 +20,9 @@ pub(in crate::http) async fn authorize(
     next: Next,
 ) -> Result<Response, ApiError> {
     if !is_always_allowed(&info.path) {
-        let attributes = info.attributes();
-        match authorizer.authorize(&user, &attributes).await {
-            Ok(Decision::Allow) => {},
-            Ok(Decision::Deny(reason)) => return Err(forbidden(&user, &attributes, &reason)),
-            Err(error) => {
-                return Err(ApiError::internal("the authorizer is not available", error));
-            },
-        }
+        require(&*authorizer, &user, &info.attributes()).await?;
     }
     Ok(next.run(request).await)
-}
-
-/// Messages are those of `k8s.io/apiserver/pkg/endpoints/handlers/responsewriters`.
-fn forbidden(user: &User, attributes: &Attributes, reason: &str) -> ApiError {
-    let suffix = if reason.is_empty() {
-        String::new()
-    } else {
-        format!(": {reason}")
-    };
-    match attributes {
-        Attributes::NonResource { verb, path } => ApiError::forbidden(
-            &GroupResource {
-                group: String::new(),
-                resource: String::new(),
-            },
-            "",
-            &format!("User {:?} cannot {verb} path {path:?}{suffix}", user.name),
-        ),
-        Attributes::Resource {
-            verb,
-            group,
-            resource,
-            subresource,
-            namespace,
-            name,
-            ..
-        } => {
-            let full = if subresource.is_empty() {
-                resource.clone()
-            } else {
-                format!("{resource}/{subresource}")
-            };
-            let place = if namespace.is_empty() {
-                "at the cluster scope".to_owned()
-            } else {
-                format!("in the namespace {namespace:?}")
-            };
-            ApiError::forbidden(
-                &GroupResource {
-                    group: group.clone(),
-                    resource: resource.clone(),
-                },
-                name,
-                &format!(
-                    "User {:?} cannot {verb} resource {full:?} in API group {group:?} {place}{suffix}",
-                    user.name
-                ),
-            )
-        },
-    }
 }
 
 #[cfg(test)]

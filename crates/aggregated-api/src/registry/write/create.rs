@@ -1,4 +1,4 @@
-//! `POST` on a collection.
+//! `POST` on a collection, and an apply to an object that does not exist.
 
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -10,6 +10,7 @@ use super::super::strategy::{CreatePlan, CreateStrategy, Object};
 use super::admission::Subject;
 use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse, encoded, stored_entry};
 use crate::admission::{NamespaceError, NamespaceLifecycle};
+use crate::apply::Managers;
 use crate::codec::decode::Decoded;
 use crate::error::{ApiError, FieldError, GroupResource};
 use crate::options::number::parse_uint;
@@ -27,6 +28,8 @@ pub(crate) struct Create<'a, T> {
     /// Names generated so far; 0 if the client chose the name.
     generated_names: usize,
     prepared: Option<T>,
+    /// The manager of an apply.
+    applied_by: Option<Managers>,
 }
 
 impl<'a, T: Object> Create<'a, T> {
@@ -42,7 +45,15 @@ impl<'a, T: Object> Create<'a, T> {
             given_version: None,
             generated_names: 0,
             prepared: None,
+            applied_by: None,
         }
+    }
+
+    /// Makes it the create of an apply. It fails with `AlreadyExists` whenever the name is taken, whatever the strategy
+    /// does for a repeated create, because the apply must then update that object.
+    pub(super) fn applied_by(mut self, managers: Managers) -> Self {
+        self.applied_by = Some(managers);
+        self
     }
 }
 
@@ -70,6 +81,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         let meta = new.meta_mut();
         self.given_version = meta.resource_version.take();
         metadata::clear_system_fields(meta);
+        meta.managed_fields = self.applied_by.as_ref().and_then(Managers::encode);
         write.body_checks().set_namespace(meta)?;
         write.body_checks().remove_duplicate_owners(meta);
         if meta.name.as_deref().unwrap_or_default().is_empty() && generate_name(meta) {
@@ -131,6 +143,8 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         let existing = get_existing(collection, &key).await?;
         if existing.is_none() {
             write.check_space(&name)?;
+        } else if self.applied_by.is_some() {
+            return Err(ApiError::already_exists(collection.resource(), &name));
         } else if self.generated_names == MAX_GENERATED_NAMES {
             let resource = collection.resource();
             return Err(ApiError::generate_name_exhausted(resource, &name));
@@ -153,6 +167,11 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             plan = self.strategy.plan(ctx, new.clone(), None).await;
         }
         let transaction = match plan.map_err(name_taken)? {
+            CreatePlan::Existing { object, .. }
+                if self.applied_by.is_some() && collection.key_of(&object) == key =>
+            {
+                return Err(ApiError::already_exists(collection.resource(), &name));
+            },
             CreatePlan::Existing { object, response } => {
                 let entry = collection.kind.get(&collection.key_of(&object));
                 let mut entry = entry.ok_or_else(|| {
@@ -171,10 +190,15 @@ impl<T: Object> Operation<T> for Create<'_, T> {
                 return Err(name_taken(error));
             },
             CreatePlan::Write {
-                object,
+                mut object,
                 extras,
-                response,
+                mut response,
             } => {
+                collection.track_own_change(&new, &mut object)?;
+                if let Some(response) = &mut response {
+                    let managed_fields = &mut response.meta_mut().managed_fields;
+                    managed_fields.clone_from(&object.meta().managed_fields);
+                }
                 let transaction = Transaction::put(key, 0, object, extras)?;
                 match response {
                     Some(mut response) => transaction.show(encoded(&mut *response)?),

@@ -11,8 +11,10 @@ use self::admission::Subject;
 use super::collection::Collection;
 use super::context::RequestCtx;
 use super::entry::{Entry, encode};
+use super::resource::{SCALE, STATUS};
 use super::strategy::{Object, TxnExtras};
 use super::version::Version;
+use crate::apply::Writer;
 use crate::codec::decode::Decoded;
 use crate::codec::patch::Patch;
 use crate::error::{ApiError, FieldError};
@@ -20,12 +22,15 @@ use crate::options::{DeleteOptions, FieldValidation};
 use crate::store::{Outcome, Revision};
 
 mod admission;
+mod apply;
 mod body;
 mod create;
 mod delete;
 mod subresource;
 mod update;
 
+pub(crate) use apply::Manifest;
+pub(super) use apply::run_apply;
 pub(super) use body::BodyChecks;
 pub(super) use create::Create;
 pub(super) use delete::Delete;
@@ -53,6 +58,8 @@ pub(crate) enum Change {
     Replace(Decoded),
     /// `PATCH`.
     Patch(Patch),
+    /// Server-side apply.
+    Apply(Manifest),
 }
 
 /// The part of an object that an update can change. Changes of other parts are ignored.
@@ -66,10 +73,23 @@ pub(crate) enum Part {
     Scale,
 }
 
+impl Part {
+    /// Its subresource; empty for the object itself.
+    fn subresource(self) -> &'static str {
+        match self {
+            Self::Main => "",
+            Self::Status => STATUS,
+            Self::Scale => SCALE,
+        }
+    }
+}
+
 /// What the client gets for a successful write.
 pub(crate) enum WriteResponse {
     /// The object as it is stored now. For a dry run, as it would be stored.
     Stored(Arc<Entry>),
+    /// The object that an apply has created.
+    Created(Arc<Entry>),
     /// The last state of an object that is deleted.
     Deleted(Arc<Entry>),
     /// The body of a subresource.
@@ -241,12 +261,24 @@ pub(super) async fn run<T: Object, O: Operation<T>>(
     }
     let created = operation.take_prepared();
     let name = created.as_ref().and_then(|new| new.meta().name.as_deref());
-    let why = "too many concurrent changes; try again";
-    let error = ApiError::conflict(write.collection.resource(), name.unwrap_or(write.name), why);
-    Err(error.retry_after(1))
+    Err(write.too_many_conflicts(name.unwrap_or(write.name)))
 }
 
 impl<T: Object> Write<'_, T> {
+    fn too_many_conflicts(&self, name: &str) -> ApiError {
+        let why = "too many concurrent changes; try again";
+        ApiError::conflict(self.collection.resource(), name, why).retry_after(1)
+    }
+
+    /// The field manager of the request.
+    fn writer<'a>(&'a self, subresource: &'a str) -> Writer<'a> {
+        let (versions, ctx) = (&self.collection.versions, self.ctx);
+        Writer {
+            subresource,
+            ..versions.writer(self.version, &ctx.field_manager, ctx.now)
+        }
+    }
+
     fn check_deadline(&self) -> Result<(), ApiError> {
         if self.ctx.clock.elapsed() >= self.ctx.deadline {
             Err(ApiError::timeout())

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::super::entry::Entry;
+use super::super::managed_fields::{is_tracked, managers_of};
 use super::super::strategy::{Object, SubresourceStrategy, SubresourceWrite};
 use super::admission::{Subject, subresource_body};
 use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse, run};
@@ -150,7 +151,12 @@ impl<T: Object, S: SubresourceStrategy<T>> Operation<T> for CreateSubresource<'_
             body,
         } = self.strategy.plan(write.ctx, parent, self.body).await?;
         let response = encode_response(write, S::KIND, body)?;
-        if let Some(parent) = parent {
+        if let Some(mut parent) = parent {
+            if is_tracked(&parent) {
+                let versions = &write.collection.versions;
+                let (writer, managers) = (write.writer(S::NAME), managers_of(&parent));
+                versions.track(&writer, managers, &versions.decode(&old)?, &mut parent)?;
+            }
             let key = Arc::clone(&old.key);
             let transaction = Transaction::put(key, old.revision, parent, extras)?;
             return Ok(Plan::Commit(transaction.respond_with(response)));

@@ -6,12 +6,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use super::super::entry::Entry;
+use super::super::managed_fields::managers_of;
 use super::super::metadata;
 use super::super::strategy::{Object, UpdateStrategy};
 use super::admission::Subject;
 use super::{
     Change, Draft, Operation, Part, Plan, Transaction, Write, WriteResponse, encoded, stored_entry,
 };
+use crate::apply::{Managers, have_same_owners};
 use crate::codec::decode::Decoded;
 use crate::codec::patch::Patch;
 use crate::error::{ApiError, FieldError};
@@ -19,9 +21,11 @@ use crate::schema::object_meta;
 use crate::store::Revision;
 
 pub(crate) struct Update<'a, T> {
-    pub(crate) strategy: &'a dyn UpdateStrategy<T>,
-    pub(crate) part: Part,
-    pub(crate) change: Change,
+    strategy: &'a dyn UpdateStrategy<T>,
+    part: Part,
+    change: Change,
+    /// The managers after an apply, from `mutate` until `prepare`.
+    applied: Option<Managers>,
 }
 
 /// The stored object.
@@ -46,14 +50,31 @@ impl<T: Object> Operation<T> for Update<'_, T> {
     }
 
     fn mutate(&mut self, write: &Write<'_, T>, old: &Old<T>) -> Result<Draft<T>, ApiError> {
-        let revision = old.entry.revision;
-        if self.part != Part::Scale {
-            return apply(&self.change, || old.json.clone(), revision).map(Draft::Body);
-        }
-        let scale_paths = write.version.info.scale_paths.as_ref();
-        let scale_paths = scale_paths.ok_or_else(ApiError::unknown_resource)?;
-        let scale = scale_paths.scale_of(&old.json)?;
-        let mut scale = apply(&self.change, || scale, revision)?.value;
+        let scale_paths = match self.part {
+            Part::Scale => write.version.info.scale_paths.as_ref(),
+            Part::Main | Part::Status => None,
+        };
+        let body = match &self.change {
+            Change::Replace(body) => body.clone(),
+            Change::Patch(patch) => {
+                let document = match scale_paths {
+                    Some(scale_paths) => scale_paths.scale_of(&old.json)?,
+                    None => old.json.clone(),
+                };
+                patched(document, patch, old.entry.revision)?
+            },
+            Change::Apply(manifest) => {
+                let managers = managers_of(&old.object);
+                let (body, managers) =
+                    manifest.apply(write, self.strategy, self.part, &old.json, managers)?;
+                self.applied = Some(managers);
+                return Ok(Draft::Body(body));
+            },
+        };
+        let Some(scale_paths) = scale_paths else {
+            return Ok(Draft::Body(body));
+        };
+        let mut scale = body.value;
         let mut value = with_identity(old.json.clone(), &mut scale);
         scale_paths.set_replicas(&mut value, &scale)?;
         Ok(Draft::Body(Decoded {
@@ -87,7 +108,15 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         self.check_resource_version(write, new.meta(), old.entry.revision)?;
         metadata::keep_system_fields(new.meta_mut(), old_meta);
         write.body_checks().remove_duplicate_owners(new.meta_mut());
-        self.strategy.prepare(write.ctx, new, &old.object)
+        self.strategy.prepare(write.ctx, new, &old.object)?;
+        if let Some(managers) = self.applied.take() {
+            new.meta_mut().managed_fields = managers.encode();
+            return Ok(());
+        }
+        let given = new.meta().managed_fields.as_deref();
+        let managers = Managers::requested(given, old_meta.managed_fields.as_deref());
+        let writer = write.writer(self.part.subresource());
+        (write.collection.versions).track(&writer, managers, &old.object, new)
     }
 
     fn validate(&self, write: &Write<'_, T>, new: &T, old: &Old<T>) -> Vec<FieldError> {
@@ -129,7 +158,7 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         let mut value = encoded(&mut new)?;
         // An object that is stored in another version is always written, to convert it.
         let stored_version = write.collection.versions.stored_version(&stored)?;
-        if stored_version.is_hub() && value == before {
+        if stored_version.is_hub() && (value == before || has_only_new_times(&new, &old)?) {
             return Ok(Plan::Respond(WriteResponse::Stored(stored)));
         }
         if has_new_spec(&value, &before) {
@@ -155,7 +184,16 @@ impl<T: Object> Operation<T> for Update<'_, T> {
     }
 }
 
-impl<T: Object> Update<'_, T> {
+impl<'a, T: Object> Update<'a, T> {
+    pub(crate) fn new(strategy: &'a dyn UpdateStrategy<T>, part: Part, change: Change) -> Self {
+        Self {
+            strategy,
+            part,
+            change,
+            applied: None,
+        }
+    }
+
     /// Checks the resourceVersion of the client, which a `PUT` must have.
     fn check_resource_version(
         &self,
@@ -178,6 +216,19 @@ impl<T: Object> Update<'_, T> {
     }
 }
 
+/// Checks that the object has the name in the URL.
+pub(super) fn check_name(given: Option<&str>, name: &str) -> Result<(), ApiError> {
+    match given {
+        None | Some("") => Err(ApiError::bad_request(format!(
+            "the name of the object ({name} based on URL) was undeterminable: name must be provided"
+        ))),
+        Some(given) if given == name => Ok(()),
+        Some(given) => Err(ApiError::bad_request(format!(
+            "the name of the object ({given}) does not match the name on the URL ({name})"
+        ))),
+    }
+}
+
 /// Checks that the object is the one that the URL names.
 fn check_identity<T: Object>(
     write: &Write<'_, T>,
@@ -185,19 +236,7 @@ fn check_identity<T: Object>(
     old: &ObjectMeta,
 ) -> Result<(), ApiError> {
     let name = write.name;
-    match new.name.as_deref() {
-        None | Some("") => {
-            return Err(ApiError::bad_request(format!(
-                "the name of the object ({name} based on URL) was undeterminable: name must be provided"
-            )));
-        },
-        Some(given) if given == name => {},
-        Some(given) => {
-            return Err(ApiError::bad_request(format!(
-                "the name of the object ({given}) does not match the name on the URL ({name})"
-            )));
-        },
-    }
+    check_name(new.name.as_deref(), name)?;
     write.body_checks().set_namespace(new)?;
     let given = new.uid.as_deref().unwrap_or_default();
     let stored = old.uid.as_deref().unwrap_or_default();
@@ -210,17 +249,8 @@ fn check_identity<T: Object>(
     Ok(())
 }
 
-/// Applies a change to `old`. The result has a resourceVersion only if the client has sent one as a precondition.
-fn apply(
-    change: &Change,
-    old: impl FnOnce() -> Value,
-    revision: Revision,
-) -> Result<Decoded, ApiError> {
-    let patch = match change {
-        Change::Replace(body) => return Ok(body.clone()),
-        Change::Patch(patch) => patch,
-    };
-    let mut value = old();
+/// Patches `value`. The result has a resourceVersion only if the client has sent one as a precondition.
+fn patched(mut value: Value, patch: &Patch, revision: Revision) -> Result<Decoded, ApiError> {
     patch.apply(&mut value)?;
     let (given, duplicates) = match patch {
         Patch::Merge(patch) => (
@@ -252,13 +282,27 @@ fn with_identity(mut stored: Value, given: &mut Value) -> Value {
 }
 
 /// Sets a field of an object, or removes it.
-fn set_field(object: &mut Value, name: &str, value: Option<Value>) {
+pub(super) fn set_field(object: &mut Value, name: &str, value: Option<Value>) {
     if let Some(object) = object.as_object_mut() {
         match value {
             Some(value) => object.insert(name.to_owned(), value),
             None => object.remove(name),
         };
     }
+}
+
+/// Whether an object differs only in the times of its `managedFields`, as after an apply of a value that is not stored.
+fn has_only_new_times<T: Object>(new: &T, old: &T) -> Result<bool, ApiError> {
+    let [new_fields, old_fields] = [new, old].map(|object| object.meta().managed_fields.as_deref());
+    if new_fields == old_fields || !have_same_owners(new_fields, old_fields) {
+        return Ok(false);
+    }
+    let [new, old] = [new, old].map(|object| {
+        let mut object = object.clone();
+        object.meta_mut().managed_fields = None;
+        encoded(&mut object)
+    });
+    Ok(new? == old?)
 }
 
 /// Whether two encoded objects differ in anything except metadata and status.

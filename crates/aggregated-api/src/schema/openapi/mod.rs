@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::discovery::{GroupVersionDiscovery, ServedKind};
 
+pub(super) use shared::add_merge_rules;
 pub(crate) use walk::collapse;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";

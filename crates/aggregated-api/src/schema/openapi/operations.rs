@@ -93,7 +93,7 @@ const PATCH: Operation = Operation {
     action: "patch",
     id: ("patch", ""),
     description: "partially update the specified {kind}",
-    query: WRITE,
+    query: &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION, FORCE],
     request: Body::Patch,
     response: ("200", Body::Object),
 };
@@ -136,19 +136,22 @@ const DRY_RUN: Parameter = (
     "string",
     "`All`: process the request, persist nothing.",
 );
-const WRITE: &[Parameter] = &[
-    DRY_RUN,
-    (
-        "fieldManager",
-        "string",
-        "Name of the actor that makes these changes.",
-    ),
-    (
-        "fieldValidation",
-        "string",
-        "What happens to unknown and duplicate fields: Ignore, Warn (default) or Strict.",
-    ),
-];
+const FIELD_MANAGER: Parameter = (
+    "fieldManager",
+    "string",
+    "Name of the actor that makes these changes. Required for server-side apply.",
+);
+const FIELD_VALIDATION: Parameter = (
+    "fieldValidation",
+    "string",
+    "What happens to unknown and duplicate fields: Ignore, Warn (default) or Strict.",
+);
+const FORCE: Parameter = (
+    "force",
+    "boolean",
+    "Only for server-side apply: take conflicting fields from their managers.",
+);
+const WRITE: &[Parameter] = &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
 const LIST: &[Parameter] = &[
     (
         "allowWatchBookmarks",

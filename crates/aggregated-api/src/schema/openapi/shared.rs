@@ -47,17 +47,13 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
     };
     complete("Status", &|status| require_nothing(status, &["metadata"]));
     complete("WatchEvent", &complete_event);
-    complete("OwnerReference", &|definition| {
-        definition["x-kubernetes-map-type"] = json!("atomic");
-    });
-    for (name, property, list) in lists() {
-        complete(name, &|definition| {
-            if let (Some(Value::Object(property)), Value::Object(list)) =
-                (definition["properties"].get_mut(property), list.clone())
-            {
-                property.extend(list);
-            }
-        });
+    for name in [
+        "DeleteOptions",
+        "StatusDetails",
+        "ObjectMeta",
+        "OwnerReference",
+    ] {
+        complete(name, &|definition| add_merge_rules(name, definition));
     }
     for (kind, of) in [
         ("DeleteOptions", versions),
@@ -78,6 +74,20 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
         .values_mut()
         .for_each(|definition| visit(definition, &add_defaults));
     definitions
+}
+
+/// Adds how apply merges the fields of the type `name` to its schema.
+pub(crate) fn add_merge_rules(name: &str, definition: &mut Value) {
+    if name == "OwnerReference" {
+        definition["x-kubernetes-map-type"] = json!("atomic");
+    }
+    for (_, property, list) in lists().into_iter().filter(|(of, ..)| *of == name) {
+        if let (Some(Value::Object(property)), Value::Object(list)) =
+            (definition["properties"].get_mut(property), list)
+        {
+            property.extend(list);
+        }
+    }
 }
 
 /// How apply merges lists: definition, property, extensions.

@@ -1,0 +1,97 @@
+//! The fields of a value, and those in which two values differ.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+
+use super::field_set::FieldSet;
+use super::shape::Shape;
+
+/// The fields that a manager owns by applying `value`. A declared field with parts is not among them, only its parts.
+pub(super) fn fields_of(shape: &Shape, value: &Value) -> FieldSet {
+    let mut set = FieldSet::leaf(shape.is_atomic(value));
+    for (step, values) in shape.parts(value) {
+        let part = if let [value] = values[..] {
+            let mut part = fields_of(shape.part(&step), value);
+            let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
+            part.has_self |= is_empty || !shape.declares(&step);
+            part
+        } else {
+            FieldSet::leaf(true)
+        };
+        set.add_part(step, part);
+    }
+    set
+}
+
+/// How a write changes a value.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Fields that are new, or have a new value.
+    pub(super) written: FieldSet,
+    pub(super) removed: FieldSet,
+}
+
+impl Changes {
+    pub(super) fn between(shape: &Shape, old: &Value, new: &Value) -> Self {
+        compare(shape, Some(old), Some(new))
+    }
+
+    pub(super) fn all(mut self) -> FieldSet {
+        self.written.add(self.removed);
+        self.written
+    }
+}
+
+fn compare(shape: &Shape, old: Option<&Value>, new: Option<&Value>) -> Changes {
+    if old == new {
+        return Changes::default();
+    }
+    let [old_parts, new_parts] =
+        [old, new].map(|value| value.map(|value| shape.parts(value)).unwrap_or_default());
+    let mut changes = Changes::default();
+    match (old, new) {
+        (None, _) => changes.written.has_self = true,
+        (_, None) => changes.removed.has_self = true,
+        (Some(old), Some(new)) => {
+            let has_no_parts = old_parts.is_empty() && new_parts.is_empty();
+            let is_leaf = has_no_parts || shape.is_atomic(old) || shape.is_atomic(new);
+            changes.written.has_self = is_leaf && !are_equal(old, new);
+        },
+    }
+    let steps: BTreeSet<_> = old_parts.keys().chain(new_parts.keys()).collect();
+    for step in steps {
+        let [old, new] = [&old_parts, &new_parts].map(|of| of.get(step).map_or(&[][..], |v| v));
+        let mut part = compare(shape.part(step), only(old), only(new));
+        // Duplicates count as one atomic value.
+        part.written.has_self |= new.len() > 1 && old != new;
+        part.removed.has_self |= old.len() > 1 && new.len() <= 1;
+        changes.written.add_part(step.clone(), part.written);
+        changes.removed.add_part(step.clone(), part.removed);
+    }
+    changes
+}
+
+fn only<'a>(values: &[&'a Value]) -> Option<&'a Value> {
+    match values {
+        [value] => Some(value),
+        _ => None,
+    }
+}
+
+/// As `==`, but `1` equals `1.0`.
+pub(super) fn are_equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Number(a), Value::Number(b)) if a.is_f64() != b.is_f64() => {
+            a.as_f64() == b.as_f64()
+        },
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| are_equal(a, b))
+        },
+        (Value::Object(a), Value::Object(b)) => {
+            let is_in_b = |(name, a)| b.get::<String>(name).is_some_and(|b| are_equal(a, b));
+            a.len() == b.len() && a.iter().all(is_in_b)
+        },
+        _ => a == b,
+    }
+}

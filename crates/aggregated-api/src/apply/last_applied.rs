@@ -1,0 +1,60 @@
+//! The upgrade from kubectl's client-side apply, which keeps the last manifest in an annotation.
+
+use serde_json::Value;
+
+use super::check::check;
+use super::compare::{Changes, fields_of};
+use super::field_set::FieldSet;
+use super::shape::Shape;
+use crate::schema::object_meta::MAX_ANNOTATIONS_BYTES;
+
+/// The manager of `kubectl apply --server-side`.
+pub(super) const SERVER_SIDE: &str = "kubectl";
+/// The manager of `kubectl apply`.
+pub(super) const CLIENT_SIDE: &str = "kubectl-client-side-apply";
+const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+fn annotation(object: &Value) -> Option<&str> {
+    let text = object["metadata"]["annotations"][ANNOTATION].as_str();
+    text.filter(|text| !text.is_empty())
+}
+
+/// The annotation itself.
+pub(super) fn annotation_field() -> FieldSet {
+    FieldSet::of_path(&["metadata", "annotations", ANNOTATION])
+}
+
+/// The fields that still have the values of the last client-side apply. `None` if there was none in this version.
+pub(super) fn unchanged_fields(
+    shape: &Shape,
+    live: &Value,
+    normalize: impl Fn(&mut Value),
+) -> Option<FieldSet> {
+    let mut manifest: Value = serde_json::from_str(annotation(live)?).ok()?;
+    if manifest["apiVersion"] != live["apiVersion"] || check(shape, &manifest).is_err() {
+        return None;
+    }
+    normalize(&mut manifest);
+    let changed = Changes::between(shape, &manifest, live).all();
+    Some(fields_of(shape, &manifest).without(&changed))
+}
+
+/// Writes `manifest` into the annotation, if the object has it. So the user can go back to client-side apply.
+pub(super) fn update_annotation(object: &mut Value, manifest: &Value) {
+    if annotation(object).is_none() {
+        return;
+    }
+    let mut manifest = manifest.clone();
+    if let Some(Value::Object(annotations)) = manifest.pointer_mut("/metadata/annotations") {
+        annotations.remove(ANNOTATION);
+    }
+    manifest.sort_all_objects();
+    if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
+        annotations.insert(ANNOTATION.to_owned(), format!("{manifest}\n").into());
+        let sizes = annotations.iter();
+        let sizes = sizes.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len));
+        if u64::try_from(sizes.sum::<usize>()).is_ok_and(|size| size > MAX_ANNOTATIONS_BYTES) {
+            annotations.remove(ANNOTATION);
+        }
+    }
+}

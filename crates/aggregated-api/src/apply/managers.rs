@@ -1,0 +1,190 @@
+//! Who owns which fields of an object, and the format of `metadata.managedFields`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry, Time};
+
+use super::field_set::FieldSet;
+
+const FIELDS_TYPE: &str = "FieldsV1";
+/// Most entries of updates. Older ones are merged into one of [`ANCIENT_CHANGES`].
+const MAX_UPDATERS: usize = 10;
+const ANCIENT_CHANGES: &str = "ancient-changes";
+
+/// Identifies an entry of `managedFields`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Manager {
+    pub(super) name: String,
+    pub(super) operation: Operation,
+    pub(super) subresource: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Operation {
+    Apply,
+    /// A manager has an entry for each API version in which it updates.
+    Update(String),
+}
+
+/// As in error messages.
+impl fmt::Display for Manager {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.name)?;
+        if !self.subresource.is_empty() {
+            write!(f, " with subresource {:?}", self.subresource)?;
+        }
+        match &self.operation {
+            Operation::Apply => Ok(()),
+            Operation::Update(api_version) => write!(f, " using {api_version}"),
+        }
+    }
+}
+
+/// The fields of one manager.
+#[derive(Clone, Debug)]
+pub(super) struct Owned {
+    pub(super) fields: FieldSet,
+    /// The version that has these fields.
+    pub(super) api_version: String,
+    /// When the manager last changed the object.
+    pub(super) time: Option<Timestamp>,
+}
+
+/// The managers of an object.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Managers(pub(super) BTreeMap<Manager, Owned>);
+
+impl Managers {
+    /// Reads `managedFields`. There are no managers if an entry is malformed.
+    pub(crate) fn decode(entries: Option<&[ManagedFieldsEntry]>) -> Self {
+        let managers: Option<_> = entries.into_iter().flatten().map(decode_entry).collect();
+        Self(managers.unwrap_or_default())
+    }
+
+    /// The managers before an update that sends `given` as `managedFields`. `[]` and `[{}]` remove all. Clients that do
+    /// not know the field send none, and keep the stored ones.
+    pub(crate) fn requested(
+        given: Option<&[ManagedFieldsEntry]>,
+        stored: Option<&[ManagedFieldsEntry]>,
+    ) -> Self {
+        match given {
+            Some([]) => Self::default(),
+            Some([entry]) if *entry == ManagedFieldsEntry::default() => Self::default(),
+            _ => Some(Self::decode(given))
+                .filter(|given| !given.is_empty())
+                .unwrap_or_else(|| Self::decode(stored)),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Writes `managedFields`: applies before updates, each from old to new. Leaves out managers without fields.
+    pub(crate) fn encode(&self) -> Option<Vec<ManagedFieldsEntry>> {
+        let mut managers: Vec<_> = self.0.iter().collect();
+        managers.retain(|(_, owned)| owned.fields.has_parts());
+        managers
+            .sort_by_key(|(manager, owned)| (manager.operation != Operation::Apply, owned.time));
+        let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        let entries = managers.iter().map(|(manager, owned)| ManagedFieldsEntry {
+            manager: text(&manager.name),
+            operation: text(match manager.operation {
+                Operation::Apply => "Apply",
+                Operation::Update(_) => "Update",
+            }),
+            subresource: text(&manager.subresource),
+            api_version: text(&owned.api_version),
+            time: owned.time.map(Time),
+            fields_type: text(FIELDS_TYPE),
+            fields_v1: Some(FieldsV1(owned.fields.to_json())),
+        });
+        (!managers.is_empty()).then(|| entries.collect())
+    }
+
+    /// Adds to the fields of a manager, and sets its time.
+    pub(super) fn add(&mut self, manager: Manager, mut owned: Owned) {
+        if let Some(before) = self.0.remove(&manager) {
+            owned.fields.add(before.fields);
+        }
+        self.0.insert(manager, owned);
+    }
+
+    /// Merges the oldest entries of updates, until there are at most [`MAX_UPDATERS`]. Only those of the same version can
+    /// be merged.
+    pub(super) fn limit_updaters(&mut self) {
+        let mut updaters: Vec<_> = (self.0.iter())
+            .filter(|(manager, _)| manager.operation != Operation::Apply)
+            .map(|(manager, owned)| (owned.time, manager.clone()))
+            .collect();
+        updaters.sort();
+        let mut excess = updaters.len().saturating_sub(MAX_UPDATERS);
+        let mut oldest_of_version = BTreeMap::new();
+        for (_, manager) in updaters {
+            if excess == 0 {
+                return;
+            }
+            let ancient = Manager {
+                name: ANCIENT_CHANGES.to_owned(),
+                operation: manager.operation.clone(),
+                subresource: String::new(),
+            };
+            let oldest = oldest_of_version.entry(manager.operation.clone());
+            let oldest = oldest.or_insert_with(|| manager.clone());
+            if manager == *oldest || manager == ancient {
+                continue;
+            }
+            let oldest = (!self.0.contains_key(&ancient)).then_some(&*oldest);
+            for merged in oldest.into_iter().chain([&manager]) {
+                if let Some(owned) = self.0.remove(merged) {
+                    self.add(ancient.clone(), owned);
+                }
+            }
+            excess -= 1;
+        }
+    }
+}
+
+fn decode_entry(entry: &ManagedFieldsEntry) -> Option<(Manager, Owned)> {
+    let api_version = entry.api_version.clone().filter(|v| !v.is_empty())?;
+    let operation = match entry.operation.as_deref()? {
+        "Apply" => Operation::Apply,
+        "Update" => Operation::Update(api_version.clone()),
+        _ => return None,
+    };
+    let time = entry.time.as_ref().map(|time| time.0);
+    // Clients cannot read a list in which one object has a time before the year 0.
+    let is_too_old = time.is_some_and(|time| time < Timestamp::UNIX_EPOCH);
+    if is_too_old || entry.fields_type.as_deref() != Some(FIELDS_TYPE) {
+        return None;
+    }
+    let fields = match &entry.fields_v1 {
+        Some(FieldsV1(json)) => FieldSet::from_json(json).ok()?,
+        None => FieldSet::default(),
+    };
+    let manager = Manager {
+        name: entry.manager.clone().unwrap_or_default(),
+        operation,
+        subresource: entry.subresource.clone().unwrap_or_default(),
+    };
+    let owned = Owned {
+        fields,
+        api_version,
+        time,
+    };
+    Some((manager, owned))
+}
+
+/// Whether two `managedFields` differ at most in their times.
+pub(crate) fn have_same_owners(
+    a: Option<&[ManagedFieldsEntry]>,
+    b: Option<&[ManagedFieldsEntry]>,
+) -> bool {
+    let [a, b] = [a, b].map(|entries| {
+        let managers = Managers::decode(entries).0.into_iter();
+        managers.map(|(manager, owned)| (manager, owned.api_version, owned.fields))
+    });
+    a.eq(b)
+}

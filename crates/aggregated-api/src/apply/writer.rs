@@ -1,0 +1,264 @@
+//! An apply or an update by one manager.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::check::check;
+use super::compare::{Changes, are_equal, fields_of};
+use super::conflicts::{self, Conflicts};
+use super::field_set::FieldSet;
+use super::last_applied;
+use super::managers::{Manager, Managers, Operation, Owned};
+use super::merge::merge;
+use super::prune::prune;
+use super::shape::Shape;
+use crate::error::ApiError;
+
+/// Owns the fields that an object had before it was first applied.
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+
+/// Fields that nobody owns.
+static UNOWNED: LazyLock<FieldSet> = LazyLock::new(|| {
+    let mut set = FieldSet::default();
+    for name in ["apiVersion", "kind", "metadata"] {
+        set.add(FieldSet::of_path(&[name]));
+    }
+    for name in [
+        "name",
+        "namespace",
+        "uid",
+        "resourceVersion",
+        "generation",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+        "managedFields",
+    ] {
+        set.add(FieldSet::of_path(&["metadata", name]));
+    }
+    set
+});
+
+/// The versions of a kind.
+pub(crate) trait Kind {
+    /// `None` if the kind does not have this version.
+    fn shape(&self, api_version: &str) -> Option<&Shape>;
+
+    /// Converts an object. `None` if it is not valid.
+    fn convert<'a>(&self, object: &'a Value, from: &str, to: &str) -> Option<Cow<'a, Value>>;
+}
+
+/// A manager that writes an object.
+#[derive(Clone, Copy)]
+pub(crate) struct Writer<'a> {
+    pub(crate) kind: &'a dyn Kind,
+    /// The version of all objects that the methods get and return.
+    pub(crate) api_version: &'a str,
+    pub(crate) shape: &'a Shape,
+    pub(crate) manager: &'a str,
+    /// Empty for the object itself.
+    pub(crate) subresource: &'a str,
+    /// Top-level fields that the request cannot change. Nobody gains or loses them.
+    pub(crate) ignored: &'a [&'a str],
+    pub(crate) now: Timestamp,
+}
+
+/// Result of [`Writer::apply`].
+#[derive(Debug)]
+pub(crate) struct Applied {
+    /// Without defaults, and not validated.
+    pub(crate) object: Value,
+    pub(crate) managers: Managers,
+}
+
+impl Writer<'_> {
+    /// Records an update: the manager takes the fields that it changes from all others.
+    pub(crate) fn update(&self, managers: &mut Managers, old: &Value, new: &Value) {
+        self.fit_to_schema(managers);
+        self.take_changed_fields(managers, old, new);
+        let written = self.changes(self.shape, old, new).written;
+        self.add_update(managers, &written);
+        managers.limit_updaters();
+    }
+
+    /// Applies a manifest to `live`, which has these managers. `normalize` writes the values of a manifest as they are stored.
+    ///
+    /// # Errors
+    /// 400 if the manifest does not fit the schema. Without `force`, 409 if it changes the fields of others.
+    pub(crate) fn apply(
+        &self,
+        mut managers: Managers,
+        live: &Value,
+        manifest: &Value,
+        force: bool,
+        normalize: impl Fn(&mut Value),
+    ) -> Result<Applied, ApiError> {
+        self.check(manifest)?;
+        let mut manifest = manifest.clone();
+        normalize(&mut manifest);
+        let manifest = &manifest;
+        let client_side = last_applied::unchanged_fields(self.shape, live, normalize);
+        if managers.is_empty() {
+            self.start_tracking(&mut managers, live, client_side.clone());
+        }
+        self.fit_to_schema(&mut managers);
+        let applier = self.identity(Operation::Apply);
+        let last = managers.0.remove(&applier);
+        let mut owned = Owned {
+            fields: self.without_ignored(fields_of(self.shape, manifest)),
+            api_version: self.api_version.to_owned(),
+            time: last.as_ref().and_then(|last| last.time),
+        };
+
+        let mut object = merge(self.shape, live, manifest);
+        if let Some(last) = &last {
+            managers.0.insert(applier.clone(), owned.clone());
+            let pruned = prune(self.kind, &object, self.api_version, last, &managers);
+            object = pruned.ok_or_else(|| not_convertible(&last.api_version))?;
+            managers.0.remove(&applier);
+        }
+
+        let mut conflicts = self.take_changed_fields(&mut managers, live, &object);
+        if self.manager == last_applied::SERVER_SIDE {
+            let own = client_side.unwrap_or_default();
+            for fields in conflicts.values_mut() {
+                *fields = fields.without(&own);
+            }
+        }
+        if !force {
+            conflicts::refuse(&conflicts)?;
+        }
+
+        if !are_equal(live, &object) {
+            owned.time = Some(self.now);
+        }
+        owned.fields = owned.fields.without(&UNOWNED);
+        managers.0.insert(applier, owned);
+        if self.manager == last_applied::SERVER_SIDE {
+            last_applied::update_annotation(&mut object, manifest);
+        }
+        Ok(Applied { object, managers })
+    }
+
+    fn check(&self, manifest: &Value) -> Result<(), ApiError> {
+        let metadata = &manifest["metadata"];
+        if !metadata["managedFields"].is_null() {
+            return Err(ApiError::bad_request("metadata.managedFields must be nil"));
+        }
+        check(self.shape, manifest).map_err(|misfit| {
+            let [namespace, name, kind] =
+                [&metadata["namespace"], &metadata["name"], &manifest["kind"]]
+                    .map(|text| text.as_str().unwrap_or_default());
+            ApiError::bad_request(format!(
+                "failed to create typed patch object ({namespace}/{name}; {}, Kind={kind}): {misfit}",
+                self.api_version
+            ))
+        })
+    }
+
+    /// Gives the fields of an object without managers to [`BEFORE_FIRST_APPLY`].
+    ///
+    /// Those of a client-side apply go to its usual manager. kubectl takes over all fields of the manager that has its
+    /// annotation, and would remove those that are not in the manifest, such as the labels of others.
+    fn start_tracking(&self, managers: &mut Managers, live: &Value, client_side: Option<FieldSet>) {
+        let mut fields = self.changes(self.shape, &json!({}), live).written;
+        let named = |manager| Writer {
+            manager,
+            // An apply to the scale must not claim that all other fields were written there.
+            subresource: if self.subresource == "scale" {
+                ""
+            } else {
+                self.subresource
+            },
+            ..*self
+        };
+        if let Some(mut client_side) = client_side {
+            client_side.add(last_applied::annotation_field());
+            named(last_applied::CLIENT_SIDE)
+                .add_update(managers, &fields.intersection(&client_side));
+            fields = fields.without(&client_side);
+        }
+        named(BEFORE_FIRST_APPLY).add_update(managers, &fields);
+    }
+
+    /// Removes the managers of versions that the kind does not have any more, and follows changes of its schema.
+    fn fit_to_schema(&self, managers: &mut Managers) {
+        managers.0.retain(|_, owned| {
+            let shape = self.kind.shape(&owned.api_version);
+            if let Some(shape) = shape {
+                owned.fields = shape.widen_to_atomic(&owned.fields);
+            }
+            shape.is_some()
+        });
+    }
+
+    /// Takes the fields in which two objects differ from their managers. Returns those that got a new value.
+    fn take_changed_fields(&self, managers: &mut Managers, old: &Value, new: &Value) -> Conflicts {
+        let mut by_version = BTreeMap::new();
+        let mut conflicts = Conflicts::new();
+        for (manager, owned) in &mut managers.0 {
+            let version = &owned.api_version;
+            // A new object that cannot be converted is refused later, with the errors of its fields.
+            let changes = by_version
+                .entry(version.clone())
+                .or_insert_with(|| self.changes_in(version, old, new).unwrap_or_default());
+            conflicts.insert(manager.clone(), owned.fields.intersection(&changes.written));
+            owned.fields = (owned.fields.without(&changes.written)).without(&changes.removed);
+        }
+        managers.0.retain(|_, owned| owned.fields.has_parts());
+        conflicts
+    }
+
+    fn changes_in(&self, version: &str, old: &Value, new: &Value) -> Option<Changes> {
+        let old = self.kind.convert(old, self.api_version, version)?;
+        let new = self.kind.convert(new, self.api_version, version)?;
+        Some(self.changes(self.kind.shape(version)?, &old, &new))
+    }
+
+    fn changes(&self, shape: &Shape, old: &Value, new: &Value) -> Changes {
+        let Changes { written, removed } = Changes::between(shape, old, new);
+        Changes {
+            written: self.without_ignored(written),
+            removed: self.without_ignored(removed),
+        }
+    }
+
+    fn without_ignored(&self, mut fields: FieldSet) -> FieldSet {
+        for name in self.ignored {
+            fields.remove_field(name);
+        }
+        fields
+    }
+
+    fn add_update(&self, managers: &mut Managers, written: &FieldSet) {
+        let owned = Owned {
+            fields: written.without(&UNOWNED),
+            api_version: self.api_version.to_owned(),
+            time: Some(self.now),
+        };
+        if owned.fields.has_parts() {
+            let operation = Operation::Update(owned.api_version.clone());
+            managers.add(self.identity(operation), owned);
+        }
+    }
+
+    fn identity(&self, operation: Operation) -> Manager {
+        Manager {
+            name: self.manager.to_owned(),
+            operation,
+            subresource: self.subresource.to_owned(),
+        }
+    }
+}
+
+fn not_convertible(api_version: &str) -> ApiError {
+    ApiError::bad_request(format!(
+        "failed to prune fields: the result is not a valid object in {api_version}, in which this manager applied last; \
+         check that the manifest has all required fields"
+    ))
+}

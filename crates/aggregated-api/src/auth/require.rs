@@ -1,0 +1,67 @@
+//! Turns the decision of an authorizer into the error for the client.
+
+use super::{Attributes, Authorizer, Decision, User};
+use crate::error::{ApiError, GroupResource};
+
+/// Fails with 403 if the user is not authorized.
+pub(crate) async fn require(
+    authorizer: &dyn Authorizer,
+    user: &User,
+    attributes: &Attributes,
+) -> Result<(), ApiError> {
+    match authorizer.authorize(user, attributes).await {
+        Ok(Decision::Allow) => Ok(()),
+        Ok(Decision::Deny(reason)) => Err(forbidden(user, attributes, &reason)),
+        Err(error) => Err(ApiError::internal("the authorizer is not available", error)),
+    }
+}
+
+/// Messages are those of `k8s.io/apiserver/pkg/endpoints/handlers/responsewriters`.
+fn forbidden(user: &User, attributes: &Attributes, reason: &str) -> ApiError {
+    let suffix = if reason.is_empty() {
+        String::new()
+    } else {
+        format!(": {reason}")
+    };
+    match attributes {
+        Attributes::NonResource { verb, path } => ApiError::forbidden(
+            &GroupResource {
+                group: String::new(),
+                resource: String::new(),
+            },
+            "",
+            &format!("User {:?} cannot {verb} path {path:?}{suffix}", user.name),
+        ),
+        Attributes::Resource {
+            verb,
+            group,
+            resource,
+            subresource,
+            namespace,
+            name,
+            ..
+        } => {
+            let full = if subresource.is_empty() {
+                resource.clone()
+            } else {
+                format!("{resource}/{subresource}")
+            };
+            let place = if namespace.is_empty() {
+                "at the cluster scope".to_owned()
+            } else {
+                format!("in the namespace {namespace:?}")
+            };
+            ApiError::forbidden(
+                &GroupResource {
+                    group: group.clone(),
+                    resource: resource.clone(),
+                },
+                name,
+                &format!(
+                    "User {:?} cannot {verb} resource {full:?} in API group {group:?} {place}{suffix}",
+                    user.name
+                ),
+            )
+        },
+    }
+}

@@ -1,0 +1,103 @@
+//! Keeps `metadata.managedFields` of typed objects up to date. An object has none until it is first applied, and then
+//! nothing here costs anything.
+
+use std::borrow::Cow;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::collection::{Collection, whole_seconds};
+use super::strategy::Object;
+use super::version::{Version, Versions};
+use crate::apply::{Kind, Managers, Shape, Writer};
+use crate::error::ApiError;
+
+/// The manager of what strategies and controllers of the server write.
+const SERVER: &str = "apiserver";
+
+impl<T: Object> Versions<T> {
+    fn find(&self, api_version: &str) -> Option<&Version<T>> {
+        let version = self.all().find(|v| v.info.api_version == api_version);
+        version.map(|version| &**version)
+    }
+
+    /// A manager that can write all fields of an object in this version.
+    pub(super) fn writer<'a>(
+        &'a self,
+        version: &'a Version<T>,
+        manager: &'a str,
+        now: Timestamp,
+    ) -> Writer<'a> {
+        Writer {
+            kind: self,
+            api_version: &version.info.api_version,
+            shape: &version.info.shape,
+            manager,
+            subresource: "",
+            ignored: &[],
+            now: whole_seconds(now),
+        }
+    }
+
+    /// Sets the `managedFields` of `new`: `managers`, after `writer` has changed `old` to `new`.
+    pub(super) fn track(
+        &self,
+        writer: &Writer<'_>,
+        mut managers: Managers,
+        old: &T,
+        new: &mut T,
+    ) -> Result<(), ApiError> {
+        if !managers.is_empty()
+            && let Some(version) = self.find(writer.api_version)
+        {
+            let [old, new] = [old, new].map(|object| {
+                let mut object = object.clone();
+                object.meta_mut().managed_fields = None;
+                version.to_json(object)
+            });
+            writer.update(&mut managers, &old?, &new?);
+        }
+        new.meta_mut().managed_fields = managers.encode();
+        Ok(())
+    }
+}
+
+impl<T: Object> Kind for Versions<T> {
+    fn shape(&self, api_version: &str) -> Option<&Shape> {
+        self.find(api_version).map(|version| &version.info.shape)
+    }
+
+    fn convert<'a>(&self, object: &'a Value, from: &str, to: &str) -> Option<Cow<'a, Value>> {
+        if from == to {
+            return Some(Cow::Borrowed(object));
+        }
+        let (from, to) = (self.find(from)?, self.find(to)?);
+        let mut object = object.clone();
+        // Conversions keep the metadata, but decoding would drop its empty fields, which have managers too.
+        let metadata = std::mem::replace(&mut object["metadata"], json!({}));
+        from.info.schema.set_defaults(&mut object);
+        let mut object = to.to_json(from.decode_body(object).ok()?).ok()?;
+        object["metadata"] = metadata;
+        Some(Cow::Owned(object))
+    }
+}
+
+impl<T: Object> Collection<T> {
+    /// Records that the server itself changes `old` to `new`.
+    pub(super) fn track_own_change(&self, old: &T, new: &mut T) -> Result<(), ApiError> {
+        if !is_tracked(new) {
+            return Ok(());
+        }
+        let versions = &self.versions;
+        let writer = versions.writer(versions.hub(), SERVER, self.clock.now());
+        versions.track(&writer, managers_of(new), old, new)
+    }
+}
+
+pub(super) fn is_tracked<T: Object>(object: &T) -> bool {
+    object.meta().managed_fields.is_some()
+}
+
+pub(super) fn managers_of<T: Object>(object: &T) -> Managers {
+    Managers::decode(object.meta().managed_fields.as_deref())
+}

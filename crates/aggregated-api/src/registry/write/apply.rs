@@ -1,0 +1,163 @@
+//! `PATCH` with a manifest: server-side apply. It is an [`Update`], or a [`Create`] if the object does not exist.
+
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::super::strategy::{Object, UpdateStrategy};
+use super::update::{check_name, set_field};
+use super::{Change, Create, MAX_ATTEMPTS, Part, Update, Write, WriteResponse, run};
+use crate::apply::{Applied, Managers, Writer};
+use crate::auth::{Attributes, require};
+use crate::codec::decode::Decoded;
+use crate::error::ApiError;
+use crate::schema::resource_info::ResourceInfo;
+use crate::schema::scale;
+
+/// The fields that a manager wants an object to have.
+#[derive(Clone)]
+pub(crate) struct Manifest {
+    pub(crate) body: Decoded,
+    /// Take fields from other managers, instead of failing with a conflict.
+    pub(crate) force: bool,
+}
+
+/// Runs an apply. `create` makes the operation for a body, if the kind can be created.
+pub(crate) async fn run_apply<'a, T: Object>(
+    write: &Write<'_, T>,
+    strategy: &dyn UpdateStrategy<T>,
+    create: Option<impl Fn(Decoded) -> Create<'a, T> + Sync>,
+    part: Part,
+    mut manifest: Manifest,
+) -> Result<WriteResponse, ApiError> {
+    manifest.read_as(&write.version.info, part)?;
+    let create = create.filter(|_| part == Part::Main);
+    // Others may create or delete the object meanwhile.
+    for _ in 0..MAX_ATTEMPTS {
+        write.collection.cache.wait_until_fresh().await?;
+        let revision = || write.get_stored().ok().map(|stored| stored.revision);
+        let found = revision();
+        let Some(create) = create.as_ref().filter(|_| found.is_none()) else {
+            let update = Update::new(strategy, part, Change::Apply(manifest.clone()));
+            match run(write, update).await {
+                Err(error) if error.code() == StatusCode::NOT_FOUND && revision() != found => {
+                    continue;
+                },
+                other => return other,
+            }
+        };
+        authorize_create(write).await?;
+        let (body, managers) = manifest.new_object(write, strategy)?;
+        match run(write, create(body).applied_by(managers)).await {
+            Ok(WriteResponse::Stored(entry)) => return Ok(WriteResponse::Created(entry)),
+            Err(error) if error.reason() == "AlreadyExists" => {},
+            other => return other,
+        }
+    }
+    Err(write.too_many_conflicts(write.name))
+}
+
+/// The request was authorized only as a patch.
+async fn authorize_create<T: Object>(write: &Write<'_, T>) -> Result<(), ApiError> {
+    let Write { ctx, version, .. } = write;
+    let attributes = Attributes::Resource {
+        verb: "create".to_owned(),
+        group: version.info.resource.group.clone(),
+        version: version.info.version.clone(),
+        resource: version.info.resource.resource.clone(),
+        subresource: String::new(),
+        namespace: ctx.namespace.clone(),
+        name: write.name.to_owned(),
+    };
+    require(&*ctx.authorizer, &ctx.user, &attributes).await
+}
+
+impl Manifest {
+    /// Checks kind and version. A `Scale` becomes a manifest of its object, which has only the replicas.
+    fn read_as(&mut self, info: &ResourceInfo, part: Part) -> Result<(), ApiError> {
+        let manifest = &mut self.body.value;
+        let [api_version, kind] =
+            ["apiVersion", "kind"].map(|name| manifest[name].as_str().unwrap_or_default());
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let expected = match part {
+            Part::Scale => (scale::GROUP_VERSION, scale::KIND),
+            Part::Main | Part::Status => ((&*info.resource.group, &*info.version), &*info.kind),
+        };
+        if ((group, version), kind) != expected {
+            let message = format!("invalid object type: {group}/{version}, Kind={kind}");
+            return Err(ApiError::bad_request(message));
+        }
+        if let (Part::Scale, Some(paths)) = (part, &info.scale_paths) {
+            let mut object = json!({"apiVersion": info.api_version, "kind": info.kind});
+            for name in [
+                "name",
+                "namespace",
+                "uid",
+                "resourceVersion",
+                "managedFields",
+            ] {
+                if let Some(value) = manifest["metadata"].get(name) {
+                    object["metadata"][name] = value.clone();
+                }
+            }
+            if !manifest["spec"]["replicas"].is_null() {
+                paths.set_replicas(&mut object, manifest)?;
+            }
+            *manifest = object;
+        }
+        Ok(())
+    }
+
+    /// Merges it into `live`. The result has a resourceVersion only if the client has sent one as a precondition.
+    pub(super) fn apply<T: Object>(
+        &self,
+        write: &Write<'_, T>,
+        strategy: &dyn UpdateStrategy<T>,
+        part: Part,
+        live: &Value,
+        managers: Managers,
+    ) -> Result<(Decoded, Managers), ApiError> {
+        let ignored: &[&str] = match part {
+            Part::Status => &["metadata", "spec"],
+            Part::Main | Part::Scale if write.version.info.has_status => &["status"],
+            Part::Main | Part::Scale => &[],
+        };
+        let writer = Writer {
+            ignored,
+            ..write.writer(part.subresource())
+        };
+        let manifest = &self.body.value;
+        let Applied {
+            object: mut value,
+            managers,
+        } = writer.apply(managers, live, manifest, self.force, |manifest| {
+            strategy.normalize_manifest(manifest)
+        })?;
+        if let Some(metadata) = value.get_mut("metadata") {
+            let given = manifest["metadata"].get("resourceVersion");
+            set_field(metadata, "resourceVersion", given.cloned());
+        }
+        let duplicates = self.body.duplicates.clone();
+        Ok((Decoded { value, duplicates }, managers))
+    }
+
+    /// The body of the create that it stands for.
+    fn new_object<T: Object>(
+        &self,
+        write: &Write<'_, T>,
+        strategy: &dyn UpdateStrategy<T>,
+    ) -> Result<(Decoded, Managers), ApiError> {
+        let (mut body, managers) =
+            self.apply(write, strategy, Part::Main, &json!({}), Managers::default())?;
+        let metadata = &mut body.value["metadata"];
+        if let Some(uid) = metadata["uid"].as_str().filter(|uid| !uid.is_empty()) {
+            let why = format!(
+                "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+            );
+            let resource = write.collection.resource();
+            return Err(ApiError::conflict(resource, write.name, &why));
+        }
+        check_name(metadata["name"].as_str(), write.name)?;
+        set_field(metadata, "resourceVersion", None);
+        Ok((body, managers))
+    }
+}

@@ -1,0 +1,245 @@
+//! The same writes go to our server, and to a CustomResourceDefinition with the same schema on kube-apiserver. Both must
+//! respond with the same status codes, objects, managers and conflicts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use devcluster::{Cluster, Options};
+use futures::StreamExt as _;
+use http::Request;
+use http_body_util::BodyExt as _;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::PostParams;
+use kube::{Api, Client};
+use serde_json::{Value, json};
+
+use super::sequences::{Action, Generator, Write, reset};
+use super::{APPLY, JSON, JSON_PATCH, MERGE, Server, request, widget, widgets};
+
+type Response = (u16, Value);
+
+/// In place of the status code of a write that only kube-apiserver got.
+const LEFT_OUT: u16 = 0;
+
+#[expect(clippy::disallowed_methods, reason = "settings of a test")]
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+struct Servers {
+    ours: Server,
+    theirs: Client,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
+    let cluster = Cluster::start(Options::default()).await.unwrap();
+    let servers = Servers::start(&cluster).await;
+    let mut owners = Vec::new();
+    for name in ["default", "kube-system"] {
+        let namespaces = Api::<Namespace>::all(servers.theirs.clone());
+        let uid = namespaces.get(name).await.unwrap().metadata.uid;
+        owners.push(json!({"apiVersion": "v1", "kind": "Namespace", "name": name, "uid": uid}));
+    }
+
+    let first = setting("APPLY_SEED", 0);
+    let seeds = first..first + setting("APPLY_SEQUENCES", 300);
+    let runs = futures::stream::iter(seeds).map(async |seed| {
+        let name = format!("seed-{seed}");
+        let writes = Generator::new(seed, &name, &owners).sequence();
+        servers.compare(&name, writes).await
+    });
+    let mut results: Vec<_> = runs.buffer_unordered(4).collect().await;
+    results.push(servers.compare("many", many_updaters()).await);
+
+    let differences = results.iter().filter_map(|result| result.as_ref().err());
+    let mut differences: Vec<_> = differences.map(String::as_str).collect();
+    differences.sort_by_key(|story| story.len());
+    let (count, all) = (differences.len(), results.len());
+    let shortest = differences[..count.min(5)].join("\n\n");
+    assert!(count == 0, "{count} of {all} differ, such as\n{shortest}");
+    let mut codes = BTreeMap::<u16, usize>::new();
+    for code in results.into_iter().flatten().flatten() {
+        *codes.entry(code).or_default() += 1;
+    }
+    println!("{all} sequences; responses by status code ({LEFT_OUT}: left out): {codes:?}");
+    if all > 100 {
+        assert!(
+            [200, 201, 404, 409, 422]
+                .iter()
+                .all(|code| codes.contains_key(code))
+        );
+    }
+}
+
+/// More updaters than an object keeps. Their names are in the order of their writes, so the times do not matter.
+fn many_updaters() -> Vec<Write> {
+    let manifest = json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "many"}, "spec": {}});
+    let force = false;
+    let labels = (10..26).map(|n| json!({"metadata": {"labels": {format!("l{n}"): "x"}}}));
+    let actions = [Action::Apply { manifest, force }].into_iter();
+    let actions = actions.chain(labels.map(Action::MergePatch));
+    let writes = actions.enumerate().map(|(index, action)| Write {
+        manager: format!("m{index:02}"),
+        version: if index % 3 == 2 { "v2" } else { "v1" },
+        of_status: false,
+        dry_run: false,
+        action,
+    });
+    writes.collect()
+}
+
+impl Servers {
+    async fn start(cluster: &Cluster) -> Self {
+        let servers = Self {
+            ours: Server::start().await,
+            theirs: cluster.client().await.unwrap(),
+        };
+        let crds = Api::all(servers.theirs.clone());
+        crds.create(&PostParams::default(), &widget::crd())
+            .await
+            .unwrap();
+        let served =
+            devcluster::wait_for("the CRD is served", Duration::from_mins(2), async || {
+                let (code, _) = servers
+                    .send_to_theirs(request("GET", &widgets("v2"), JSON, &""))
+                    .await;
+                Ok((code == 200).then_some(()))
+            });
+        served.await.unwrap();
+        servers
+    }
+
+    async fn send_to_theirs(&self, request: Request<String>) -> Response {
+        let request = request.map(|body| body.into_bytes().into());
+        let response = self.theirs.send(request).await.unwrap();
+        let code = response.status().as_u16();
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        (code, serde_json::from_slice(&body).unwrap_or_default())
+    }
+
+    /// Returns the status codes, or the story of the first difference.
+    async fn compare(&self, name: &str, writes: Vec<Write>) -> Result<Vec<u16>, String> {
+        let writes = writes.into_iter().flat_map(|write| {
+            let is_create = matches!(write.action, Action::Create(_));
+            let then = is_create.then(|| Write {
+                action: reset(),
+                ..write.clone()
+            });
+            [Some(write), then].into_iter().flatten()
+        });
+        let mut story = vec![name.to_owned()];
+        let mut codes = Vec::new();
+        // What each server has stored.
+        let mut stored = [Value::Null, Value::Null];
+        for write in writes {
+            let [ours, theirs] = stored.each_ref().map(|old| write.request(name, old));
+            story.push(format!("{} {} {}", ours.method(), ours.uri(), ours.body()));
+            let theirs = self.send_to_theirs(theirs).await;
+            if has_refused_its_own_null(&theirs) {
+                story.pop();
+                codes.push(LEFT_OUT);
+                continue;
+            }
+            let mut responses = [self.ours.send(ours).await, theirs];
+            if matches!(write.action, Action::Create(_)) {
+                responses[1].1["metadata"]["managedFields"].take();
+            }
+            let [mut ours, mut theirs] = responses.each_ref().map(comparable);
+            if responses[0].0 < 300 && !write.dry_run {
+                // If kube-apiserver stores nothing, we must not. It also stores a new order of managers, which we do not.
+                let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+                let is_same = |side: usize| version(&responses[side].1) == version(&stored[side]);
+                ours["stores nothing"] = (is_same(0) && is_same(1)).into();
+                theirs["stores nothing"] = is_same(1).into();
+                stored = responses.clone().map(|(_, object)| object);
+            }
+            if ours != theirs {
+                let (story, message) = (
+                    story.join("\n"),
+                    responses.map(|(_, body)| body["message"].clone()),
+                );
+                return Err(format!(
+                    "{story}\nours:   {ours}\ntheirs: {theirs}\nmessages: {message:?}"
+                ));
+            }
+            story.push(format!("  {}", responses[0].0));
+            codes.push(responses[0].0);
+        }
+        Ok(codes)
+    }
+}
+
+impl Write {
+    fn request(&self, name: &str, stored: &Value) -> Request<String> {
+        let collection = widgets(self.version);
+        let status = if self.of_status { "/status" } else { "" };
+        let dry_run = if self.dry_run { "&dryRun=All" } else { "" };
+        let query = format!("?fieldManager={}{dry_run}", self.manager);
+        let path = format!("{collection}/{name}{status}{query}");
+        match &self.action {
+            Action::Apply { manifest, force } => {
+                request("PATCH", &format!("{path}&force={force}"), APPLY, manifest)
+            },
+            Action::Create(object) => request("POST", &(collection + &query), JSON, object),
+            Action::Replace(patch) => {
+                let mut object =
+                    json!({"metadata": {"name": name, "resourceVersion": "1"}, "spec": {}});
+                if stored["kind"] == "Widget" {
+                    object.clone_from(stored);
+                }
+                object["kind"] = json!("Widget");
+                object["apiVersion"] = format!("apply.example.com/{}", self.version).into();
+                json_patch::merge(&mut object, patch);
+                request("PUT", &path, JSON, &object)
+            },
+            Action::MergePatch(patch) => request("PATCH", &path, MERGE, patch),
+            Action::JsonPatch(patch) => request("PATCH", &path, JSON_PATCH, patch),
+            Action::Delete => request("DELETE", &path, JSON, &""),
+        }
+    }
+}
+
+/// When an apply removes the last part of an object or list that somebody still owns, kube-apiserver leaves null, and
+/// refuses that for a custom resource. We accept the apply, as it does for built-in kinds.
+fn has_refused_its_own_null((code, body): &Response) -> bool {
+    let message = body["message"].as_str().unwrap_or_default();
+    *code == 422 && message.contains(r#"Invalid value: "null""#)
+}
+
+/// A response without what differs between two servers: identifiers, times, and the orders that depend on them.
+fn comparable((code, body): &Response) -> Value {
+    let sort = |list: &mut Value| {
+        list.sort_all_objects();
+        if let Some(list) = list.as_array_mut() {
+            list.sort_by_key(Value::to_string);
+        }
+    };
+    let mut body = body.clone();
+    if body["kind"] == "Status" {
+        let mut causes = body["details"]["causes"].take();
+        if causes[0]["reason"] != "FieldManagerConflict" {
+            return json!({"code": code, "reason": body["reason"]});
+        }
+        sort(&mut causes);
+        return json!({"code": code, "reason": body["reason"], "message": body["message"], "causes": causes});
+    }
+    let metadata = &mut body["metadata"];
+    for name in [
+        "uid",
+        "resourceVersion",
+        "creationTimestamp",
+        "deletionTimestamp",
+    ] {
+        metadata[name] = metadata[name].is_string().into();
+    }
+    for entry in metadata["managedFields"]
+        .as_array_mut()
+        .into_iter()
+        .flatten()
+    {
+        entry["time"] = Value::Null;
+    }
+    sort(&mut metadata["managedFields"]);
+    json!({"code": code, "object": body})
+}

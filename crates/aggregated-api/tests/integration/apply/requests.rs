@@ -1,0 +1,437 @@
+//! Options, errors, permissions, times, the scale and conversions. Messages are those of `k8s.io/apiserver`.
+
+use std::time::Duration;
+
+use aggregated_api::registry::{Collection, Convert, Resource, TxnExtras};
+use futures::future::join_all;
+use kube::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{APPLY, JSON, MERGE, Server, request, widgets};
+
+fn widget(spec: &Value) -> Value {
+    json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": spec})
+}
+
+fn path(query: &str) -> String {
+    format!("{}/a?{query}", widgets("v1"))
+}
+
+/// `manager operation subresource` of each entry.
+fn managers(object: &Value) -> Vec<String> {
+    let entries = object["metadata"]["managedFields"].as_array();
+    let names = entries.into_iter().flatten().map(|entry| {
+        let parts = ["manager", "operation", "subresource"].map(|name| entry[name].as_str());
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    });
+    names.collect()
+}
+
+impl Server {
+    async fn ok(&self, method: &str, path: &str, media: &str, body: &Value) -> Value {
+        let (code, response) = self.send(request(method, path, media, body)).await;
+        assert!(code < 300, "{response}");
+        response
+    }
+
+    async fn apply(&self, manager: &str, spec: &Value) -> Value {
+        let path = path(&format!("fieldManager={manager}"));
+        self.ok("PATCH", &path, APPLY, &widget(spec)).await
+    }
+}
+
+#[tokio::test]
+async fn invalid_applies_are_refused_and_create_nothing() {
+    let server = Server::start().await;
+    let with = |patch: Value| {
+        let mut manifest = widget(&json!({}));
+        json_patch::merge(&mut manifest, &patch);
+        manifest.to_string()
+    };
+    let twice = "apiVersion: apply.example.com/v1\nkind: Widget\nmetadata: {name: a}\nspec:\n  text: x\n  text: z\n";
+    let m = "fieldManager=m";
+    for (query, body, code, message) in [
+        (
+            "",
+            with(json!({})),
+            422,
+            "fieldManager: Required value: is required for apply patch",
+        ),
+        (m, "a: [".to_owned(), 400, "error decoding YAML"),
+        (m, "[]".to_owned(), 400, "error decoding YAML"),
+        (
+            m,
+            with(json!({"kind": null})),
+            400,
+            "invalid object type: apply.example.com/v1, Kind=",
+        ),
+        (
+            m,
+            with(json!({"apiVersion": "apply.example.com/v2"})),
+            400,
+            "invalid object type",
+        ),
+        (
+            m,
+            with(json!({"metadata": null})),
+            400,
+            "name must be provided",
+        ),
+        (
+            m,
+            with(json!({"metadata": 1})),
+            400,
+            ".metadata: expected map",
+        ),
+        (
+            m,
+            with(json!({"metadata": {"name": "b"}})),
+            400,
+            "does not match the name on the URL",
+        ),
+        (
+            m,
+            with(json!({"metadata": {"namespace": "b"}})),
+            400,
+            "does not match the namespace",
+        ),
+        (
+            m,
+            with(json!({"metadata": {"uid": "u"}})),
+            409,
+            "uid mismatch",
+        ),
+        (
+            m,
+            with(json!({"metadata": {"managedFields": []}})),
+            400,
+            "managedFields must be nil",
+        ),
+        (
+            m,
+            with(json!({"spec": {"foo": 1}})),
+            400,
+            ".spec.foo: field not declared in schema",
+        ),
+        (
+            m,
+            with(json!({"spec": {"text": 1}})),
+            400,
+            ".spec.text: expected string",
+        ),
+        (
+            m,
+            with(json!({"spec": {"tags": ["a", "a"]}})),
+            400,
+            r#"duplicate entries for key [="a"]"#,
+        ),
+        (
+            m,
+            with(json!({"status": {"conditions": [{}]}})),
+            400,
+            "key fields",
+        ),
+        (m, with(json!({"spec": {"count": 10}})), 422, "spec.count"),
+        (
+            "fieldManager=m&fieldValidation=Strict",
+            twice.to_owned(),
+            400,
+            r#"duplicate field "spec.text""#,
+        ),
+    ] {
+        let (given, error) = server
+            .send(request("PATCH", &path(query), APPLY, &body))
+            .await;
+        assert_eq!(given, code, "{body}: {error}");
+        assert!(
+            error["message"].as_str().unwrap().contains(message),
+            "{error}"
+        );
+    }
+    let dry_run = path("fieldManager=m&dryRun=All");
+    let (code, object) = server.send(request("PATCH", &dry_run, APPLY, &twice)).await;
+    assert_eq!((code, &object["spec"]["text"]), (201, &json!("z")));
+    assert_eq!(
+        server.send(request("GET", &path(""), JSON, &"")).await.0,
+        404
+    );
+}
+
+#[tokio::test]
+async fn an_apply_that_creates_needs_the_permission_and_the_namespace() {
+    let server = Server::start().await;
+    let as_patcher = || {
+        let mut request = request("PATCH", &path("fieldManager=m"), APPLY, &widget(&json!({})));
+        let user = "patcher".try_into().unwrap();
+        request.headers_mut().insert("x-test-user", user);
+        request
+    };
+    let (code, error) = server.send(as_patcher()).await;
+    let message = r#"widgets.apply.example.com "a" is forbidden: User "patcher" cannot create resource "widgets" in API group "apply.example.com" in the namespace "default""#;
+    assert_eq!((code, &error["message"]), (403, &json!(message)));
+    server.apply("m", &json!({})).await;
+    assert_eq!(server.send(as_patcher()).await.0, 200);
+
+    let elsewhere = path("fieldManager=m").replace("default", "missing");
+    let (code, error) = server
+        .send(request("PATCH", &elsewhere, APPLY, &widget(&json!({}))))
+        .await;
+    assert_eq!(
+        (code, &error["details"]["kind"]),
+        (404, &json!("namespaces"))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_concurrent_applies_one_creates_and_none_is_lost() {
+    let server = Server::start().await;
+    let applies = (0..16).map(|n| {
+        let manifest = widget(&json!({"tags": [n.to_string()]}));
+        server.send(request(
+            "PATCH",
+            &path(&format!("fieldManager=m{n}")),
+            APPLY,
+            &manifest,
+        ))
+    });
+    let mut codes: Vec<_> = join_all(applies)
+        .await
+        .iter()
+        .map(|(code, _)| *code)
+        .collect();
+    codes.sort_unstable();
+    assert_eq!(codes, [&[200; 15][..], &[201]].concat());
+    let object = server.ok("GET", &path(""), JSON, &Value::Null).await;
+    assert_eq!(object["spec"]["tags"].as_array().unwrap().len(), 16);
+
+    let mut stale = widget(&json!({}));
+    stale["metadata"]["resourceVersion"] = json!("1");
+    let (code, error) = server
+        .send(request("PATCH", &path("fieldManager=m"), APPLY, &stale))
+        .await;
+    assert_eq!(code, 409, "{error}");
+}
+
+#[tokio::test]
+async fn tracking_begins_with_the_first_apply_and_times_change_with_the_object() {
+    let server = Server::start().await;
+    let patch = async |patch: Value| {
+        let mut request = request("PATCH", &path(""), MERGE, &patch);
+        let agent = "tool/v1.2 (linux)".try_into().unwrap();
+        request.headers_mut().insert("user-agent", agent);
+        server.send(request).await.1
+    };
+    server
+        .ok("POST", &widgets("v1"), JSON, &widget(&json!({})))
+        .await;
+    assert_eq!(
+        managers(&patch(json!({"spec": {"port": 1}})).await),
+        [""; 0]
+    );
+
+    // A null is not stored.
+    let spec = json!({"text": "x", "inner": null});
+    server.apply("z", &spec).await;
+    server.clock.advance(Duration::from_secs(1));
+    server.apply("m", &json!({"args": ["x"]})).await;
+    let object = patch(json!({"spec": {"port": 2}})).await;
+    let all = [
+        "z Apply",
+        "m Apply",
+        "before-first-apply Update",
+        "tool Update",
+    ];
+    assert_eq!(managers(&object), all);
+    let entry = json!({
+        "manager": "m", "operation": "Apply", "apiVersion": "apply.example.com/v1", "time": "2030-01-01T00:00:01Z",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:args": {}}},
+    });
+    assert_eq!(object["metadata"]["managedFields"][1], entry);
+    server.clock.advance(Duration::from_secs(1));
+    assert_eq!(server.apply("z", &spec).await, object);
+    assert_eq!(patch(json!({"spec": {"port": 2}})).await, object);
+
+    let set = async |entries: Value| patch(json!({"metadata": {"managedFields": entries}})).await;
+    let mut too_old = entry.clone();
+    too_old["time"] = json!("0000-01-01T00:00:00+01:00");
+    for malformed in [json!(null), json!([{"manager": "x"}]), json!([too_old])] {
+        assert_eq!(set(malformed).await, object);
+    }
+    assert_eq!(managers(&set(json!([entry])).await), ["m Apply"]);
+    assert_eq!(managers(&set(json!([])).await), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_manifest_can_empty_an_object_or_a_list() {
+    let server = Server::start().await;
+    let full = json!({"env": {"k": "x"}, "groups": {"k": {"a": "x"}}, "tags": ["x"]});
+    server.apply("m", &full).await;
+    let emptied = server
+        .apply("m", &json!({"env": {}, "groups": {"k": {}}, "tags": []}))
+        .await;
+    assert_eq!(
+        emptied["spec"],
+        json!({"count": 3, "env": {}, "groups": {"k": {}}})
+    );
+}
+
+#[tokio::test]
+async fn the_managers_of_deep_values_can_be_read() {
+    let server = Server::start().await;
+    let deep = (0..122).fold(json!(1), |inner, _| json!({"a": inner}));
+    server.apply("m", &json!({"free": deep})).await;
+    assert_eq!(
+        server.apply("m", &json!({})).await["spec"],
+        json!({"count": 3})
+    );
+}
+
+#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[kube(group = "apply.example.com", version = "v1", kind = "Gang", namespaced)]
+#[kube(status = "GangStatus")]
+#[kube(scale(
+    spec_replicas_path = ".spec.replicas",
+    status_replicas_path = ".status.replicas"
+))]
+struct GangSpec {
+    #[serde(default)]
+    replicas: i32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    task: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+struct GangStatus {
+    replicas: i32,
+}
+
+/// Has other names for the fields.
+#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[kube(
+    group = "apply.example.com",
+    version = "v2",
+    kind = "Gang",
+    root = "Crew",
+    namespaced
+)]
+#[kube(status = "GangStatus")]
+struct CrewSpec {
+    #[serde(default)]
+    size: i32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    job: Option<String>,
+}
+
+impl Convert<Gang> for Crew {
+    fn from_hub(hub: Gang) -> Self {
+        let (size, job) = (hub.spec.replicas, hub.spec.task);
+        Self {
+            metadata: hub.metadata,
+            spec: CrewSpec { size, job },
+            status: hub.status,
+        }
+    }
+
+    fn into_hub(self) -> Gang {
+        let (replicas, task) = (self.spec.size, self.spec.job);
+        Gang {
+            metadata: self.metadata,
+            spec: GangSpec { replicas, task },
+            status: self.status,
+        }
+    }
+}
+
+async fn with_gangs() -> (Server, Collection<Gang>) {
+    let mut gangs = None;
+    let server = Server::with(|server, cache, clock| {
+        let collection = Collection::with_versions(cache, clock, |versions| versions.add::<Crew>());
+        server.resource(Resource::crud(gangs.insert(collection.unwrap()).clone()))
+    });
+    (server.await, gangs.unwrap())
+}
+
+async fn apply_gang(server: &Server, manager: &str, version: &str, spec: Value) -> (u16, Value) {
+    let api_version = format!("apply.example.com/{version}");
+    let path = format!("/apis/{api_version}/namespaces/default/gangs/a?fieldManager={manager}");
+    let gang =
+        json!({"apiVersion": api_version, "kind": "Gang", "metadata": {"name": "a"}, "spec": spec});
+    server.send(request("PATCH", &path, APPLY, &gang)).await
+}
+
+#[tokio::test]
+async fn a_field_has_its_managers_under_all_its_names() {
+    let (server, _) = with_gangs().await;
+    let apply = async |manager, version, spec| apply_gang(&server, manager, version, spec).await;
+    assert_eq!(
+        apply("a", "v1", json!({"task": "dig", "replicas": 2}))
+            .await
+            .0,
+        201
+    );
+    let (_, error) = apply("b", "v2", json!({"job": "rest"})).await;
+    assert_eq!(
+        error["message"],
+        r#"Apply failed with 1 conflict: conflict with "a": .spec.task"#
+    );
+    assert_eq!(apply("b", "v2", json!({"job": "dig"})).await.0, 200);
+
+    let (_, gang) = apply("a", "v1", json!({})).await;
+    assert_eq!(gang["spec"], json!({"task": "dig", "replicas": 0}));
+    let (_, gang) = apply("b", "v1", json!({"replicas": 1})).await;
+    assert_eq!(gang["spec"], json!({"replicas": 1}));
+}
+
+#[tokio::test]
+async fn the_scale_and_the_server_itself_take_fields_from_appliers() {
+    let (server, gangs) = with_gangs().await;
+    let spec = json!({"task": "dig", "replicas": 2});
+    apply_gang(&server, "a", "v1", spec.clone()).await;
+    let path = "/apis/apply.example.com/v1/namespaces/default/gangs/a/scale?fieldManager=hpa";
+    let mut scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": {"replicas": 5}});
+    assert_eq!(
+        server.send(request("PATCH", path, APPLY, &scale)).await.0,
+        409
+    );
+    let scaled = server
+        .ok("PATCH", &format!("{path}&force=true"), APPLY, &scale)
+        .await;
+    assert_eq!(
+        (&scaled["kind"], &scaled["spec"]),
+        (&scale["kind"], &scale["spec"])
+    );
+    scale["spec"]["replicas"] = json!(6);
+    server.ok("PUT", path, JSON, &scale).await;
+
+    let mut gang = gangs.get_latest("default", "a").await.unwrap().unwrap();
+    gang.spec.task = Some("rest".to_owned());
+    gangs.replace(gang, TxnExtras::default()).await.unwrap();
+    let (_, error) = apply_gang(&server, "a", "v1", spec).await;
+    let message = r#"Apply failed with 2 conflicts: conflicts with "apiserver" using apply.example.com/v1:
+- .spec.task
+conflicts with "hpa" with subresource "scale" using apply.example.com/v1:
+- .spec.replicas"#;
+    assert_eq!(error["message"], message);
+}
+
+#[tokio::test]
+async fn openapi_has_the_media_type_and_force() {
+    let server = Server::start().await;
+    let document = server
+        .ok(
+            "GET",
+            "/openapi/v3/apis/apply.example.com/v1",
+            JSON,
+            &Value::Null,
+        )
+        .await;
+    let object =
+        &document["paths"]["/apis/apply.example.com/v1/namespaces/{namespace}/widgets/{name}"];
+    assert!(object["patch"]["requestBody"]["content"][APPLY].is_object());
+    for (method, has_force) in [("patch", true), ("put", false)] {
+        let mut parameters = object[method]["parameters"].as_array().unwrap().iter();
+        assert_eq!(parameters.any(|p| p["name"] == "force"), has_force);
+    }
+}

@@ -1,0 +1,281 @@
+//! Random writes of a widget. There are few names and values, so that managers often meet.
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Map, Value, json};
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    pub(super) manager: String,
+    pub(super) version: &'static str,
+    pub(super) of_status: bool,
+    pub(super) dry_run: bool,
+    pub(super) action: Action,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Action {
+    Apply {
+        manifest: Value,
+        force: bool,
+    },
+    /// Followed by a reset, because kube-apiserver tracks an object from its create on.
+    Create(Value),
+    /// `PUT` of the last response with this merge patch.
+    Replace(Value),
+    MergePatch(Value),
+    JsonPatch(Value),
+    Delete,
+}
+
+/// Removes all managers.
+pub(super) fn reset() -> Action {
+    Action::MergePatch(json!({"metadata": {"managedFields": [{}]}}))
+}
+
+pub(super) struct Generator<'a> {
+    random: StdRng,
+    name: &'a str,
+    /// References to objects that exist.
+    owners: &'a [Value],
+    /// The fields that this sequence writes.
+    focus: Vec<&'static str>,
+    versions: &'static [&'static str],
+}
+
+impl<'a> Generator<'a> {
+    pub(super) fn new(seed: u64, name: &'a str, owners: &'a [Value]) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut focus = vec![
+            "text",
+            "count",
+            "port",
+            "inner",
+            "pair",
+            "env",
+            "groups",
+            "args",
+            "tags",
+            "ports",
+            "free",
+            "labels",
+            "annotations",
+            "finalizers",
+            "ownerReferences",
+        ];
+        focus.shuffle(&mut random);
+        focus.truncate(random.random_range(1..=5));
+        let versions: &[_] = if random.random_ratio(1, 4) {
+            &["v1", "v2"]
+        } else {
+            &["v1"]
+        };
+        Self {
+            versions,
+            random,
+            name,
+            owners,
+            focus,
+        }
+    }
+
+    pub(super) fn sequence(mut self) -> Vec<Write> {
+        // We give the fields of a client-side apply to its own manager, if the object has no managers. So such a
+        // sequence neither resets nor deletes.
+        let is_client_side = self.chance(15);
+        let length = self.random.random_range(6..=10);
+        let writes = (0..length).map(|index| {
+            let version = self.pick(self.versions);
+            let mut of_status = index > 0 && self.chance(15);
+            let action = match self.random.random_range(0..100) {
+                0..25 if index == 0 && !is_client_side => Action::Create(self.object(version)),
+                number if number < 60 || index == 0 => Action::Apply {
+                    manifest: self.manifest(version, of_status),
+                    force: self.chance(35),
+                },
+                _ if is_client_side && self.chance(60) => {
+                    of_status = false;
+                    self.client_side_apply(version)
+                },
+                60..70 => Action::Replace(self.patch(of_status)),
+                70..83 => Action::MergePatch(self.patch(of_status)),
+                93..96 if !is_client_side => reset(),
+                96.. if !is_client_side => Action::Delete,
+                _ => {
+                    of_status = false;
+                    // kube-apiserver cannot convert a set with duplicates, or compare it with the annotation.
+                    self.json_patch(self.versions.len() == 1 && !is_client_side)
+                },
+            };
+            // With more updaters some would be merged, in an order that depends on the time.
+            let managers: &[_] = match action {
+                Action::Apply { .. } if is_client_side && index > 0 => &["a", "kubectl", "kubectl"],
+                Action::Apply { .. } => &["a", "b", "c"],
+                Action::Create(_)
+                | Action::Replace(_)
+                | Action::MergePatch(_)
+                | Action::JsonPatch(_)
+                | Action::Delete => &["a", "b"],
+            };
+            Write {
+                manager: self.pick(managers).to_owned(),
+                version,
+                of_status: of_status && !matches!(action, Action::Delete),
+                dry_run: index > 0 && self.chance(5),
+                action,
+            }
+        });
+        writes.collect()
+    }
+
+    fn chance(&mut self, percent: u32) -> bool {
+        self.random.random_ratio(percent, 100)
+    }
+
+    fn pick<T: Clone>(&mut self, of: &[T]) -> T {
+        of[self.random.random_range(0..of.len())].clone()
+    }
+
+    /// Some of them, in any order.
+    fn some<T: Clone>(&mut self, of: &[T]) -> Vec<T> {
+        let mut some = of.to_vec();
+        some.shuffle(&mut self.random);
+        some.truncate(self.random.random_range(0..=of.len()));
+        some
+    }
+
+    fn word(&mut self) -> Value {
+        self.pick(&["x", "x", "y"]).into()
+    }
+
+    fn map(&mut self, value: impl Fn(&mut Self) -> Value) -> Value {
+        let keys = self.some(&["k", "l", "m"]).into_iter();
+        Value::Object(keys.map(|key| (key.to_owned(), value(self))).collect())
+    }
+
+    /// An object with some of these fields.
+    fn some_of(&mut self, fields: &[(&str, Value)]) -> Value {
+        let fields = self.some(fields).into_iter();
+        Value::Object(fields.map(|(k, v)| (k.to_owned(), v)).collect())
+    }
+
+    fn pair(&mut self) -> Value {
+        let fields = [("a", self.word()), ("b", self.pick(&[1, 2]).into())];
+        self.some_of(&fields)
+    }
+
+    fn field(&mut self, name: &str) -> Value {
+        match name {
+            "text" => self.word(),
+            "count" => self.pick(&[1, 1, 1, 3, 3, 3, 3, 10]).into(),
+            "port" => self.pick(&[json!(80), json!("http")]),
+            "inner" | "pair" => self.pair(),
+            "env" | "labels" | "annotations" => self.map(Self::word),
+            "groups" => self.map(Self::pair),
+            "args" | "tags" => self.some(&["p", "q", "r", "s"]).into(),
+            "finalizers" => self.some(&["example.com/p", "example.com/q"]).into(),
+            "ownerReferences" => self.some(self.owners).into(),
+            "ports" => {
+                let keys = [
+                    json!({"port": 1}),
+                    json!({"port": 1, "protocol": "UDP"}),
+                    json!({"port": 2, "protocol": "TCP"}),
+                ];
+                let items = self.some(&keys).into_iter().map(|mut item| {
+                    let fields = [("name", self.word()), ("env", self.map(Self::word))];
+                    json_patch::merge(&mut item, &self.some_of(&fields));
+                    item
+                });
+                items.collect()
+            },
+            _ => self.map(|this| {
+                let values = [
+                    this.word(),
+                    this.pair(),
+                    this.pair(),
+                    json!([1]),
+                    json!([2]),
+                ];
+                this.pick(&values)
+            }),
+        }
+    }
+
+    fn parent(field: &str) -> &'static str {
+        match field {
+            "labels" | "annotations" | "finalizers" | "ownerReferences" => "metadata",
+            _ => "spec",
+        }
+    }
+
+    fn status(&mut self) -> Value {
+        let conditions = self.some(&["Ready", "Done"]).into_iter();
+        let conditions = conditions.map(|kind| json!({"type": kind, "reason": self.word()}));
+        let conditions = conditions.collect();
+        let fields = [("phase", self.word()), ("conditions", conditions)];
+        self.some_of(&fields)
+    }
+
+    fn object(&mut self, version: &str) -> Value {
+        let mut object = json!({
+            "apiVersion": format!("apply.example.com/{version}"), "kind": "Widget",
+            "metadata": {"name": self.name}, "spec": {},
+        });
+        for field in self.focus.clone() {
+            if self.chance(65) {
+                object[Self::parent(field)][field] = self.field(field);
+            }
+        }
+        object
+    }
+
+    fn manifest(&mut self, version: &str, of_status: bool) -> Value {
+        let mut manifest = self.object(version);
+        if of_status {
+            manifest["status"] = self.status();
+        }
+        // In other versions than that of the request, a custom resource has conflicts in the parts that are ignored.
+        let is_one_version = self.versions.len() == 1;
+        if of_status && !(is_one_version && self.chance(30)) {
+            manifest["metadata"] = json!({"name": self.name});
+            manifest.as_object_mut().unwrap().remove("spec");
+        } else if is_one_version && self.chance(10) {
+            manifest["status"] = self.status();
+        }
+        manifest
+    }
+
+    fn patch(&mut self, of_status: bool) -> Value {
+        if of_status {
+            return json!({"status": self.status()});
+        }
+        let mut patch = Value::Object(Map::new());
+        for field in self.some(&self.focus.clone()) {
+            let value = self.chance(80).then(|| self.field(field));
+            patch[Self::parent(field)][field] = value.into();
+        }
+        patch
+    }
+
+    fn json_patch(&mut self, may_duplicate: bool) -> Action {
+        let field = self.pick(&self.focus.clone());
+        let path = format!("/{}/{field}", Self::parent(field));
+        Action::JsonPatch(json!([match (field, self.chance(50)) {
+            ("finalizers", true) if may_duplicate =>
+                json!({"op": "add", "path": path + "/-", "value": "example.com/p"}),
+            ("tags" | "ports" | "args", true) => json!({"op": "remove", "path": path + "/0"}),
+            (_, true) => json!({"op": "remove", "path": path}),
+            (_, false) => json!({"op": "add", "path": path, "value": self.field(field)}),
+        }]))
+    }
+
+    fn client_side_apply(&mut self, version: &str) -> Action {
+        let mut patch = self.object(version);
+        let text = patch.to_string();
+        patch["metadata"]["annotations"][LAST_APPLIED] = text.into();
+        Action::MergePatch(patch)
+    }
+}
