@@ -2990,7 +2990,7 @@ rules:
   verbs: [create]
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns]
-  verbs: [get, list, watch, create, delete, deletecollection]
+  verbs: [get, list, watch, create, update, patch, delete, deletecollection]
 ---
 # To authenticate and authorize clients that read its metrics.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -3119,8 +3119,11 @@ rules:
   resources: [proxyleases, proxyendpoints]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
+  resources: [leasedemands, proxymetrics]
+  verbs: [get, list]
+- apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns]
-  verbs: [get, list, watch, create, delete, deletecollection]
+  verbs: [get, list, watch, create, update, patch, delete, deletecollection]
 
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -5,6 +5,7 @@ use aggregated_api::registry::{TxnExtras, Written};
 
 use super::ControllerContext;
 use crate::allocator::cooldowns::CooldownKey;
+use crate::resources::proxycooldowns::fields;
 
 impl ControllerContext {
     pub(super) async fn sync_cooldowns(self) {
@@ -39,16 +40,26 @@ impl ControllerContext {
         }
     }
 
-    /// Deletes the object of a cooldown that has ended. If the object does not exist, the cooldown ends.
+    /// Deletes the object of a cooldown that has ended. If the object does not exist, the cooldown ends. If a user has
+    /// changed its end, the cooldown follows.
     async fn sync_cooldown(&self, key: &CooldownKey) -> Result<(), ApiError> {
         let cooldowns = &self.collections.cooldowns;
         loop {
+            let writes = self.allocator.moved_cooldown_writes(key);
             let stored = cooldowns.get_latest(&key.namespace, &key.name).await?;
+            if let Some(writes) = writes {
+                let in_force = stored.as_ref().filter(|stored| fields::is_in_force(stored));
+                let in_force = in_force.map(|stored| fields::cooldown(stored, &*self.clock));
+                if !self.allocator.observe_moved_cooldown(key, writes, in_force) {
+                    return Ok(());
+                }
+            }
             let Some(stored) = stored else {
                 self.allocator.observe_missing_cooldown(key);
                 return Ok(());
             };
-            if self.allocator.cooldown(key).is_some() {
+            let is_kept = fields::is_kept_after_end(&stored) || !fields::is_in_force(&stored);
+            if is_kept || self.allocator.cooldown(key).is_some() {
                 return Ok(());
             }
             let removed = cooldowns.remove(&stored, TxnExtras::default()).await?;

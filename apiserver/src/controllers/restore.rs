@@ -34,7 +34,8 @@ impl ControllerContext {
             let record = decode_record(&uid, &stored.value)?;
             self.allocator.restore_record(&uid, record, stored.version);
         }
-        let cooldowns = self.collections.cooldowns.try_list()?;
+        let mut cooldowns = self.collections.cooldowns.try_list()?;
+        cooldowns.retain(proxycooldowns::fields::is_in_force);
         for object in &cooldowns {
             let cooldown = proxycooldowns::fields::cooldown(object, &*self.clock);
             self.allocator.restore_cooldown(cooldown);

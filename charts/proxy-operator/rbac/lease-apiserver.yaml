@@ -200,4 +200,4 @@ rules:
   verbs: [create]
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns]
-  verbs: [get, list, watch, create, delete, deletecollection]
+  verbs: [get, list, watch, create, update, patch, delete, deletecollection]

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
     category = "crawl",
     namespaced,
     status = "ProxyCooldownStatus",
-    doc = "An exit IP that is not leased for a site until a certain time. It is deleted at that time; delete it earlier to allow leases again.",
+    doc = "An exit IP that is not leased for a site until a certain time. It is deleted at that time, unless it was applied on the server; delete it earlier to allow leases again.",
     derive = "PartialEq",
     printcolumn(
         name = "ExitIP",

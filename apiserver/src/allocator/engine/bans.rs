@@ -238,6 +238,7 @@ impl State {
                 self.pending_cooldowns.remove(key);
             }
         }
+        self.count_cooldown_write(key);
         if !committed {
             self.work.cooldowns.insert(key.clone());
         }
@@ -258,6 +259,7 @@ impl State {
 
     /// Removes a cooldown before its end, and forgets the refusals that caused it.
     pub(crate) fn remove_cooldown(&mut self, key: &CooldownKey) {
+        self.count_cooldown_write(key);
         if let Some(cooldown) = self.proxies.remove_cooldown(key)
             && cooldown.cause.is_some()
         {

@@ -6,6 +6,7 @@ pub mod demand;
 pub(super) mod explain;
 pub(super) mod grants;
 mod leases;
+mod moved_cooldowns;
 pub(super) mod proxies;
 pub mod proxy_snapshot;
 pub(super) mod resync;
@@ -53,6 +54,8 @@ pub(crate) struct State {
     uncounted: Vec<CooldownKey>,
     /// Number of writes of each `ProxyCooldown` that have not finished.
     pending_cooldowns: HashMap<CooldownKey, usize>,
+    /// Cooldowns whose end must be read from their objects, with the number of writes that have finished.
+    moved_cooldowns: HashMap<CooldownKey, u64>,
     /// When a lease may be granted that was denied because its target is paced.
     next_paced_grant: Option<Duration>,
     /// Monotonic time of the present change.
@@ -136,7 +139,9 @@ impl State {
     }
 
     pub(crate) fn has_cooldown_work(&self) -> bool {
-        !self.work.cooldowns.is_empty()
+        // Objects that are being written must wait. Otherwise the controller would wake itself without end.
+        let mut outdated = self.work.cooldowns.iter();
+        outdated.any(|key| !self.pending_cooldowns.contains_key(key))
             || !self.work.bans.is_empty()
             || self.ban_history.has_changed()
     }

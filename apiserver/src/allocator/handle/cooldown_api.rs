@@ -52,6 +52,34 @@ impl Drop for PendingCooldown {
     }
 }
 
+/// A cooldown whose object is being written with another end.
+#[derive(Debug)]
+pub(crate) struct PendingMove {
+    state: Arc<SharedState>,
+    moved: Option<Cooldown>,
+}
+
+impl PendingMove {
+    fn end(&mut self, committed: bool) {
+        if let Some(moved) = self.moved.take() {
+            self.state
+                .update(|state| state.finish_moving_cooldown(moved, committed));
+        }
+    }
+}
+
+impl CommitHook for PendingMove {
+    fn committed(mut self: Box<Self>, _: Revision) {
+        self.end(true);
+    }
+}
+
+impl Drop for PendingMove {
+    fn drop(&mut self) {
+        self.end(false);
+    }
+}
+
 /// Reports.
 impl Allocator {
     /// Lets an exit rest because of a report. Returns the cooldown, whose object the caller must write; `None` if the
@@ -128,6 +156,31 @@ impl Allocator {
         let pending = self.pending_cooldown(&cooldown.key);
         self.0.update(|state| state.start_cooldown(cooldown));
         pending
+    }
+
+    /// Changes the end of a cooldown whose object the caller writes now.
+    pub(crate) fn move_cooldown_end(&self, moved: Cooldown) -> PendingMove {
+        self.0.update(|state| state.start_moving_cooldown(&moved));
+        PendingMove {
+            state: Arc::clone(&self.0),
+            moved: Some(moved),
+        }
+    }
+
+    /// If the end of a cooldown must be read from its object: what [`Self::observe_moved_cooldown`] needs after that.
+    pub(crate) fn moved_cooldown_writes(&self, key: &CooldownKey) -> Option<u64> {
+        self.0.read().moved_cooldown_writes(key)
+    }
+
+    /// Follows the stored object. Returns `false` if it may have changed since it was read.
+    pub(crate) fn observe_moved_cooldown(
+        &self,
+        key: &CooldownKey,
+        writes: u64,
+        stored: Option<Cooldown>,
+    ) -> bool {
+        self.0
+            .update(|state| state.observe_moved_cooldown(key, writes, stored))
     }
 
     fn pending_cooldown(&self, key: &CooldownKey) -> PendingCooldown {

@@ -21,19 +21,7 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
     /// Stores the exit IP and the target in their canonical form. Without a name, the object gets one from both.
     fn prepare(&self, ctx: &RequestCtx, cooldown: &mut ProxyCooldown) -> Result<(), ApiError> {
         cooldown.status = Some(ProxyCooldownStatus::default());
-        let spec = &mut cooldown.spec;
-        if let Some(ip) = spec
-            .exit_ip
-            .as_ref()
-            .and_then(|ip| ip.parse::<IpAddr>().ok())
-        {
-            spec.exit_ip = Some(ip.to_string());
-        }
-        if let Some(target) = &mut spec.target
-            && let Ok(domain) = target_domain::registrable(target)
-        {
-            *target = domain;
-        }
+        fields::normalize(&mut cooldown.spec);
         let name = &mut cooldown.metadata.name;
         if name.as_deref().unwrap_or_default().is_empty() {
             let exit = fields::exit(&cooldown.spec);
@@ -71,10 +59,7 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
                 &error.to_string(),
             ));
         }
-        if spec.until.0 <= ctx.now {
-            let detail = "must be in the future";
-            errors.push(FieldError::invalid("spec.until", &spec.until, detail));
-        }
+        errors.extend(fields::validate_until(&spec.until, ctx.now));
         errors
     }
 
@@ -107,21 +92,26 @@ impl CooldownStrategy {
     fn check_limits(&self, cooldown: &Cooldown) -> Result<(), ApiError> {
         let CooldownKey { namespace, name } = &cooldown.key;
         let number = self.cooldowns.counts(namespace).all;
+        if number >= MAX_COOLDOWNS {
+            let why = format!("namespace {namespace:?} has {number} cooldowns, which is the limit");
+            return Err(ApiError::forbidden(self.cooldowns.resource(), name, &why));
+        }
+        self.check_limit_of_exit(cooldown)
+    }
+
+    pub(super) fn check_limit_of_exit(&self, cooldown: &Cooldown) -> Result<(), ApiError> {
+        let CooldownKey { namespace, name } = &cooldown.key;
         let of_exit = self
             .allocator
             .requested_cooldowns(&cooldown.exit, namespace);
         let is_for_all = &*cooldown.target == ALL_TARGETS;
-        let max_of_exit = MAX_COOLDOWNS_OF_EXIT + usize::from(is_for_all);
-        let why = if number >= MAX_COOLDOWNS {
-            format!("namespace {namespace:?} has {number} cooldowns, which is the limit")
-        } else if of_exit >= max_of_exit {
-            format!(
-                "namespace {namespace:?} has {of_exit} cooldowns for this exit, which is the limit: create one without \
-                 spec.target instead"
-            )
-        } else {
+        if of_exit < MAX_COOLDOWNS_OF_EXIT + usize::from(is_for_all) {
             return Ok(());
-        };
+        }
+        let why = format!(
+            "namespace {namespace:?} has {of_exit} cooldowns for this exit, which is the limit: create one without \
+             spec.target instead"
+        );
         Err(ApiError::forbidden(self.cooldowns.resource(), name, &why))
     }
 }

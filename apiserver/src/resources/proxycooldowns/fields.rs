@@ -1,17 +1,21 @@
-//! Converts between `ProxyCooldown` objects and the cooldowns of the allocator.
+//! Reads the fields of `ProxyCooldown` objects, and converts between them and the cooldowns of the allocator.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aggregated_api::error::FieldError;
 use crawl_api::conditions::api_time;
 use crawl_api::cooldown::{CooldownReason, ProxyCooldown, ProxyCooldownSpec, ProxyCooldownStatus};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
 use runtime_kit::clock::Clock;
 
 use crate::allocator::ban_history::Refusal;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
 use crate::allocator::proxy_info::{UNKNOWN_EXIT, exit_id};
+use crate::resources::target_domain;
 
 /// Namespace and name. A missing one is empty, but stored objects have both.
 pub fn key(cooldown: &ProxyCooldown) -> CooldownKey {
@@ -20,6 +24,40 @@ pub fn key(cooldown: &ProxyCooldown) -> CooldownKey {
         namespace: part(&cooldown.metadata.namespace),
         name: part(&cooldown.metadata.name),
     }
+}
+
+/// Writes exit IP, target and time as they are stored. Leaves invalid values as they are.
+pub(super) fn normalize(spec: &mut ProxyCooldownSpec) {
+    if let Some(text) = &mut spec.exit_ip
+        && let Ok(ip) = text.parse::<IpAddr>()
+    {
+        *text = ip.to_string();
+    }
+    if let Some(target) = &mut spec.target
+        && let Ok(domain) = target_domain::registrable(target)
+    {
+        *target = domain;
+    }
+    spec.until = api_time(spec.until.0);
+}
+
+pub(super) fn validate_until(until: &Time, now: Timestamp) -> Option<FieldError> {
+    let detail = "must be in the future: choose a later time, or remove the cooldown";
+    (until.0 <= now).then(|| FieldError::invalid("spec.until", until, detail))
+}
+
+/// A cooldown ends when it is deleted, even if finalizers keep its object.
+pub(crate) fn is_in_force(cooldown: &ProxyCooldown) -> bool {
+    cooldown.metadata.deletion_timestamp.is_none()
+}
+
+/// Whether the object stays when the cooldown ends, because a user applies it on the server. Flux or Helm would create it
+/// again, and fail because its time has passed.
+pub(crate) fn is_kept_after_end(cooldown: &ProxyCooldown) -> bool {
+    let reason = cooldown.status.as_ref().map(|status| status.reason);
+    let mut managers = cooldown.managed_fields().iter();
+    reason.unwrap_or_default() == CooldownReason::Requested
+        && managers.any(|manager| manager.operation.as_deref() == Some("Apply"))
 }
 
 /// The exit of a cooldown, as the allocator identifies it.

@@ -6,6 +6,7 @@
 mod create;
 mod delete;
 pub mod fields;
+mod update;
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ pub fn resource(
     });
     Resource::new(cooldowns)
         .create(Arc::<CooldownStrategy>::clone(&strategy))
+        .update(Arc::<CooldownStrategy>::clone(&strategy))
         .delete(strategy)
 }
 

@@ -5,13 +5,16 @@ use crawl_api::lease::ProxyLease;
 use serde::Serialize;
 
 /// Largest size of a field, in bytes as JSON. The allocator keeps selectors in memory, also those of sessions without leases, and
-/// matches them with many proxies.
-const MAX_BYTES: [(&str, u64); 2] = [("metadata", 16 * 1024), ("spec.selector", 2 * 1024)];
+/// matches them with many proxies. `managedFields` have their own limit, so that an apply allows as much metadata as a create.
+const MAX_BYTES: [(&str, u64); 3] = [
+    ("metadata", 16 * 1024),
+    ("metadata.managedFields", 32 * 1024),
+    ("spec.selector", 2 * 1024),
+];
 
 /// Refuses a field above the limit, unless an update leaves it no larger than it was.
 pub(super) fn validate_size(new: &ProxyLease, old: Option<&ProxyLease>) -> Vec<FieldError> {
-    let sizes = |lease: &ProxyLease| [json_size(&lease.metadata), json_size(&lease.spec.selector)];
-    let before = old.map_or([0; 2], sizes);
+    let before = old.map_or([0; 3], sizes);
     MAX_BYTES
         .into_iter()
         .zip(sizes(new))
@@ -19,6 +22,16 @@ pub(super) fn validate_size(new: &ProxyLease, old: Option<&ProxyLease>) -> Vec<F
         .filter(|(((_, max), size), before)| *size > *max.max(before))
         .map(|(((field, max), _), _)| FieldError::too_long(field, max))
         .collect()
+}
+
+fn sizes(lease: &ProxyLease) -> [u64; 3] {
+    let selector = json_size(&lease.spec.selector);
+    if lease.metadata.managed_fields.is_none() {
+        return [json_size(&lease.metadata), 0, selector];
+    }
+    let mut metadata = lease.metadata.clone();
+    let managed_fields = metadata.managed_fields.take();
+    [json_size(&metadata), json_size(&managed_fields), selector]
 }
 
 fn json_size(part: &impl Serialize) -> u64 {

@@ -2,6 +2,7 @@
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
+mod apply;
 pub mod backups;
 mod balancer;
 mod cooldowns;

@@ -2,6 +2,7 @@
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
+mod apply;
 mod binding_log;
 mod cooldowns;
 mod demand;

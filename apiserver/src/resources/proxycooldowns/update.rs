@@ -1,0 +1,107 @@
+//! Update, patch and apply: the metadata and `spec.until` can be changed.
+
+use aggregated_api::error::{ApiError, FieldError};
+use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras, UpdateStrategy};
+use aggregated_api::store::Revision;
+use async_trait::async_trait;
+use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownSpec};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{CooldownStrategy, fields};
+use crate::allocator::Allocator;
+use crate::allocator::cooldowns::CooldownKey;
+
+#[async_trait]
+impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
+    fn normalize_manifest(&self, manifest: &mut Value) {
+        let Some(Value::Object(given)) = manifest.get_mut("spec") else {
+            return;
+        };
+        // A manifest need not have the required field.
+        let mut whole = json!({"until": "2000-01-01T00:00:00Z"});
+        for (name, value) in &*given {
+            whole[name] = value.clone();
+        }
+        let Ok(mut spec) = ProxyCooldownSpec::deserialize(whole) else {
+            return;
+        };
+        fields::normalize(&mut spec);
+        let normalized = json!(spec);
+        for (name, value) in given {
+            if let Some(normalized) = normalized.get(name) {
+                value.clone_from(normalized);
+            }
+        }
+    }
+
+    fn prepare(
+        &self,
+        _: &RequestCtx,
+        new: &mut ProxyCooldown,
+        _: &ProxyCooldown,
+    ) -> Result<(), ApiError> {
+        fields::normalize(&mut new.spec);
+        Ok(())
+    }
+
+    fn validate(
+        &self,
+        ctx: &RequestCtx,
+        new: &ProxyCooldown,
+        old: &ProxyCooldown,
+    ) -> Vec<FieldError> {
+        // Without `..`, so that a new field does not compile before it is compared here.
+        let ProxyCooldownSpec {
+            exit_ip,
+            proxy_uid,
+            target,
+            until,
+        } = &new.spec;
+        let fixed = [
+            ("spec.exitIP", exit_ip, &old.spec.exit_ip),
+            ("spec.proxyUID", proxy_uid, &old.spec.proxy_uid),
+            ("spec.target", target, &old.spec.target),
+        ];
+        let detail = "field is immutable: create a cooldown with another name";
+        let mut errors: Vec<_> = (fixed.into_iter())
+            .filter(|(_, new, old)| new != old)
+            .map(|(field, new, _)| FieldError::invalid(field, new, detail))
+            .collect();
+        if *until != old.spec.until {
+            errors.extend(fields::validate_until(until, ctx.now));
+        }
+        errors
+    }
+
+    async fn plan(
+        &self,
+        ctx: &RequestCtx,
+        new: &ProxyCooldown,
+        old: &ProxyCooldown,
+    ) -> Result<TxnExtras, ApiError> {
+        let is_moved = new.spec.until != old.spec.until && fields::is_in_force(old);
+        let cooldown = fields::cooldown(new, &*ctx.clock);
+        if is_moved && self.allocator.cooldown(&cooldown.key).is_none() {
+            // It had ended, and begins again.
+            self.check_limit_of_exit(&cooldown)?;
+        }
+        Ok(if ctx.dry_run {
+            TxnExtras::default()
+        } else if is_moved {
+            TxnExtras::with_hook(self.allocator.move_cooldown_end(cooldown))
+        } else {
+            TxnExtras::with_hook(DeleteIfEnded(self.allocator.clone(), cooldown.key))
+        })
+    }
+}
+
+/// An update can remove the reason for which an ended cooldown [is kept](fields::is_kept_after_end).
+struct DeleteIfEnded(Allocator, CooldownKey);
+
+impl CommitHook for DeleteIfEnded {
+    fn committed(self: Box<Self>, _: Revision) {
+        let Self(allocator, key) = *self;
+        allocator.retry_cooldown(key);
+    }
+}
