@@ -225,14 +225,14 @@ async fn the_store_decides_whether_a_failed_write_has_ended_a_binding() {
         create(&server, &ALICE, &lease(name, &json!({"ttlSeconds": 3600}))).await;
     }
     let stall = store.stall().await;
-    let unstall = async {
+    let end_stall = async {
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
         drop(stall);
     };
     let delete = || server.delete(&ALICE, "raced");
-    let ((first, _), (second, _), ()) = tokio::join!(delete(), delete(), unstall);
+    let ((first, _), (second, _), ()) = tokio::join!(delete(), delete(), end_stall);
     assert_eq!((first.min(second), first.max(second)), (200, 404));
 
     store.set_down(true);
