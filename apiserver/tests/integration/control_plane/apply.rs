@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::TestCluster;
 
-const EXIT: &str = "203.0.113.7";
+/// Leases of one exit for a site are limited across namespaces, so tests that share a cluster need their own exits.
+const EXIT: &str = "203.0.113.70";
 
 /// The target and the time are not written as they are stored.
 fn cooldown(year: &str) -> Value {
@@ -112,7 +113,7 @@ async fn kubectl_moves_from_client_side_to_server_side_and_keeps_the_labels_of_o
 #[tokio::test(flavor = "multi_thread")]
 async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
     let cluster = TestCluster::shared().await;
-    cluster.proxy("a", 9, EXIT, &json!({}));
+    cluster.proxy("a", 9, "203.0.113.71", &json!({}));
     cluster.accepting("a").await;
     stdout(cluster.run("create role patcher --verb=get,patch --resource=proxyleases"));
     stdout(cluster.run("create rolebinding patcher --role=patcher --user=patcher"));

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use http::StatusCode;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -257,8 +258,9 @@ impl Writer<'_> {
 }
 
 fn not_convertible(api_version: &str) -> ApiError {
-    ApiError::bad_request(format!(
+    let message = format!(
         "failed to prune fields: the result is not a valid object in {api_version}, in which this manager applied last; \
          check that the manifest has all required fields"
-    ))
+    );
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message)
 }

@@ -3,23 +3,21 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use self::admission::Subject;
+use self::transaction::{Transaction, encoded, stored_entry};
 use super::collection::Collection;
 use super::context::RequestCtx;
-use super::entry::{Entry, encode};
+use super::entry::Entry;
 use super::resource::{SCALE, STATUS};
-use super::strategy::{Object, TxnExtras};
+use super::strategy::Object;
 use super::version::Version;
 use crate::apply::Writer;
 use crate::codec::decode::Decoded;
 use crate::codec::patch::Patch;
 use crate::error::{ApiError, FieldError};
 use crate::options::{DeleteOptions, FieldValidation};
-use crate::store::{Outcome, Revision};
 
 mod admission;
 mod apply;
@@ -27,6 +25,7 @@ mod body;
 mod create;
 mod delete;
 mod subresource;
+mod transaction;
 mod update;
 
 pub(crate) use apply::Manifest;
@@ -192,26 +191,6 @@ pub(super) enum Plan {
     Again,
 }
 
-/// The change of one object, and what is committed with it.
-pub(super) struct Transaction {
-    key: Arc<str>,
-    /// Revision at which the object was read; 0 if it must not exist.
-    read_at: Revision,
-    /// The new value; `None` deletes the object.
-    value: Option<Bytes>,
-    extras: TxnExtras,
-    after_commit: AfterCommit,
-}
-
-enum AfterCommit {
-    /// Respond with the stored object, which has this metadata.
-    RespondStored(Box<ObjectMeta>),
-    /// Respond with this object, which differs from the stored one, but has the same metadata.
-    RespondChanged(Bytes, Box<ObjectMeta>),
-    Respond(WriteResponse),
-    PlanAgain,
-}
-
 /// Runs a write. After a conflict, repeats all steps of an update or delete, but only `plan` and the commit of a create.
 pub(super) async fn run<T: Object, O: Operation<T>>(
     write: &Write<'_, T>,
@@ -316,114 +295,4 @@ impl<T: Object> Write<'_, T> {
             field_validation: self.field_validation,
         }
     }
-
-    /// Commits a transaction, except in a dry run. Returns `None` after a conflict, or if the request needs another
-    /// transaction. Then it must be planned again.
-    async fn commit(&self, transaction: Transaction) -> Result<Option<WriteResponse>, ApiError> {
-        let Transaction {
-            key,
-            read_at,
-            value,
-            extras,
-            after_commit,
-        } = transaction;
-        let revision = if self.ctx.dry_run {
-            read_at
-        } else {
-            let commit = self.collection.commit(&key, read_at, value.clone(), extras);
-            match commit.await? {
-                Outcome::Committed(revision) => revision,
-                Outcome::Conflict => return Ok(None),
-            }
-        };
-        Ok(match (after_commit, value) {
-            (AfterCommit::RespondStored(meta), Some(value))
-            | (AfterCommit::RespondChanged(value, meta), _) => {
-                let entry = stored_entry(&key, value, revision, *meta)?;
-                Some(WriteResponse::Stored(entry))
-            },
-            (AfterCommit::Respond(response), _) => Some(response),
-            (AfterCommit::RespondStored(_) | AfterCommit::PlanAgain, _) => None,
-        })
-    }
-}
-
-impl Transaction {
-    /// Stores `object`. The response is the stored object.
-    fn put<T: Object>(
-        key: Arc<str>,
-        read_at: Revision,
-        mut object: T,
-        extras: TxnExtras,
-    ) -> Result<Self, ApiError> {
-        let value = encoded(&mut object)?;
-        let meta = std::mem::take(object.meta_mut());
-        Ok(Self::put_encoded(key, read_at, value, meta, extras))
-    }
-
-    /// As [`Self::put`], for an object with this JSON and this metadata.
-    fn put_encoded(
-        key: Arc<str>,
-        read_at: Revision,
-        value: Bytes,
-        meta: ObjectMeta,
-        extras: TxnExtras,
-    ) -> Self {
-        Self {
-            key,
-            read_at,
-            value: Some(value),
-            extras,
-            after_commit: AfterCommit::RespondStored(Box::new(meta)),
-        }
-    }
-
-    /// Deletes an object, then plans again.
-    fn delete(key: Arc<str>, read_at: Revision, extras: TxnExtras) -> Self {
-        Self {
-            key,
-            read_at,
-            value: None,
-            extras,
-            after_commit: AfterCommit::PlanAgain,
-        }
-    }
-
-    /// Responds with this object instead of the stored one.
-    fn show(self, object: Bytes) -> Self {
-        let after_commit = match self.after_commit {
-            AfterCommit::RespondStored(meta) => AfterCommit::RespondChanged(object, meta),
-            other @ (AfterCommit::RespondChanged(..)
-            | AfterCommit::Respond(_)
-            | AfterCommit::PlanAgain) => other,
-        };
-        Self {
-            after_commit,
-            ..self
-        }
-    }
-
-    /// Returns this response after the commit.
-    fn respond_with(self, response: WriteResponse) -> Self {
-        Self {
-            after_commit: AfterCommit::Respond(response),
-            ..self
-        }
-    }
-}
-
-fn encoded<T: Object>(object: &mut T) -> Result<Bytes, ApiError> {
-    encode(object).map_err(|e| ApiError::internal("the object has no JSON form", e))
-}
-
-/// The cache entry of an encoded object.
-fn stored_entry(
-    key: &Arc<str>,
-    value: Bytes,
-    revision: Revision,
-    meta: ObjectMeta,
-) -> Result<Arc<Entry>, ApiError> {
-    Entry::from_encoded(key, value, revision, meta)
-        .map(Arc::new)
-        .map_err(|e| ApiError::internal("the object cannot be read back", e))
 }

@@ -56,8 +56,8 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     let mut differences: Vec<_> = differences.map(String::as_str).collect();
     differences.sort_by_key(|story| story.len());
     let (count, all) = (differences.len(), results.len());
-    let shortest = differences[..count.min(5)].join("\n\n");
-    assert!(count == 0, "{count} of {all} differ, such as\n{shortest}");
+    let differences = differences.join("\n\n");
+    assert!(count == 0, "{count} of {all} differ:\n{differences}");
     let mut codes = BTreeMap::<u16, usize>::new();
     for code in results.into_iter().flatten().flatten() {
         *codes.entry(code).or_default() += 1;
@@ -225,6 +225,12 @@ fn comparable((code, body): &Response) -> Value {
         return json!({"code": code, "reason": body["reason"], "message": body["message"], "causes": causes});
     }
     let metadata = &mut body["metadata"];
+    // The response to the write that removes the last finalizer was never stored, so kube-apiserver has not cleaned it.
+    if metadata["deletionTimestamp"].is_string() {
+        let empty = [Value::Null, json!({}), json!([])];
+        let fields = metadata.as_object_mut().unwrap();
+        fields.retain(|_, value| !empty.contains(value));
+    }
     for name in [
         "uid",
         "resourceVersion",

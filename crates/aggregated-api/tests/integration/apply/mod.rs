@@ -1,6 +1,7 @@
-//! Server-side apply. [`differential`] compares it with kube-apiserver; [`requests`] has what random sequences cannot show.
+//! Server-side apply. [`differential`] compares it with kube-apiserver; the other tests have what random sequences cannot show.
 
 mod differential;
+mod gangs;
 mod requests;
 mod sequences;
 mod widget;
@@ -61,6 +62,12 @@ impl Server {
             service: service.unwrap(),
             clock,
         }
+    }
+
+    async fn ok(&self, method: &str, path: &str, media: &str, body: &Value) -> Value {
+        let (code, response) = self.send(request(method, path, media, body)).await;
+        assert!(code < 300, "{response}");
+        response
     }
 
     async fn send(&self, mut request: Request<String>) -> (u16, Value) {
