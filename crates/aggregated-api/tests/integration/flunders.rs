@@ -1034,7 +1034,8 @@ async fn openapi_declares_exactly_the_supported_patch_types() {
         types,
         [
             "application/json-patch+json",
-            "application/merge-patch+json"
+            "application/merge-patch+json",
+            "application/apply-patch+yaml"
         ]
     );
     // All references are valid in both documents.
