@@ -1,4 +1,6 @@
-//! `LeaseAdmission`: the admission policies and webhooks that match the lease API.
+//! `LeaseAdmission`: the admission policies and webhooks that match the lease API, for `kubectl px doctor`.
+//!
+//! lease-apiserver computes it for each request, so it can be read, but not watched.
 
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -8,7 +10,9 @@ use serde::{Deserialize, Serialize};
 pub const NAME: &str = "cluster";
 
 /// How lease-apiserver is configured.
-#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[derive(
+    CustomResource, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema,
+)]
 #[kube(
     group = "leases.crawl.example.com",
     version = "v1alpha1",
@@ -30,7 +34,7 @@ pub struct LeaseAdmissionSpec {
 }
 
 /// What lease-apiserver has found.
-#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct LeaseAdmissionStatus {
     /// Why the policies and webhooks are not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -40,7 +44,7 @@ pub struct LeaseAdmissionStatus {
 }
 
 /// A ValidatingAdmissionPolicy or a validating webhook.
-#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdmissionCheck {
     /// `policy` or `webhook`.

@@ -7,14 +7,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
+use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::admissionregistration::v1::{self, ParamRef};
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, TypeMeta};
-use kube::core::Selector;
+use kube::api::{ApiResource, DynamicObject, GetParams, GroupVersionKind, ListParams};
+use kube::core::{Request, Selector};
 use kube::discovery::{Scope, pinned_kind};
-use kube::{Api, Client};
+use kube::{Client, Resource};
 use parking_lot::Mutex;
 use runtime_kit::chain;
 use runtime_kit::clock::Clock;
+use runtime_kit::tasks::BoxError;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
@@ -22,9 +25,11 @@ use super::expression::{Value, from_json};
 
 const MAX_AGE: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Objects that one selector may select.
-const MAX_OBJECTS: u32 = 500;
+/// Limits of the params of one binding.
+const MAX_OBJECTS: usize = 500;
+const MAX_BYTES: usize = 2 << 20;
 
+type Object = serde_json::Map<String, serde_json::Value>;
 type Found = Result<Arc<[Value]>, String>;
 
 pub(super) struct ParamKind {
@@ -107,55 +112,65 @@ impl Params {
                     chain(&e)
                 )
             })?;
-        let client = self.client.clone();
-        let api: Api<DynamicObject> = match (namespaced, namespace, &of.namespace) {
+        let namespace = match (namespaced, namespace, &of.namespace) {
             (true, "", _) => {
                 let why = "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
                 return Err(why.to_owned());
             },
-            (true, ..) => Api::namespaced_with(client, namespace, resource),
+            (true, ..) => Some(namespace),
             (false, _, Some(own)) if !own.is_empty() => {
                 let why =
                     "paramRef.namespace must not be provided for a cluster-scoped `paramKind`";
                 return Err(why.to_owned());
             },
-            (false, ..) => Api::all_with(client, resource),
+            (false, ..) => None,
         };
-        let unreadable = |error: kube::Error| {
-            let why = if let kube::Error::Api(status) = &error {
-                status.message.clone()
-            } else {
-                chain(&error).to_string()
-            };
-            format!("the params cannot be read: {why}")
-        };
-        let objects = if let Some(name) = of.name.as_deref().filter(|name| !name.is_empty()) {
-            Vec::from_iter(api.get_opt(name).await.map_err(unreadable)?)
-        } else {
-            let selector = Selector::try_from(of.selector.clone().unwrap_or_default());
-            let selector = selector.map_err(|error| error.to_string())?;
-            let options = ListParams::default().labels_from(&selector);
-            let list = api.list(&options.limit(MAX_OBJECTS + 1)).await;
-            let list = list.map_err(unreadable)?;
-            if list
-                .metadata
-                .continue_
-                .is_some_and(|token| !token.is_empty())
-                || u32::try_from(list.items.len()).is_ok_and(|n| n > MAX_OBJECTS)
-            {
-                return Err(format!("paramRef selects more than {MAX_OBJECTS} objects"));
-            }
-            list.items
-        };
+        let collection = Request::new(DynamicObject::url_path(resource, namespace));
+        let objects = self.objects(&collection, of).await;
+        let objects = objects.map_err(|why| format!("the params cannot be read: {why}"))?;
         let values = objects.into_iter().map(|mut object| {
             // The items of a list may have no kind.
-            object.types = Some(TypeMeta {
-                api_version: resource.api_version.clone(),
-                kind: resource.kind.clone(),
-            });
-            let json = serde_json::to_value(object).map_err(|error| error.to_string())?;
-            Ok(from_json(&json))
+            object.insert(
+                "apiVersion".to_owned(),
+                resource.api_version.as_str().into(),
+            );
+            object.insert("kind".to_owned(), resource.kind.as_str().into());
+            from_json(&object.into())
         });
-        values.collect()
+        Ok(values.collect())
+    }
+
+    /// Not by `Api`, which reads responses of any size. The users of a namespace may be those who write its params.
+    async fn objects(&self, collection: &Request, of: &ParamRef) -> Result<Vec<Object>, BoxError> {
+        let name = of.name.as_deref().filter(|name| !name.is_empty());
+        let request = if let Some(name) = name {
+            collection.get(name, &GetParams::default())?
+        } else {
+            let selector = Selector::try_from(of.selector.clone().unwrap_or_default())?;
+            collection.list(&ListParams::default().labels_from(&selector))?
+        };
+        let response = self.client.send(request.map(Into::into)).await?;
+        let code = response.status();
+        let body = Limited::new(response.into_body(), MAX_BYTES)
+            .collect()
+            .await?;
+        if code == StatusCode::NOT_FOUND {
+            return Ok(Vec::new());
+        }
+        let mut body: Object = serde_json::from_slice(&body.to_bytes())?;
+        if !code.is_success() {
+            let message = body.get("message").and_then(serde_json::Value::as_str);
+            return Err(message.unwrap_or_else(|| code.as_str()).into());
+        }
+        if name.is_some() {
+            return Ok(vec![body]);
+        }
+        let items: Option<Vec<Object>> =
+            serde_json::from_value(body.remove("items").unwrap_or_default())?;
+        let items = items.unwrap_or_default();
+        if items.len() > MAX_OBJECTS {
+            return Err(format!("paramRef selects more than {MAX_OBJECTS} objects").into());
+        }
+        Ok(items)
     }
 }

@@ -10,27 +10,22 @@ const SUBJECT: &str = "admission";
 
 pub(super) async fn read(session: &Session) -> Vec<Finding> {
     let api: Api<LeaseAdmission> = Api::all(session.client.clone());
-    let admission = match api.get(NAME).await {
-        Ok(admission) => Ok(admission),
+    let why = match api.get(NAME).await {
+        Ok(admission) => return check(admission),
         // lease-apiserver is older or does not run, which other findings say.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
-        Err(kube::Error::Api(status)) => Err(status.message),
-        Err(error) => Err(runtime_kit::chain(&error).to_string()),
+        Err(kube::Error::Api(status)) => status.message,
+        Err(error) => runtime_kit::chain(&error).to_string(),
     };
-    match admission {
-        Ok(admission) => check(&admission),
-        Err(why) => vec![Finding::new(
-            Level::Note,
-            SUBJECT,
-            format!("cannot be read: {why}"),
-        )],
-    }
+    vec![Finding::new(
+        Level::Note,
+        SUBJECT,
+        format!("cannot be read: {why}"),
+    )]
 }
 
-fn check(admission: &LeaseAdmission) -> Vec<Finding> {
-    let (spec, Some(status)) = (&admission.spec, &admission.status) else {
-        return Vec::new();
-    };
+fn check(admission: LeaseAdmission) -> Vec<Finding> {
+    let (spec, status) = (admission.spec, admission.status.unwrap_or_default());
     if let Some(why) = &status.problem {
         let finding = if spec.enforced {
             Finding::new(
@@ -84,7 +79,7 @@ mod tests {
 
     fn findings(enforced: bool, status: &Value) -> Vec<(Level, String)> {
         let admission = json!({"metadata": {}, "spec": {"enforced": enforced}, "status": status});
-        let findings = check(&serde_json::from_value(admission).unwrap());
+        let findings = check(serde_json::from_value(admission).unwrap());
         findings.into_iter().map(|f| (f.level, f.message)).collect()
     }
 

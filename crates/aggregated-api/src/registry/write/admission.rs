@@ -31,8 +31,10 @@ impl<T: Object> Write<'_, T> {
         let Some(validation) = &self.ctx.validation else {
             return Ok(());
         };
-        match subject()? {
-            Some(subject) => Box::pin(self.check_subject(validation, subject)).await,
+        // Boxed, so that the futures of other writes stay small.
+        let check = subject()?.map(|subject| Box::pin(self.check_subject(validation, subject)));
+        match check {
+            Some(check) => check.await,
             None => Ok(()),
         }
     }

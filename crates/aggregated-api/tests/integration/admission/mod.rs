@@ -232,7 +232,21 @@ async fn what_we_cannot_evaluate_follows_the_failure_policy(
     webhook: &TestWebhook,
 ) {
     let zone = json!([{"expression": "timestamp(object.metadata.creationTimestamp).getHours('Europe/Berlin') < 24 || true"}]);
+    for name in ["a", "b", "c"] {
+        let metadata = json!({"name": name, "labels": {"large": "yes"}});
+        let map = json!({"metadata": metadata, "data": {"text": "a".repeat(800_000)}});
+        servers
+            .create("/api/v1/namespaces/default/configmaps", map)
+            .await;
+    }
+    let large = json!({"selector": {"matchLabels": {"large": "yes"}}, "namespace": "default", "parameterNotFoundAction": "Allow"});
     let cases = [
+        (
+            json!({"name": "large", "policy": {"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": [{"expression": "true"}]},
+            "binding": {"paramRef": large}}),
+            422,
+            "length limit exceeded",
+        ),
         (
             json!({"name": "zone", "policy": {"validations": zone}}),
             422,
