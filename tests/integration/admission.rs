@@ -181,6 +181,15 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         let refused = setup.lease("", &spec).unwrap_err();
         assert!(refused.contains(why), "{spec}: {refused}");
     }
+    let manifest = json!({
+        "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyLease",
+        "metadata": {"name": "l", "namespace": "crawlers"}, "spec": {"target": "example.net"},
+    });
+    let applied = setup.bash(&format!(
+        "kubectl apply --server-side -f {}",
+        setup.file(&manifest)
+    ));
+    assert!(applied.contains("only for example.com"), "{applied}");
     // The proxy has one slot, which no denied lease has taken.
     assert!(
         setup

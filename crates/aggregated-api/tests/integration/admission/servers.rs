@@ -85,6 +85,8 @@ impl Step {
                 "spec": {"size": 3, "ratio": 0.5, "sites": ["a.example", "grün.example"], "limits": {"x-y": 1, "z": 0}},
             })
         };
+        let mut larger = gadget("v1");
+        larger["spec"]["size"] = 5.into();
         let relabel = json!({"metadata": {"labels": {"tier": "high"}}});
         let options =
             json!({"propagationPolicy": "Background", "gracePeriodSeconds": 0, "dryRun": ["All"]});
@@ -129,6 +131,20 @@ impl Step {
             ),
             ("create in v2", "POST", "v2", "", gadget("v2")),
             ("deletecollection", "DELETE", "v1", "", Value::Null),
+            (
+                "apply that creates",
+                "PATCH",
+                "v1",
+                "/g?fieldManager=a&force=true",
+                gadget("v1"),
+            ),
+            (
+                "apply",
+                "PATCH",
+                "v1",
+                "/g?fieldManager=b&force=true",
+                larger,
+            ),
         ];
         let steps = steps.map(|(name, method, version, rest, body)| Self {
             name,
@@ -141,6 +157,7 @@ impl Step {
 
     fn request(&self) -> Request<Vec<u8>> {
         let media = match self.method {
+            "PATCH" if self.name.starts_with("apply") => "application/apply-patch+yaml",
             "PATCH" => "application/merge-patch+json",
             _ => "application/json",
         };
