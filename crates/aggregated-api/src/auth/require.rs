@@ -23,6 +23,11 @@ fn forbidden(user: &User, attributes: &Attributes, reason: &str) -> ApiError {
     } else {
         format!(": {reason}")
     };
+    // As upstream, the text of the request never looks like HTML.
+    let why = |what: String| {
+        let text = format!("User {:?} cannot {what}", user.name).replace('&', "&amp;");
+        text.replace('<', "&lt;").replace('>', "&gt;") + &suffix
+    };
     match attributes {
         Attributes::NonResource { verb, path } => ApiError::forbidden(
             &GroupResource {
@@ -30,7 +35,7 @@ fn forbidden(user: &User, attributes: &Attributes, reason: &str) -> ApiError {
                 resource: String::new(),
             },
             "",
-            &format!("User {:?} cannot {verb} path {path:?}{suffix}", user.name),
+            &why(format!("{verb} path {path:?}")),
         ),
         Attributes::Resource {
             verb,
@@ -57,10 +62,9 @@ fn forbidden(user: &User, attributes: &Attributes, reason: &str) -> ApiError {
                     resource: resource.clone(),
                 },
                 name,
-                &format!(
-                    "User {:?} cannot {verb} resource {full:?} in API group {group:?} {place}{suffix}",
-                    user.name
-                ),
+                &why(format!(
+                    "{verb} resource {full:?} in API group {group:?} {place}"
+                )),
             )
         },
     }

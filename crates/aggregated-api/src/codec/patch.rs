@@ -93,7 +93,7 @@ pub(crate) fn decode_json_patch(body: &[u8]) -> Result<json_patch::Patch, ApiErr
             StatusCode::PAYLOAD_TOO_LARGE,
             "RequestEntityTooLarge",
             format!(
-                "The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
+                "Request entity too large: The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
                 patch.0.len()
             ),
         ));

@@ -289,9 +289,15 @@ impl Call<'_> {
     async fn delete(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
         let options = self.delete_options()?;
+        let expects_accepted = options.expects_accepted;
         let request = WriteRequest::Delete(options);
         let response = self.write(FieldValidation::Ignore, request).await?;
-        self.written(StatusCode::OK, response, representation)
+        let status = if expects_accepted && matches!(response, WriteResponse::Stored(_)) {
+            StatusCode::ACCEPTED
+        } else {
+            StatusCode::OK
+        };
+        self.written(status, response, representation)
     }
 
     async fn delete_collection(&mut self) -> HandlerResult {

@@ -24,6 +24,8 @@ pub(crate) struct DeleteOptions {
     pub(crate) dry_run: bool,
     /// What happens to dependents. `None`: the finalizers of the object decide. Without finalizers it is background.
     pub(crate) propagation: Option<Propagation>,
+    /// The client has sent `orphanDependents=false`, and so gets 202 while the object still exists.
+    pub(crate) expects_accepted: bool,
     /// The object must have this uid.
     pub(crate) uid: Option<String>,
     /// The object must be at this resourceVersion.
@@ -123,6 +125,7 @@ impl DeleteOptions {
         Ok(Self {
             dry_run,
             propagation,
+            expects_accepted: raw.orphan_dependents == Some(false),
             uid: preconditions.uid,
             resource_version: preconditions.resource_version,
         })

@@ -116,6 +116,15 @@ fn validate_owners(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::required(at(field), "must not be empty"));
             }
         }
+        let version = owner.api_version.split_once('/');
+        if version.is_some_and(|(_, version)| version.is_empty() || version.contains('/')) {
+            let why = "must be <group>/<version> or <version>";
+            errors.push(FieldError::invalid(
+                at("apiVersion"),
+                &owner.api_version,
+                why,
+            ));
+        }
         if owner.api_version == "v1" && owner.kind == "Event" {
             errors.push(FieldError::invalid(
                 at("kind"),
@@ -123,7 +132,7 @@ fn validate_owners(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
                 "/v1, Kind=Event is disallowed from being an owner",
             ));
         }
-        controllers += u8::from(owner.controller == Some(true));
+        controllers += usize::from(owner.controller == Some(true));
     }
     if controllers > 1 {
         errors.push(FieldError::invalid(
@@ -136,7 +145,21 @@ fn validate_owners(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
 
 /// Checks a change of metadata.
 pub(crate) fn validate_update(new: &ObjectMeta, old: &ObjectMeta) -> Vec<FieldError> {
+    const IMMUTABLE: &str = "field is immutable";
     let mut errors = Vec::new();
+    if new.deletion_timestamp != old.deletion_timestamp {
+        let field = "metadata.deletionTimestamp";
+        errors.push(FieldError::invalid(
+            field,
+            &new.deletion_timestamp,
+            IMMUTABLE,
+        ));
+    }
+    let grace = new.deletion_grace_period_seconds;
+    if grace != old.deletion_grace_period_seconds {
+        let field = "metadata.deletionGracePeriodSeconds";
+        errors.push(FieldError::invalid(field, &grace, IMMUTABLE));
+    }
     if old.deletion_timestamp.is_some() {
         let before: BTreeSet<_> = old.finalizers.iter().flatten().collect();
         let added: Vec<_> = new

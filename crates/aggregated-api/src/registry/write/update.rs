@@ -16,7 +16,7 @@ use super::{
 use crate::apply::{Managers, have_same_owners};
 use crate::codec::decode::Decoded;
 use crate::codec::patch::Patch;
-use crate::error::{ApiError, FieldError};
+use crate::error::{ApiError, FieldError, GroupResource};
 use crate::schema::object_meta;
 use crate::store::Revision;
 
@@ -206,7 +206,9 @@ impl<'a, T: Object> Update<'a, T> {
         if replaces && matches!(given, "" | "0") {
             let why = "must be specified for an update";
             let error = FieldError::invalid("metadata.resourceVersion", &0, why);
-            return Err(write.body_checks().invalid(write.name, &[error]));
+            // Upstream's error names the resource instead of the kind.
+            let GroupResource { group, resource } = write.collection.resource();
+            return Err(ApiError::invalid(group, resource, write.name, &[error]));
         }
         if !given.is_empty() && given != stored.to_string() {
             let resource = write.collection.resource();
