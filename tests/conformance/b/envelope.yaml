@@ -1,5 +1,5 @@
 - id: no-credentials
-  rows: [17]
+  rows: [17, 70]
   title: A caller without a client certificate gets an HTTP error, not a TLS error
   routes: [direct]
   steps:
@@ -12,7 +12,7 @@
     expect: {status: 401, body: {reason: Unauthorized}}
 
 - id: headers-without-a-certificate
-  rows: [7, 17]
+  rows: [7, 17, 65]
   title: Identity headers are ignored without the front proxy's certificate
   routes: [direct]
   steps:

@@ -27,7 +27,7 @@
     expect: {status: 405}
 
 - id: path-root
-  rows: [33]
+  rows: [33, 245]
   title: The root path lists all paths
   routes: [direct]
   steps:
@@ -36,7 +36,7 @@
     ignore: {/body/paths: they are those of the server}
 
 - id: path-health
-  rows: [17, 33]
+  rows: [17, 33, 242]
   title: Each health check has its own path
   routes: [direct]
   steps:
@@ -58,7 +58,7 @@
     ignore: {/body: each server has its own}
 
 - id: path-metrics
-  rows: [33]
+  rows: [33, 246]
   title: Metrics and the version are served to users with permission
   routes: [direct]
   compare: expected
@@ -95,7 +95,7 @@
     compare: expected
 
 - id: forbidden-texts
-  rows: [110]
+  rows: [110, 77]
   title: 403 has the same message for names, subresources and watches as upstream
   routes: [direct]
   steps:

@@ -50,7 +50,7 @@
     expect: {status: 200, body: {items: []}}
 
 - id: discovery-deletecollection-answer
-  rows: [37]
+  rows: [37, 204]
   title: A deletion of a collection returns the list of deleted objects
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: "a${i}"}}}
@@ -117,7 +117,7 @@
     expect: {status: 200, body: {kind: APIResourceList}}
 
 - id: discovery-no-groups
-  rows: [44, 7]
+  rows: [44, 7, 67, 72]
   title: A caller without groups may read discovery and OpenAPI
   routes: [direct]
   steps:

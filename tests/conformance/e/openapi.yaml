@@ -138,11 +138,18 @@
       body:
         paths:
           /apis/wardle.example.com/v1alpha1/namespaces/{namespace}/flunders/{name}:
-            patch: {requestBody: {content: {$length: 2}}}
+            patch: {requestBody: {content: {$length: 3}}}
   - request: {method: PATCH, path: "${flunders}/a", headers: {content-type: application/merge-patch+json}, body: {spec: {reference: r}}}
     expect: {status: 200}
   - request: {method: PATCH, path: "${flunders}/a", headers: {content-type: application/json-patch+json}, body: [{op: replace, path: /spec/reference, value: s}]}
     expect: {status: 200, body: {spec: {reference: s}}}
+  - request:
+      method: PATCH
+      path: "${flunders}/a"
+      query: {fieldManager: m}
+      headers: {content-type: application/apply-patch+yaml}
+      body: {apiVersion: wardle.example.com/v1alpha1, kind: Flunder, metadata: {name: a}}
+    expect: {status: 200}
 
 - id: openapi-v3-kinds
   rows: [59, 61]

@@ -142,7 +142,7 @@
     ignore: {/body/message: it ends with the name of a Go type}
 
 - id: metadata-of-writes
-  rows: [93]
+  rows: [93, 183]
   title: Writes can return PartialObjectMetadata, and a deletion returns its Status
   steps:
   - request:
@@ -197,7 +197,7 @@
     ignore: {/body/message: "it lists the types of the server"}
 
 - id: delete-options-types
-  rows: [95]
+  rows: [95, 193]
   title: DeleteOptions are read in each of their kinds
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: "a${i}"}}}

@@ -30,7 +30,7 @@
       body: {reason: AlreadyExists, message: 'object is being deleted: flunders.wardle.example.com "a" already exists'}
 
 - id: generate-name-beside-a-name
-  rows: [103]
+  rows: [103, 161]
   title: A create with an existing name and a generateName gets 409 with Retry-After
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a}}}
@@ -46,7 +46,7 @@
         code: 409
 
 - id: conflict
-  rows: [104]
+  rows: [104, 169]
   title: A PUT with an old resourceVersion gets 409 Conflict
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a}, spec: {reference: one}}}
@@ -64,7 +64,7 @@
         code: 409
 
 - id: conflict-precondition-uid
-  rows: [105]
+  rows: [105, 198]
   title: A deletion with another UID as precondition gets 409 Conflict
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a}}}
@@ -78,7 +78,7 @@
     ignore: {/body/message: "it holds the uid"}
 
 - id: conflict-precondition-version
-  rows: [105]
+  rows: [105, 198]
   title: A deletion with another resourceVersion as precondition gets 409 Conflict
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a}}}
@@ -90,7 +90,7 @@
     expect: {status: 409, body: {reason: Conflict, message: {$contains: the ResourceVersion in the precondition (1) does not match}, code: 409}}
 
 - id: invalid-name
-  rows: [107]
+  rows: [107, 162]
   title: An invalid name gets 422 Invalid with its field
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a%b}}}
@@ -103,7 +103,7 @@
         code: 422
 
 - id: invalid-no-name
-  rows: [107]
+  rows: [107, 161]
   title: A missing name gets 422 with a required field
   steps:
   - request: {method: POST, path: "${flunders}", body: {spec: {}}}
@@ -155,7 +155,7 @@
     expect: {status: 422, body: {reason: Invalid, details: {causes: [{reason: FieldValueTypeInvalid, field: spec.reference}]}}}
 
 - id: bad-kind
-  rows: [108]
+  rows: [108, 159]
   title: A body of another kind or version gets 400
   steps:
   - request: {method: POST, path: "${flunders}", body: {kind: Foo, apiVersion: wardle.example.com/v1alpha1, metadata: {name: a}}}
@@ -166,7 +166,7 @@
     ignore: {/body/message: "it names the file of the Go scheme"}
 
 - id: unauthorized
-  rows: [109]
+  rows: [109, 71]
   title: An invalid token gets 401
   steps:
   - request: {path: "${flunders}", as: badToken}
@@ -175,7 +175,7 @@
       body: {kind: Status, apiVersion: v1, metadata: {}, status: Failure, message: Unauthorized, reason: Unauthorized, code: 401}
 
 - id: forbidden
-  rows: [110, 32]
+  rows: [110, 32, 77]
   title: A forbidden request gets 403, which names the user, the verb and the resource
   steps:
   - request: {path: "${flunders}", as: bob}
@@ -200,7 +200,7 @@
     expect: {status: 200}
 
 - id: forbidden-path
-  rows: [110]
+  rows: [110, 77]
   title: A forbidden path outside of resources gets 403 without details of a resource
   routes: [direct]
   steps:
@@ -217,7 +217,7 @@
     expect: {status: 403}
 
 - id: method-not-allowed
-  rows: [115, 33]
+  rows: [115, 33, 166]
   title: An unsupported method gets 405
   steps:
   - request: {method: PUT, path: "${flunders}", body: {metadata: {name: a}}}
@@ -230,7 +230,7 @@
     expect: {status: 405, body: {reason: MethodNotAllowed}}
 
 - id: unsupported-patch
-  rows: [116]
+  rows: [116, 178]
   title: A patch of an unknown type gets 415
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a}}}
@@ -257,7 +257,7 @@
       body: {reason: RequestEntityTooLarge, message: {$contains: "limit is 3145728"}, code: 413}
 
 - id: version-on-create
-  rows: [119]
+  rows: [119, 158]
   title: A create with a resourceVersion gets 500 without a reason
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a, resourceVersion: "5"}}}
@@ -277,7 +277,7 @@
     expect: {status: 405, headers: {content-type: application/json}, body: {kind: Status}}
 
 - id: last-finalizer
-  rows: [148]
+  rows: [148, 174]
   title: Removing the last finalizer of an object that is being deleted returns and deletes it
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a, finalizers: [example.com/wait]}}}
@@ -308,16 +308,8 @@
     expect: {status: 422, body: {details: {causes: [{field: metadata.name, message: {$contains: may not be}}]}}}
 
 - id: invalid-label
-  rows: [107]
+  rows: [107, 162]
   title: An invalid label gets 422 with its field and the rule
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a, labels: {"-": "x"}}}}
     expect: {status: 422, body: {reason: Invalid, details: {causes: [{reason: FieldValueInvalid, field: metadata.labels}]}}}
-
-- id: apply-is-not-served
-  rows: [106]
-  title: Server-side apply gets 415
-  deviation: there is no server-side apply yet, so no two managers can conflict; a server without it must respond with 415
-  steps:
-  - request: {method: PATCH, path: "${flunders}/a", query: {fieldManager: m}, headers: {content-type: application/apply-patch+yaml}, body: {apiVersion: wardle.example.com/v1alpha1, kind: Flunder, metadata: {name: a}}}
-    expect: {status: 415, body: {reason: UnsupportedMediaType}}

@@ -1,7 +1,7 @@
 # The oracle of these cases is a CustomResourceDefinition with the schema of our kind.
 
 - id: schema-defaults
-  rows: [107]
+  rows: [107, 167]
   title: Defaults are set at every depth, and no other fields
   routes: [aggregated]
   steps:
@@ -82,7 +82,7 @@
     ignore: {/body/details/causes: "upstream adds one that names no field", /body/message: the same}
 
 - id: schema-pruning
-  rows: [98, 99]
+  rows: [98, 99, 167, 210]
   title: Unknown fields are dropped, reported or refused, as fieldValidation says
   routes: [aggregated]
   steps:
@@ -94,7 +94,7 @@
     expect: {status: 400, body: {reason: BadRequest}}
 
 - id: schema-changes
-  rows: [107]
+  rows: [107, 167]
   title: The result of an update is defaulted and validated as a whole
   routes: [aggregated]
   steps:
@@ -138,7 +138,7 @@
     ignore: {/body/resources/0/verbs: "definitions list them unsorted, the library as typed servers do"}
 
 - id: schema-names
-  rows: [107]
+  rows: [107, 162]
   title: Names are DNS subdomains by default
   routes: [aggregated]
   steps:

@@ -186,7 +186,7 @@
   - request: {path: "${fischers}", query: {fieldSelector: "metadata.namespace=x", limit: "1"}}
 
 - id: deletecollection-selected
-  rows: [132, 37]
+  rows: [132, 37, 204]
   title: A deletion of a collection uses selectors
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a, labels: {app: x}}}}

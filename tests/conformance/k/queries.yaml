@@ -88,7 +88,7 @@
     expect: {status: 200}
 
 - id: write-options-texts
-  rows: [135]
+  rows: [135, 165]
   title: The error for an invalid write option has the allowed values
   steps:
   - request: {method: POST, path: "${flunders}", query: {fieldValidation: strict}, body: {metadata: {name: a}}}

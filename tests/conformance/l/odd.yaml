@@ -93,7 +93,7 @@
       - {type: MODIFIED, object: {spec: {flunderReference: t}}}
 
 - id: deletecollection-with-finalizers
-  rows: [37, 148]
+  rows: [37, 148, 204]
   title: A deletion of a collection marks objects with finalizers; a watch sees DELETED when the last finalizer is removed
   steps:
   - request: {method: POST, path: "${flunders}", body: {metadata: {name: a, finalizers: [example.com/x]}}}

@@ -56,7 +56,7 @@
     ignore: {/stderr: "it tells that the sample's version is deprecated"}
 
 - id: kubectl-create-strict
-  rows: [57]
+  rows: [57, 210]
   title: kubectl create refuses unknown fields
   routes: [aggregated]
   steps:

@@ -35,6 +35,9 @@ pub(crate) struct Case {
     /// What our server still does wrong: the case has to fail.
     #[serde(default)]
     pub(crate) known_failure: Option<String>,
+    /// Variables of its own.
+    #[serde(default)]
+    pub(crate) variables: BTreeMap<String, String>,
     /// In order.
     pub(crate) steps: Vec<Step>,
     /// Section of the specification: the folder it stands in.
@@ -115,7 +118,7 @@ pub(crate) struct Step {
     /// Parts of the answer left out of the comparison, by JSON pointer, each with a reason.
     #[serde(default)]
     pub(crate) ignore: BTreeMap<String, String>,
-    /// Asks again until the expectation holds.
+    /// Asks again until the expectation holds, with `${try}` counting from 1.
     #[serde(default)]
     pub(crate) eventually: bool,
     /// Sends so often, with `${i}` counting from 1.
@@ -150,6 +153,9 @@ pub(crate) struct Request {
     /// Who sends it.
     #[serde(default = "admin", rename = "as")]
     pub(crate) user: String,
+    /// Overrides the way of the case, for example to create a role at kube-apiserver.
+    #[serde(default)]
+    pub(crate) via: Option<Route>,
 }
 
 fn get() -> String {

@@ -3,7 +3,7 @@
 //!
 //! It is a test target without the test harness. Arguments select cases by a part of their id; a run
 //! of all cases also plays the deliberate faults and checks `docs/conformance.md`
-//! (`UPDATE_GOLDEN=1` rewrites it).
+//! (`UPDATE_GOLDEN=1` rewrites it). Every run checks that no row is missing, and that the tests which rows cite exist.
 
 #![expect(clippy::print_stdout, reason = "the report of a run is what it prints")]
 
@@ -19,6 +19,7 @@ mod pattern;
 mod play;
 mod rows;
 mod subjects;
+mod users;
 #[path = "../../examples/wardle/wardle/mod.rs"]
 #[allow(dead_code, reason = "shared with the example")]
 mod wardle;
@@ -102,7 +103,7 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
     if all {
         problems.extend(unnoticed_faults(&results, &ours, &transcripts).await);
         problems.extend(stale_page(&page::render(&sections, &results, FAULTS.len())));
-        print!("{}", page::sections(&sections, &results));
+        print!("{}", page::summary(&sections, &results));
     }
     ours.stop().await?;
     for problem in &problems {
@@ -148,30 +149,23 @@ fn tell(case: &Case, verdict: &Verdict, in_full: bool) {
     }
 }
 
-/// P0 rows have no deviations.
+/// The cases of a P0 row deviate only if the row allows it.
 fn deviations_of_p0(sections: &[rows::Section], results: &Results) -> Vec<String> {
     let p0 = |row: &u16| {
-        sections
-            .iter()
-            .flat_map(|section| &section.rows)
-            .any(|known| known.number == *row && known.priority == "P0")
+        rows::all(sections)
+            .any(|known| known.number == *row && known.priority == "P0" && !known.may_deviate)
     };
     results
         .iter()
         .filter(|(case, verdict)| {
             matches!(verdict, Verdict::Deviates(_)) && case.rows.iter().any(p0)
         })
-        .map(|(case, _)| format!("{} deviates from a P0 row", case.id))
+        .map(|(case, _)| format!("{} deviates from a P0 row without mayDeviate", case.id))
         .collect()
 }
 
 fn unknown_rows(sections: &[rows::Section], results: &Results) -> Vec<String> {
-    let known = |row: &u16| {
-        sections
-            .iter()
-            .flat_map(|section| &section.rows)
-            .any(|known| known.number == *row)
-    };
+    let known = |row: &u16| rows::all(sections).any(|known| known.number == *row);
     results
         .iter()
         .flat_map(|(case, _)| case.rows.iter().map(move |row| (case, row)))

@@ -38,7 +38,7 @@ pub(crate) const RULES: [(&str, &str); 18] = [
     ),
     (
         "managedFields",
-        "ours has none yet: a named deviation that ends with server-side apply",
+        "ours begin with the first apply (row 188), so they are compared only if they have an entry of an apply; they are sorted by manager, because upstream sorts them by the second of the change",
     ),
     (
         "generation",
@@ -131,10 +131,13 @@ pub(crate) fn transcript(answers: &[(usize, Value)]) -> Vec<(usize, Value)> {
 fn allowed_headers(headers: &Value) -> Value {
     let mut kept = Map::new();
     for name in HEADERS {
-        if let Some(value) = headers.get(name)
-            && !(name == "warning" && value.as_str().is_some_and(is_deprecation))
-        {
-            kept.insert(name.to_owned(), value.clone());
+        let mut values = match headers.get(name) {
+            Some(Value::Array(several)) => several.clone(),
+            one => one.into_iter().cloned().collect(),
+        };
+        values.retain(|value| !value.as_str().is_some_and(is_deprecation));
+        if !values.is_empty() {
+            kept.insert(name.to_owned(), Value::Array(values));
         }
     }
     for name in ["etag", "audit-id"] {
@@ -269,7 +272,14 @@ fn rewrite_metadata(
             format!("<at or after version {rank}>")
         };
     }
-    metadata.remove("managedFields");
+    match metadata.get_mut("managedFields") {
+        Some(Value::Array(entries)) if entries.iter().any(|e| e["operation"] == "Apply") => {
+            entries.sort_by_key(|entry| {
+                ["manager", "operation", "subresource"].map(|field| entry[field].to_string())
+            });
+        },
+        _ => drop(metadata.remove("managedFields")),
+    }
     metadata.remove("generation");
     if metadata.get("creationTimestamp") == Some(&Value::Null) {
         metadata.remove("creationTimestamp");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::case::Case;
 use crate::judge::Verdict;
 use crate::normalise::RULES;
-use crate::rows::{Row, Section};
+use crate::rows::{self, Row, Section};
 
 /// Cases with what became of them.
 pub(crate) type Results = Vec<(Case, Verdict)>;
@@ -23,66 +23,129 @@ fn of_row<'a>(results: &'a Results, row: &Row) -> Vec<&'a (Case, Verdict)> {
         .collect()
 }
 
-fn status(results: &Results, row: &Row) -> String {
-    let of_row = of_row(results, row);
-    if of_row.is_empty() {
-        return row
-            .elsewhere
-            .as_ref()
-            .map_or_else(|| "no case".to_owned(), |test| format!("shown by {test}"));
-    }
-    let mut parts = Vec::new();
-    for (_, verdict) in &of_row {
-        let part = match verdict {
-            Verdict::Passed => continue,
-            Verdict::Deviates(reason) => format!("deviation: {reason}"),
-            Verdict::KnownFailure(what, _) => format!("fails: {what}"),
-            Verdict::Failed(_) => "FAILS".to_owned(),
-        };
-        if !parts.contains(&part) {
-            parts.push(part);
+/// How far a row holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Status {
+    Passes,
+    Shown,
+    Partly,
+    Deviates,
+    Fails,
+    NoCase,
+}
+
+impl Status {
+    const ALL: [Self; 6] = [
+        Self::Passes,
+        Self::Shown,
+        Self::Partly,
+        Self::Deviates,
+        Self::Fails,
+        Self::NoCase,
+    ];
+
+    /// Its name on the page, and what it means.
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Passes => (
+                "passes",
+                "its cases pass; tests that it names show the rest",
+            ),
+            Self::Shown => (
+                "shown by tests",
+                "it has no case, but the named tests check it",
+            ),
+            Self::Partly => (
+                "checked in part",
+                "its cases and tests pass, but leave something out",
+            ),
+            Self::Deviates => ("deviates", "we do something else, or do not implement it"),
+            Self::Fails => ("fails", "a case fails"),
+            Self::NoCase => ("no case", "nothing checks it"),
         }
-    }
-    if parts.is_empty() {
-        "pass".to_owned()
-    } else {
-        parts.join("; ")
     }
 }
 
-/// One line per section, and the rows without a case.
-pub(crate) fn sections(sections: &[Section], results: &Results) -> String {
-    let mut out = String::new();
-    for section in sections {
-        let count = |wanted: fn(&Verdict) -> bool| {
-            results
-                .iter()
-                .filter(|(case, verdict)| case.section == section.letter && wanted(verdict))
-                .count()
+/// The status of a row, and the reasons for it.
+fn status(results: &Results, row: &Row) -> (Status, Vec<String>) {
+    let cases = of_row(results, row);
+    let mut reasons: Vec<_> = row.deviation.iter().cloned().collect();
+    let mut fails = false;
+    for (case, verdict) in &cases {
+        let reason = match verdict {
+            Verdict::Passed => continue,
+            Verdict::Deviates(reason) | Verdict::KnownFailure(reason, _) => reason,
+            Verdict::Failed(_) => &case.id,
         };
-        let bare: Vec<_> = section
-            .rows
-            .iter()
-            .filter(|row| of_row(results, row).is_empty() && row.elsewhere.is_none())
-            .map(|row| format!("{} ({})", row.number, row.priority))
-            .collect();
-        let _infallible = writeln!(
-            out,
-            "{}. {}: {} of {} rows covered; cases: {} passed, {} failed, {} deviating, {} known to fail",
-            section.letter,
-            section.title,
-            section.rows.len() - bare.len(),
-            section.rows.len(),
-            count(|verdict| *verdict == Verdict::Passed),
-            count(|verdict| matches!(verdict, Verdict::Failed(_))),
-            count(|verdict| matches!(verdict, Verdict::Deviates(_))),
-            count(|verdict| matches!(verdict, Verdict::KnownFailure(..))),
-        );
-        if !bare.is_empty() {
-            let _infallible = writeln!(out, "   without a case: {}", bare.join(", "));
+        fails |= !matches!(verdict, Verdict::Deviates(_));
+        if !reasons.contains(reason) {
+            reasons.push(reason.clone());
         }
     }
+    let status = if fails {
+        Status::Fails
+    } else if !reasons.is_empty() {
+        Status::Deviates
+    } else if cases.is_empty() && row.tests.is_empty() {
+        Status::NoCase
+    } else if row.unchecked.is_some() {
+        Status::Partly
+    } else if cases.is_empty() {
+        Status::Shown
+    } else {
+        Status::Passes
+    };
+    reasons.extend(row.unchecked.iter().map(|what| match status {
+        Status::NoCase => what.clone(),
+        Status::Passes | Status::Shown | Status::Partly | Status::Deviates | Status::Fails => {
+            format!("not checked: {what}")
+        },
+    }));
+    (status, reasons)
+}
+
+/// A table of how many rows have each status.
+pub(crate) fn summary(sections: &[Section], results: &Results) -> String {
+    let mut out =
+        String::from("| status | meaning | P0 | P1 | P2 | all |\n|---|---|---|---|---|---|\n");
+    for wanted in Status::ALL {
+        let rows: Vec<_> = rows::all(sections)
+            .filter(|row| status(results, row).0 == wanted)
+            .collect();
+        if rows.is_empty() {
+            continue;
+        }
+        let [p0, p1, p2] = ["P0", "P1", "P2"]
+            .map(|priority| rows.iter().filter(|row| row.priority == priority).count());
+        let ((name, meaning), all) = (wanted.words(), rows.len());
+        let _infallible = writeln!(out, "| {name} | {meaning} | {p0} | {p1} | {p2} | {all} |");
+    }
     out
+}
+
+fn line(results: &Results, row: &Row) -> String {
+    let (status, reasons) = status(results, row);
+    let mut status = status.words().0.to_owned();
+    if !reasons.is_empty() {
+        status = format!("**{status}**: {}", cell(&reasons.join("; ")));
+    }
+    let cases = of_row(results, row).into_iter();
+    let tests = row.tests.iter().flat_map(|(file, names)| {
+        names
+            .iter()
+            .map(move |name| format!("[`{name}`](../{file})"))
+    });
+    let proof: Vec<_> = cases
+        .map(|(case, _)| case.id.clone())
+        .chain(tests)
+        .collect();
+    format!(
+        "| {} | {} | {} | {status} | {} |\n",
+        row.number,
+        row.priority,
+        cell(&row.title),
+        proof.join(", ")
+    )
 }
 
 /// The page.
@@ -90,28 +153,19 @@ pub(crate) fn render(sections: &[Section], results: &Results, faults: usize) -> 
     let mut out = String::from(INTRODUCTION);
     let _infallible = write!(
         out,
-        "The runner itself is tested with {faults} deliberate faults, each of which makes a case fail.\n\n"
+        "There are {} rows and {} cases. The runner itself is tested with {faults} deliberate faults, each of which makes a\ncase fail.\n\n{}\n",
+        rows::all(sections).count(),
+        results.len(),
+        summary(sections, results)
     );
     for section in sections {
         let _infallible = write!(
             out,
-            "## {}. {}\n\n| row | priority | requirement | status | cases |\n|---|---|---|---|---|\n",
+            "## {}. {}\n\n| row | priority | requirement | status | cases and tests |\n|---|---|---|---|---|\n",
             section.letter, section.title
         );
         for row in &section.rows {
-            let ids: Vec<_> = of_row(results, row)
-                .iter()
-                .map(|(case, _)| case.id.as_str())
-                .collect();
-            let _infallible = writeln!(
-                out,
-                "| {} | {} | {} | {} | {} |",
-                row.number,
-                row.priority,
-                cell(&row.title),
-                cell(&status(results, row)),
-                ids.join(", ")
-            );
+            out.push_str(&line(results, row));
         }
         out.push('\n');
     }
@@ -146,13 +200,14 @@ const INTRODUCTION: &str = "# Conformance
 Generated by `make conformance` from a run; `UPDATE_GOLDEN=1 make conformance` rewrites it, and a page
 that does not tell what the run found fails it.
 
-Each row is a requirement on an aggregated API server. Cases are files under `tests/conformance/`: requests
-that are sent to a server built on `crates/aggregated-api` and to `k8s.io/sample-apiserver`, each directly, as
-kube-aggregator sends them, and through kube-apiserver. A case passes when the answers meet what it
-expects and, but for what is listed at the end, equal those of the Go server.
+Each row is a requirement on an aggregated API server. Without P0, clients or the cluster break; P1 is a difference that
+tools can see; P2 is optional. `tests/conformance/rows.yaml` lists the rows. Those about operation and packaging are judged
+for lease-apiserver and its chart.
 
-The numbering leaves out the sections F to H (authentication, authorization, admission) and M to Q (create, update,
-patch, delete, field validation). They are not compared with the Go server row by row; the tests of
-`crates/aggregated-api` cover what it implements of them.
+Cases are files under `tests/conformance/`: requests that are sent to a server built on `crates/aggregated-api` and to
+`k8s.io/sample-apiserver`, each directly, as kube-aggregator sends them, and through kube-apiserver. What needs a schema or
+a status is compared with a CustomResourceDefinition. A case passes when the responses meet what it expects and, except for
+[what is not compared](#what-is-not-compared), equal those of the Go server. Cases and steps with `compare: expected` hold both
+servers to the expectation only, and those with `compare: ours` do not ask the Go server. The linked tests run in `make test`.
 
 ";

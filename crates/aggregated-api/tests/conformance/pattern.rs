@@ -12,7 +12,7 @@ use serde_json::Value;
 /// Variables of a case, by name.
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// Puts variables in: `${name}`, and `${name+N}` for a number.
+/// Puts variables in: `${name}`, `${name+N}` for a number, and `${name*N}` for a text that is repeated.
 ///
 /// # Errors
 /// A variable that is not set, or is no number where one is needed.
@@ -24,6 +24,10 @@ pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> 
             .split_once('}')
             .ok_or_else(|| format!("{text:?}: a variable without its end"))?;
         out.push_str(before);
+        let (name, times) = name.split_once('*').unwrap_or((name, "1"));
+        let times = times
+            .parse()
+            .map_err(|_| format!("{text:?}: {times:?} is no number"))?;
         let (name, plus) = name
             .split_once('+')
             .map_or((name, None), |(n, p)| (n, Some(p)));
@@ -31,7 +35,7 @@ pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> 
             .get(name)
             .ok_or_else(|| format!("{text:?}: the variable {name} is not set"))?;
         match plus {
-            None => out.push_str(value),
+            None => out.push_str(&value.repeat(times)),
             Some(plus) => {
                 let sum = value
                     .parse::<u64>()
@@ -145,6 +149,11 @@ fn operate(operator: &str, argument: &Value, found: Option<&Value>, at: &str) ->
             patterns
                 .iter()
                 .any(|pattern| mismatches(pattern, found, at).is_empty())
+        }),
+        "$allOf" => argument.as_array().is_some_and(|patterns| {
+            patterns
+                .iter()
+                .all(|pattern| mismatches(pattern, found, at).is_empty())
         }),
         "$length" => found.is_some_and(|found| {
             let length = match found {

@@ -49,7 +49,7 @@ pub(crate) async fn play(
         subject,
         route,
         fault,
-        variables: Variables::new(),
+        variables: case.variables.clone(),
         streams: HashMap::new(),
         transcript: Transcript::default(),
     };
@@ -103,6 +103,7 @@ impl Player<'_> {
                 ),
             ),
             ("ns", namespace),
+            ("nextCa", self.subject.next_ca.pem().to_owned()),
             // Longer than what is sent without compression.
             ("long", "0123456789".repeat(14_000)),
         ] {
@@ -160,6 +161,10 @@ impl Player<'_> {
             .ok_or_else(|| anyhow!("there is no open stream {name}"))
     }
 
+    fn route_of(&self, request: &case::Request) -> Route {
+        request.via.unwrap_or(self.route)
+    }
+
     /// How long to wait for what a step expects.
     fn patience(&self) -> Duration {
         match self.fault {
@@ -183,13 +188,17 @@ impl Player<'_> {
         step: &Step,
         request: &case::Request,
     ) -> anyhow::Result<()> {
-        let built = self.build(request)?;
-        let (connections, _) = self.subject.connections(self.route, &request.user)?;
+        let route = self.route_of(request);
+        let (connections, _) = self.subject.connections(route, &request.user)?;
         let expected = self.expectation(step)?;
         let started = tokio::time::Instant::now();
+        let mut tries = 0_u32;
         loop {
+            tries += 1;
+            self.variables.insert("try".to_owned(), tries.to_string());
+            let built = self.build(request)?;
             let reply = connections.send(&built).await?;
-            let answer = answer(&reply, self.route);
+            let answer = answer(&reply, route);
             let missed = expected
                 .as_ref()
                 .map(|pattern| mismatches(pattern, Some(&answer), ""))
@@ -210,20 +219,21 @@ impl Player<'_> {
         request: &case::Request,
     ) -> anyhow::Result<()> {
         let built = self.build(request)?;
-        let (connections, _) = self.subject.connections(self.route, &request.user)?;
+        let route = self.route_of(request);
+        let (connections, _) = self.subject.connections(route, &request.user)?;
         let expected = self.expectation(step)?;
         let stream = connections.open(&built).await?;
         let answer = if stream.status == 200 {
             let head = json!({
                 "status": 200,
-                "headers": headers(&stream.headers, self.route),
+                "headers": headers(&stream.headers, route),
                 "length": stream.headers.contains_key("content-length"),
             });
             let name = fill(&request.name, &self.variables).map_err(|e| anyhow!(e))?;
             self.streams.insert(name, stream);
             head
         } else {
-            answer(&stream.rest().await?, self.route)
+            answer(&stream.rest().await?, route)
         };
         if let Some(pattern) = &expected {
             let missed = mismatches(pattern, Some(&answer), "");
@@ -351,7 +361,8 @@ impl Player<'_> {
             .method(request.method.as_str())
             .uri(uri)
             .header("host", "localhost");
-        let (_, identity) = self.subject.connections(self.route, &request.user)?;
+        let route = self.route_of(request);
+        let (_, identity) = self.subject.connections(route, &request.user)?;
         for (name, value) in identity {
             built = built.header(name, value);
         }

@@ -1,9 +1,15 @@
 //! The rows of the specification, as listed in `tests/conformance/rows.yaml`.
 
-use anyhow::Context as _;
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, ensure};
+use regex::Regex;
 use serde::Deserialize;
 
 use crate::case::folder;
+
+/// The rows are numbered from 1 to this.
+const ROWS: u16 = 261;
 
 /// A section of the specification.
 #[derive(Clone, Debug, Deserialize)]
@@ -18,7 +24,7 @@ pub(crate) struct Section {
 
 /// A requirement.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Row {
     /// Its number.
     #[serde(rename = "row")]
@@ -26,17 +32,62 @@ pub(crate) struct Row {
     /// `P0`, `P1` or `P2`.
     pub(crate) priority: String,
     pub(crate) title: String,
-    /// The test that shows it, where no request can.
+    /// Tests that show what no case can: their names, by the path of their file in the repository.
     #[serde(default)]
-    pub(crate) elsewhere: Option<String>,
+    pub(crate) tests: BTreeMap<String, Vec<String>>,
+    /// What we do differently and why, where no case says it.
+    #[serde(default)]
+    pub(crate) deviation: Option<String>,
+    /// Lets the cases of a P0 row deviate.
+    #[serde(default)]
+    pub(crate) may_deviate: bool,
+    /// What neither its cases nor its tests check, or why it has none.
+    #[serde(default)]
+    pub(crate) unchecked: Option<String>,
 }
 
 /// Reads the rows.
 ///
 /// # Errors
-/// The file cannot be read.
+/// The file cannot be read, a row is missing, or a test that a row cites does not exist.
 pub(crate) fn load() -> anyhow::Result<Vec<Section>> {
     let name = "rows.yaml";
     let text = std::fs::read_to_string(folder().join(name)).context(name)?;
-    serde_saphyr::from_str(&text).context(name)
+    let sections: Vec<Section> = serde_saphyr::from_str(&text).context(name)?;
+    let rows: Vec<_> = all(&sections).collect();
+    for (row, number) in rows.iter().zip(1..) {
+        ensure!(
+            row.number == number,
+            "{name}: row {} is in the place of row {number}",
+            row.number
+        );
+        check_tests(row).with_context(|| format!("{name}: row {number}"))?;
+    }
+    ensure!(
+        rows.len() == usize::from(ROWS),
+        "{name} has {} rows, and the specification has {ROWS}",
+        rows.len()
+    );
+    Ok(sections)
+}
+
+/// The rows of all sections.
+pub(crate) fn all(sections: &[Section]) -> impl Iterator<Item = &Row> {
+    sections.iter().flat_map(|section| &section.rows)
+}
+
+fn check_tests(row: &Row) -> anyhow::Result<()> {
+    for (file, names) in &row.tests {
+        let path = folder().join("../..").join(file);
+        let source = std::fs::read_to_string(path).with_context(|| file.clone())?;
+        ensure!(!names.is_empty(), "name the tests of {file}");
+        for name in names {
+            let test = Regex::new(&format!(
+                r"#\[(tokio::)?test\b.*\]\s*(async )?fn {}\(",
+                regex::escape(name)
+            ))?;
+            ensure!(test.is_match(&source), "{file} has no test {name}");
+        }
+    }
+    Ok(())
 }

@@ -17,7 +17,7 @@ use aggregated_api::store::{Op, Store};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use devcluster::{
-    CertPair, Cluster, Options, Registered, SAMPLE_GROUP, SampleApiserver, sample_apiserver,
+    Authority, Cluster, Options, Registered, SAMPLE_GROUP, SampleApiserver, sample_apiserver,
 };
 use http::Request;
 use http_body_util::Full;
@@ -43,17 +43,9 @@ use crate::case::Route;
 use crate::client::Connections;
 use crate::faults::FaultLayer;
 use crate::gadgets::{self, Gadget};
+use crate::users;
 use crate::wardle::kinds::{V1ALPHA1, V1BETA1};
 use crate::wardle::server::sample_server;
-
-/// Somebody a request can be sent as: name and groups.
-const USERS: [(&str, &str, &[&str]); 5] = [
-    ("admin", "admin", &["system:masters"]),
-    ("bob", "bob", &["people"]),
-    ("reader", "reader", &["readers"]),
-    ("oneName", "one-name", &["people"]),
-    ("noGroups", "system:kube-aggregator", &[]),
-];
 
 /// What a definition may take to be served.
 const SERVED_WITHIN: Duration = Duration::from_mins(2);
@@ -83,6 +75,8 @@ pub(crate) struct Subject {
     server: Server,
     port: u16,
     authority: String,
+    /// A CA of front proxies that the cluster does not trust at first.
+    pub(crate) next_ca: Authority,
     connections: Mutex<HashMap<(Route, String), Arc<Connections>>>,
 }
 
@@ -156,6 +150,7 @@ impl Subject {
             server,
             port,
             authority,
+            next_ca: Authority::new("next-front-proxy-ca")?,
             connections: Mutex::default(),
         })
     }
@@ -170,32 +165,12 @@ impl Subject {
 
     /// The connections of a user, and the headers that name the user.
     pub(crate) fn connections(&self, route: Route, user: &str) -> anyhow::Result<Identified> {
-        let known = USERS.iter().find(|(name, ..)| *name == user);
-        let headers = match (known, route, user) {
-            (Some((_, name, groups)), Route::Direct, _) => {
-                std::iter::once(("x-remote-user", (*name).to_owned()))
-                    .chain(
-                        groups
-                            .iter()
-                            .map(|group| ("x-remote-group", (*group).to_owned())),
-                    )
-                    .collect()
-            },
-            (Some(_), Route::Aggregated, _) | (None, _, "anonymous") => Vec::new(),
-            (None, _, "badToken") => vec![("authorization", "Bearer bad".to_owned())],
-            _ => bail!("there is no user {user}"),
-        };
+        let headers = users::headers(route, user);
         let key = (route, user.to_owned());
         if let Some(connections) = self.connections.lock().get(&key) {
             return Ok((Arc::clone(connections), headers));
         }
-        let identity = match (known, route) {
-            (None, _) => None,
-            (Some(_), Route::Direct) => Some(clone_pair(self.cluster.front_proxy_client())),
-            (Some((_, name, groups)), Route::Aggregated) => {
-                Some(self.cluster.client_ca().client(name, groups)?)
-            },
-        };
+        let identity = users::certificate(&self.cluster, &self.next_ca, route, user)?;
         let (port, authority) = match route {
             Route::Direct => (self.port, self.authority.as_str()),
             Route::Aggregated => (
@@ -331,13 +306,6 @@ async fn with_a_past() -> anyhow::Result<Arc<dyn Store>> {
     }
     store.compact(PAST).await?;
     Ok(Arc::new(store))
-}
-
-fn clone_pair(pair: &CertPair) -> CertPair {
-    CertPair {
-        cert: pair.cert.clone(),
-        key: pair.key.clone(),
-    }
 }
 
 /// What the users may do beyond what everybody may.
