@@ -8,7 +8,6 @@ use super::compare::{Changes, fields_of};
 use super::field_set::FieldSet;
 use super::managers::{Managers, Owned};
 use super::merge::remove;
-use super::shape::Shape;
 use super::writer::Kind;
 
 /// Prunes `merged`, which is in `api_version`. `last` is what the manager owned before, and `managers` has what it owns
@@ -30,32 +29,25 @@ pub(super) fn prune(
         of_version.add(other.fields.clone());
         owned.add(other.fields.clone());
     }
-    let mut abandoned = abandoned_fields(shape, &merged, &last.fields, &owned);
+    let all = shape.with_parents(&fields_of(shape, &merged));
+    let lost_without = |removed: &FieldSet| {
+        let left = remove(shape, &merged, removed);
+        all.without(&shape.with_parents(&fields_of(shape, &left)))
+    };
+    let last = shape.with_parents(&last.fields);
+    let mut unowned = lost_without(&last).without(&shape.with_parents(&owned));
 
     // Other versions can have the same fields at other paths.
     owned_in.remove(version);
     for (other, owned) in owned_in {
-        let pruned = remove(shape, &merged, &abandoned);
+        let pruned = remove(shape, &merged, &unowned);
         if let Some(kept) = restore_owned(kind, [&merged, &pruned], version, other, &owned) {
-            abandoned = abandoned.intersection(&Changes::between(shape, &merged, &kept).all());
+            unowned = unowned.intersection(&Changes::between(shape, &merged, &kept).all());
         }
     }
-    let pruned = remove(shape, &merged, &abandoned);
+    // Fields that this manager never had stay, unless they are within one that it abandons.
+    let pruned = remove(shape, &merged, &lost_without(&unowned).intersection(&last));
     Some(kind.convert(&pruned, version, api_version)?.into_owned())
-}
-
-/// The fields of `last` that are not `owned`, or are within such a field.
-fn abandoned_fields(shape: &Shape, merged: &Value, last: &FieldSet, owned: &FieldSet) -> FieldSet {
-    let all = shape.with_parents(&fields_of(shape, merged));
-    let left_without = |removed: &FieldSet| {
-        let left = remove(shape, merged, removed);
-        shape.with_parents(&fields_of(shape, &left))
-    };
-    let last = shape.with_parents(last);
-    let unowned = all
-        .without(&left_without(&last))
-        .without(&shape.with_parents(owned));
-    all.without(&left_without(&unowned)).intersection(&last)
 }
 
 /// `pruned` with the fields of `merged` that managers own in the version `other`. `None` if it has lost none of them.

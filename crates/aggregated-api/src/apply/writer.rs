@@ -35,8 +35,6 @@ static UNOWNED: LazyLock<FieldSet> = LazyLock::new(|| {
         "resourceVersion",
         "generation",
         "creationTimestamp",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
         "selfLink",
         "managedFields",
     ] {

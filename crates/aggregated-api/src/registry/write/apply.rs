@@ -130,7 +130,7 @@ impl Manifest {
             object: mut value,
             managers,
         } = writer.apply(managers, live, manifest, self.force, |manifest| {
-            strategy.normalize_manifest(manifest)
+            strategy.normalize_manifest(manifest);
         })?;
         if let Some(metadata) = value.get_mut("metadata") {
             let given = manifest["metadata"].get("resourceVersion");

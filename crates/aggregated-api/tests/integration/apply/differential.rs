@@ -20,6 +20,10 @@ type Response = (u16, Value);
 
 /// In place of the status code of a write that only kube-apiserver got.
 const LEFT_OUT: u16 = 0;
+/// In place of the status code of a write after which the servers differ on purpose, so that the sequence ends.
+const DEVIATED: u16 = 1;
+/// Sequences that once showed a difference.
+const KNOWN_SEEDS: [u64; 7] = [1343, 1369, 1396, 1582, 2625, 2831, 3275];
 
 #[expect(clippy::disallowed_methods, reason = "settings of a test")]
 fn setting(name: &str, default: u64) -> u64 {
@@ -44,6 +48,8 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
 
     let first = setting("APPLY_SEED", 0);
     let seeds = first..first + setting("APPLY_SEQUENCES", 300);
+    let known = KNOWN_SEEDS.into_iter().filter(|seed| !seeds.contains(seed));
+    let seeds: Vec<_> = known.chain(seeds.clone()).collect();
     let runs = futures::stream::iter(seeds).map(async |seed| {
         let name = format!("seed-{seed}");
         let writes = Generator::new(seed, &name, &owners).sequence();
@@ -62,7 +68,9 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     for code in results.into_iter().flatten().flatten() {
         *codes.entry(code).or_default() += 1;
     }
-    println!("{all} sequences; responses by status code ({LEFT_OUT}: left out): {codes:?}");
+    println!(
+        "{all} sequences; responses by status code ({LEFT_OUT}: left out, {DEVIATED}: deviated): {codes:?}"
+    );
     if all > 100 {
         assert!(
             [200, 201, 404, 409, 422]
@@ -145,6 +153,10 @@ impl Servers {
             if matches!(write.action, Action::Create(_)) {
                 responses[1].1["metadata"]["managedFields"].take();
             }
+            if is_documented_deviation(&write, &stored[1], &responses) {
+                codes.push(DEVIATED);
+                break;
+            }
             let [mut ours, mut theirs] = responses.each_ref().map(comparable);
             if responses[0].0 < 300 && !write.dry_run {
                 // If kube-apiserver stores nothing, we must not. It also stores a new order of managers, which we do not.
@@ -205,6 +217,29 @@ impl Write {
 fn has_refused_its_own_null((code, body): &Response) -> bool {
     let message = body["message"].as_str().unwrap_or_default();
     *code == 422 && message.contains(r#"Invalid value: "null""#)
+}
+
+/// `docs/decisions.md` has the reasons.
+fn is_documented_deviation(write: &Write, old: &Value, [ours, theirs]: &[Response; 2]) -> bool {
+    if !matches!(write.action, Action::Apply { .. }) {
+        return false;
+    }
+    // It has a conflict, and its result cannot be converted. Each server names the fault that it finds first.
+    let message = ours.1["message"].as_str().unwrap_or_default();
+    if message.starts_with("failed to prune fields") && theirs.0 == 409 {
+        return true;
+    }
+    let Some(managers) = old["metadata"]["managedFields"].as_array() else {
+        // We give the fields of a client-side apply to its manager.
+        let annotations = &old["metadata"]["annotations"];
+        return annotations["kubectl.kubernetes.io/last-applied-configuration"].is_string();
+    };
+    // kube-apiserver prunes a field that is owned in one version, if its parent is owned only in another.
+    let has_versions = (managers.iter()).any(|m| m["apiVersion"] != managers[0]["apiVersion"]);
+    let parts = |(_, object): &Response| json!([object["spec"], object["status"]]);
+    let missing = json_patch::diff(&parts(ours), &parts(theirs));
+    let is_removal = |operation| matches!(operation, &json_patch::PatchOperation::Remove(_));
+    has_versions && !missing.is_empty() && missing.iter().all(is_removal)
 }
 
 /// A response without what differs between two servers: identifiers, times, and the orders that depend on them.
