@@ -52,20 +52,18 @@ fn check(admission: LeaseAdmission) -> Vec<Finding> {
     } else {
         let message = format!("these match the lease API, but are not enforced: {names}");
         Finding::new(Level::Warn, SUBJECT, message)
-            .remedy("set leaseApiserver.admission.enforce in the chart, see docs/admission.md")
+            .remedy("set leaseApiserver.admission.enforce in the chart, or --enforce-admission, see docs/admission.md")
     };
     let problems = status.checks.iter().filter_map(|check| {
         let why = check.problem.as_ref()?;
-        let (name, policy) = (
-            name(check),
-            if check.ignores_failures {
-                "Ignore"
-            } else {
-                "Fail"
-            },
-        );
-        let message = format!("{name} fails, and has the failurePolicy {policy}: {why}");
-        let remedy = "correct it, or exclude the lease API from its rules, see docs/admission.md";
+        let (policy, effect) = match (check.ignores_failures, spec.enforced) {
+            (true, _) => ("Ignore", ""),
+            (false, true) => ("Fail", ", so it refuses leases"),
+            (false, false) => ("Fail", ", so it would refuse leases"),
+        };
+        let name = name(check);
+        let message = format!("{name} fails, and has the failurePolicy {policy}{effect}: {why}");
+        let remedy = "correct it, or exclude the lease API from its rules. A failure is shown for an hour, see docs/admission.md";
         Some(Finding::new(Level::Warn, SUBJECT, message).remedy(remedy))
     });
     std::iter::once(summary).chain(problems).collect()
