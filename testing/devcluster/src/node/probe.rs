@@ -9,8 +9,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Whether the probe succeeds now. No probe always succeeds.
 pub(super) async fn succeeds(
     probe: Option<&Probe>,
@@ -40,7 +38,8 @@ pub(super) async fn succeeds(
         let status = response.split(' ').nth(1).unwrap_or_default();
         Ok::<_, std::io::Error>(status.starts_with(['2', '3']))
     };
-    matches!(timeout(TIMEOUT, attempt).await, Ok(Ok(true)))
+    let limit = Duration::from_secs(probe.timeout_seconds.unwrap_or(1).unsigned_abs().into());
+    matches!(timeout(limit, attempt).await, Ok(Ok(true)))
 }
 
 fn find_port(container: &Container, port: &IntOrString) -> Option<u16> {
