@@ -221,7 +221,7 @@ fn assert_covered(coverage: &Coverage, insert: &str) {
         (Stage::Create, "kubernetes PATCH proxies 1 finalizers"),
         (Stage::Create, "cloud GET instances"),
         (Stage::Create, insert),
-        (Stage::Create, "kubernetes PATCH proxies annotations"),
+        (Stage::Replace, "kubernetes PATCH proxies annotations"),
         (Stage::Replace, "cloud DELETE one instance"),
         (Stage::Replace, insert),
         (Stage::Delete, "cloud DELETE one instance"),
