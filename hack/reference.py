@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes docs/reference from the schemas of the API types and from the help of the programs. `make reference` runs it."""
+"""Writes docs/reference from the schemas of the API types and the help of the programs. `make reference` runs it."""
 
 import argparse
 import difflib
@@ -106,7 +106,9 @@ def fields_page(programs: Path) -> str:
     kinds = {}
     for resource in (definition["spec"] for definition in schemas["resources"]):
         (version,) = resource["versions"]
-        names = ", ".join(f"`{name}`" for name in [resource["names"]["plural"], *resource["names"].get("shortNames", [])])
+        names = ", ".join(
+            f"`{name}`" for name in [resource["names"]["plural"], *resource["names"].get("shortNames", [])]
+        )
         scope = "In a namespace" if resource["scope"] == "Namespaced" else "Cluster-wide"
         about = f"`apiVersion: {resource['group']}/{version['name']}`. {scope}. For kubectl: {names}."
         kinds[resource["names"]["kind"]] = (about, version["schema"]["openAPIV3Schema"])
@@ -116,7 +118,8 @@ def fields_page(programs: Path) -> str:
         "# Fields",
         NOTICE,
         "All kinds also have `apiVersion`, `kind` and `metadata`. `conditions` are those of Kubernetes, and\n"
-        "[troubleshooting.md](../troubleshooting.md) explains their reasons. A field is required only if its parent is set.",
+        "[troubleshooting.md](../troubleshooting.md) explains their reasons. "
+        "A field is required only if its parent is set.",
         links(list(kinds)),
     ]
     for kind, (about, schema) in kinds.items():
@@ -162,7 +165,9 @@ def program_names() -> list[str]:
     cargo = [os.environ.get("CARGO", "cargo"), "metadata", "--no-deps", "--offline", "--format-version=1"]
     packages = json.loads(subprocess.check_output(cargo, cwd=REPOSITORY))["packages"]
     targets = [target for package in packages for target in package["targets"] if target["kind"] == ["bin"]]
-    names = {target["name"] for target in targets if not Path(target["src_path"]).is_relative_to(REPOSITORY / "testing")}
+    names = {
+        target["name"] for target in targets if not Path(target["src_path"]).is_relative_to(REPOSITORY / "testing")
+    }
     return sorted(names - HELPERS)
 
 
@@ -191,7 +196,9 @@ def main() -> None:
         page = REPOSITORY / "docs/reference" / name
         if not args.check:
             page.write_text(text, "utf-8")
-        elif changes := list(difflib.unified_diff(page.read_text("utf-8").splitlines(), text.splitlines(), n=0, lineterm="")):
+        elif changes := list(
+            difflib.unified_diff(page.read_text("utf-8").splitlines(), text.splitlines(), n=0, lineterm="")
+        ):
             sys.exit("\n".join([f"docs/reference/{name} is out of date: run make reference", *changes[2:]]))
 
 

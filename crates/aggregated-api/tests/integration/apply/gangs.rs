@@ -1,6 +1,6 @@
 //! A kind with a scale, whose versions have other names for the same fields.
 
-use aggregated_api::registry::{Collection, Convert, Resource, TxnExtras};
+use aggregated_api::registry::{Collection, Convert, Resource, TxnExtras, Versions};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ impl Convert<Gang> for Crew {
 async fn with_gangs() -> (Server, Collection<Gang>) {
     let mut gangs = None;
     let server = Server::with(|server, cache, clock| {
-        let collection = Collection::with_versions(cache, clock, |versions| versions.add::<Crew>());
+        let collection = Collection::with_versions(cache, clock, Versions::add::<Crew>);
         server.resource(Resource::crud(gangs.insert(collection.unwrap()).clone()))
     });
     (server.await, gangs.unwrap())

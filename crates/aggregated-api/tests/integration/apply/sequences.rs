@@ -74,11 +74,11 @@ impl<'a> Generator<'a> {
             &["v1"]
         };
         Self {
-            versions,
             random,
             name,
             owners,
             focus,
+            versions,
         }
     }
 
