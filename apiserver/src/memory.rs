@@ -1,7 +1,5 @@
 //! Keeps the memory of the process small after a burst.
 
-use std::collections::HashMap;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +14,6 @@ pub(crate) fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
         tracing::info!(%error, "transparent huge pages stay on, which takes more memory");
-    }
-}
-
-/// Gives back the space of a table that is mostly empty. Its entries must halve before that happens again.
-pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(table: &mut HashMap<K, V>) {
-    if table.capacity() > 1024.max(table.len() * 8) {
-        table.shrink_to(table.len() * 2);
     }
 }
 

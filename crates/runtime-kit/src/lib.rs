@@ -18,6 +18,7 @@ pub mod managed_fields;
 pub mod metrics_server;
 pub mod plural;
 pub mod reloading_file;
+pub mod tables;
 pub mod tasks;
 pub mod text_file;
 pub mod tls;

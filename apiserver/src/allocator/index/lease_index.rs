@@ -4,10 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use runtime_kit::tables::shrink_if_sparse;
+
 use crate::allocator::model::constraints::SessionKey;
 use crate::allocator::model::lease::{LeaseKey, NewLease, RequestKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
-use crate::memory::shrink_if_sparse;
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaseIndex {

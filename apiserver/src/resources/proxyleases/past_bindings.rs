@@ -10,10 +10,10 @@ use crawl_api::lease::ProxyLease;
 use crawl_api::lease_report::LeaseBinding;
 use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
+use runtime_kit::tables::shrink_if_sparse;
 
 use super::binding::Binding;
 use crate::binding_log::BindingLog;
-use crate::memory::shrink_if_sparse;
 
 /// How long after the end of a lease its reports count.
 pub const MAX_REPORT_DELAY: Duration = Duration::from_mins(10);

@@ -13,7 +13,7 @@ pub(crate) use self::delete::{DeleteOptions, Propagation};
 pub(crate) use self::list::{ListOptions, ReadAt, parse_revision};
 pub(crate) use self::query::Query;
 pub(crate) use self::selector::{FieldSelector, LabelSelector};
-pub(crate) use self::write::{FieldValidation, WriteOptions, field_manager};
+pub(crate) use self::write::{FieldValidation, WriteOptions, field_manager, validate_manager};
 
 /// API group of the options, for errors.
 const META_GROUP: &str = "meta.k8s.io";

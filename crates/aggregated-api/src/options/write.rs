@@ -6,7 +6,9 @@ use serde::Serialize;
 
 use super::{META_GROUP, Query};
 use crate::error::{ApiError, FieldError};
-use crate::schema::object_meta::{MAX_MANAGER_BYTES, validate_manager};
+
+/// Longest name of a field manager.
+const MAX_MANAGER_BYTES: u8 = 128;
 
 /// How a write handles unknown and duplicate fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,22 @@ impl WriteOptions {
             Err(ApiError::invalid(META_GROUP, kind, "", &errors))
         }
     }
+}
+
+/// Checks the name of a field manager, which is in `field`.
+pub(crate) fn validate_manager(field: &str, manager: &str) -> Vec<FieldError> {
+    if manager.len() > MAX_MANAGER_BYTES.into() {
+        return vec![FieldError::too_long(field, MAX_MANAGER_BYTES.into())];
+    }
+    let unprintable = manager
+        .char_indices()
+        .filter(|(_, c)| c.is_control() || (c.is_whitespace() && *c != ' '));
+    let errors = unprintable.map(|(position, character)| {
+        let code = u32::from(character);
+        let why = format!("invalid character U+{code:04X} (at position {position})");
+        FieldError::invalid(field, &manager, &why)
+    });
+    errors.collect()
 }
 
 /// Parses `dryRun`, whose only valid value is `All`.

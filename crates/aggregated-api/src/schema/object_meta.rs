@@ -6,11 +6,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::error::FieldError;
 use crate::names::{label_key_errors, label_value_errors, path_segment_errors};
+use crate::options::validate_manager;
 
 /// Most bytes of all annotations together.
 pub(crate) const MAX_ANNOTATIONS_BYTES: u64 = 256 * 1024;
-/// Longest name of a field manager.
-pub(crate) const MAX_MANAGER_BYTES: u8 = 128;
 
 /// Checks the name of a new object. `name_errors` has the additional rules of its kind.
 pub(crate) fn validate_name(
@@ -67,22 +66,6 @@ pub(crate) fn validate(meta: &ObjectMeta, namespaced: bool) -> Vec<FieldError> {
         errors.extend(validate_manager(&field, manager));
     }
     errors
-}
-
-/// Checks the name of a field manager, which is in `field`.
-pub(crate) fn validate_manager(field: &str, manager: &str) -> Vec<FieldError> {
-    if manager.len() > MAX_MANAGER_BYTES.into() {
-        return vec![FieldError::too_long(field, MAX_MANAGER_BYTES.into())];
-    }
-    let unprintable = manager
-        .char_indices()
-        .filter(|(_, c)| c.is_control() || (c.is_whitespace() && *c != ' '));
-    let errors = unprintable.map(|(position, character)| {
-        let code = u32::from(character);
-        let why = format!("invalid character U+{code:04X} (at position {position})");
-        FieldError::invalid(field, &manager, &why)
-    });
-    errors.collect()
 }
 
 fn validate_finalizers(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
