@@ -9,7 +9,8 @@ use crate::error::{Error, Result};
 const CREATE_BRIDGE: &str = r#"
 set -e
 ip address add "$1/32" dev lo
-ip link add pods type bridge
+# Without an address of its own, the bridge changes it when a pod ends, and the others cannot reach it for some time.
+ip link add pods address 02:00:0a:f4:00:01 type bridge
 ip address add 10.244.0.1/16 dev pods
 ip link set pods up
 "#;
