@@ -23,9 +23,11 @@ use thiserror::Error;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::error::{ApiError, GroupResource};
+
 /// How long to wait for the watch to deliver a new namespace.
 const WATCH_DELAY: Duration = Duration::from_millis(50);
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why an object cannot be created in a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -44,6 +46,38 @@ pub enum NamespaceError {
         /// Why it failed, for the log.
         cause: Arc<str>,
     },
+}
+
+impl NamespaceError {
+    /// The response to a write of the object `name`.
+    pub(crate) fn into_response(self, resource: &GroupResource, name: &str) -> ApiError {
+        match self {
+            Self::NotFound(namespace) => not_found(&namespace),
+            Self::Terminating(namespace) => {
+                let why = format!(
+                    "unable to create new content in namespace {namespace} because it is being terminated"
+                );
+                ApiError::forbidden(resource, name, &why).cause(
+                    "NamespaceTerminating",
+                    format!("namespace {namespace} is being terminated"),
+                    "metadata.namespace",
+                )
+            },
+            error @ Self::Unavailable { .. } => lookup_failed(error),
+        }
+    }
+}
+
+pub(super) fn not_found(namespace: &str) -> ApiError {
+    let namespaces = GroupResource {
+        group: String::new(),
+        resource: "namespaces".to_owned(),
+    };
+    ApiError::not_found(&namespaces, namespace)
+}
+
+pub(super) fn lookup_failed(cause: impl std::fmt::Display) -> ApiError {
+    ApiError::internal("the namespace could not be looked up", cause)
 }
 
 /// Checks whether objects can be created in a namespace.

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Namespace;
@@ -15,9 +14,8 @@ use tokio::time::timeout;
 
 use super::expression::{Value, from_json};
 use super::matching::Labels;
-use crate::error::{ApiError, GroupResource};
-
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+use super::namespace::{READ_TIMEOUT, lookup_failed, not_found};
+use crate::error::ApiError;
 
 pub(super) struct NamespaceObject {
     pub(super) labels: Labels,
@@ -98,18 +96,11 @@ impl NamespaceObjects {
         if known.is_some() || name.is_empty() {
             return Ok(known);
         }
-        let what = "the namespace could not be looked up";
         match timeout(READ_TIMEOUT, self.api.get_opt(name)).await {
             Ok(Ok(Some(namespace))) => Ok(Some(NamespaceObject::new(namespace))),
-            Ok(Ok(None)) => {
-                let namespaces = GroupResource {
-                    group: String::new(),
-                    resource: "namespaces".to_owned(),
-                };
-                Err(ApiError::not_found(&namespaces, name))
-            },
-            Ok(Err(error)) => Err(ApiError::internal(what, chain(&error))),
-            Err(error) => Err(ApiError::internal(what, error)),
+            Ok(Ok(None)) => Err(not_found(name)),
+            Ok(Err(error)) => Err(lookup_failed(chain(&error))),
+            Err(error) => Err(lookup_failed(error)),
         }
     }
 }

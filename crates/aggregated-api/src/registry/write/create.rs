@@ -9,7 +9,7 @@ use super::super::metadata;
 use super::super::strategy::{CreatePlan, CreateStrategy, Object};
 use super::admission::Subject;
 use super::{Draft, Operation, Plan, Transaction, Write, WriteResponse, encoded, stored_entry};
-use crate::admission::{NamespaceError, NamespaceLifecycle};
+use crate::admission::NamespaceLifecycle;
 use crate::apply::Managers;
 use crate::codec::decode::Decoded;
 use crate::error::{ApiError, FieldError, GroupResource};
@@ -109,7 +109,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
         let checked = self.namespaces.check_create(&write.ctx.namespace).await;
         checked.map_err(|error| {
             let name = new.meta().name.as_deref().unwrap_or_default();
-            namespace_error(error, write.collection.resource(), name)
+            error.into_response(write.collection.resource(), name)
         })
     }
 
@@ -262,30 +262,5 @@ fn name_taken_error(
         error.prefixed("object is being deleted: ")
     } else {
         error
-    }
-}
-
-fn namespace_error(error: NamespaceError, resource: &GroupResource, name: &str) -> ApiError {
-    match error {
-        NamespaceError::NotFound(namespace) => {
-            let namespaces = GroupResource {
-                group: String::new(),
-                resource: "namespaces".to_owned(),
-            };
-            ApiError::not_found(&namespaces, &namespace)
-        },
-        NamespaceError::Terminating(namespace) => {
-            let why = format!(
-                "unable to create new content in namespace {namespace} because it is being terminated"
-            );
-            ApiError::forbidden(resource, name, &why).cause(
-                "NamespaceTerminating",
-                format!("namespace {namespace} is being terminated"),
-                "metadata.namespace",
-            )
-        },
-        error @ NamespaceError::Unavailable { .. } => {
-            ApiError::internal("the namespace could not be looked up", error)
-        },
     }
 }
