@@ -246,19 +246,15 @@ async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> Result<(Proc
     Ok((process, port))
 }
 
-/// One of our programs: in the folder `BENCH_PROGRAMS`, or else built together with the benchmark.
-pub(crate) fn program(name: &str) -> PathBuf {
-    let folder = std::env::var_os("BENCH_PROGRAMS");
-    folder.map_or_else(|| built(name), |folder| Path::new(&folder).join(name))
-}
+const BUILT: &str = env!("CARGO_BIN_EXE_proxy-operator");
 
-fn built(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_proxy-operator")).with_file_name(name)
+pub(crate) fn program(name: &str) -> PathBuf {
+    bench_support::process::program(name, BUILT)
 }
 
 /// Returns `<target>/bench`, the folder of results and data.
 pub(crate) fn bench_folder() -> PathBuf {
-    let target = built("x");
+    let target = Path::new(BUILT);
     let target = target.ancestors().nth(2).unwrap_or_else(|| Path::new("."));
     target.join("bench")
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use bench_support::connect::Server;
 use bench_support::load;
+use bench_support::process::program;
 use bytes::Bytes;
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
 use devcluster::{Cluster, Process};
@@ -32,7 +33,7 @@ pub(crate) async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> R
         .register_apiservice(LEASE_GROUP, LEASE_VERSION, port)
         .await?;
     let kubeconfig = cluster.user_kubeconfig("lease-apiserver", &["system:masters"])?;
-    let mut command = Command::new(release_folder().join("lease-apiserver"));
+    let mut command = Command::new(program("lease-apiserver", BUILT));
     command
         .arg("--kubeconfig")
         .arg(kubeconfig)
@@ -97,7 +98,7 @@ pub(crate) async fn prepare_instant_peer(
 
 /// Starts proxy-operator if there is a release build.
 pub(crate) async fn start_operator(cluster: &Cluster, folder: &Path) -> Result<Option<Process>> {
-    let program = release_folder().join("proxy-operator");
+    let program = program("proxy-operator", BUILT);
     if !program.is_file() {
         return Ok(None);
     }
@@ -139,21 +140,13 @@ async fn wait_for_port(process: &Process, address: &str) -> Result<()> {
     Ok(waited.await?)
 }
 
-/// The folder of the programs that are measured.
-fn release_folder() -> PathBuf {
-    std::env::var_os("BENCH_PROGRAMS").map_or_else(built_folder, PathBuf::from)
-}
-
-/// The folder of the lease-apiserver that this benchmark was built with.
-fn built_folder() -> PathBuf {
-    let program = Path::new(env!("CARGO_BIN_EXE_lease-apiserver"));
-    program.parent().map(Path::to_owned).unwrap_or_default()
-}
+const BUILT: &str = env!("CARGO_BIN_EXE_lease-apiserver");
 
 /// `<target>/bench`, where results and data go.
 pub(crate) fn bench_folder() -> PathBuf {
-    built_folder()
-        .parent()
+    Path::new(BUILT)
+        .ancestors()
+        .nth(2)
         .unwrap_or_else(|| Path::new("."))
         .join("bench")
 }

@@ -1,6 +1,5 @@
 //! Command line and environment variables.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
@@ -35,9 +34,6 @@ pub(crate) struct Plan {
     /// Decides which replica is killed, when, and for how long.
     #[arg(long, env = "SOAK_SEED", default_value_t = 1)]
     pub(crate) seed: u64,
-    /// The folder with the lease-apiserver to test. Default: the one that is built with this program.
-    #[arg(long, env = "BENCH_PROGRAMS")]
-    programs: Option<PathBuf>,
     /// Set by `cargo bench`.
     #[arg(long, hide = true)]
     pub(crate) bench: bool,
@@ -61,12 +57,6 @@ impl StoreKind {
 }
 
 impl Plan {
-    pub(crate) fn program(&self) -> PathBuf {
-        let built = || env!("CARGO_BIN_EXE_lease-apiserver").into();
-        let folder = self.programs.as_ref();
-        folder.map_or_else(built, |folder| folder.join("lease-apiserver"))
-    }
-
     pub(crate) fn slots(&self) -> usize {
         usize::from(self.proxies) * usize::from(self.leases)
     }

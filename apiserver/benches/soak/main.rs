@@ -27,7 +27,7 @@ use anyhow::{Context as _, Result, ensure};
 use bench_support::machine::{self, median};
 use bench_support::progress::Progress;
 use bench_support::table::{Goal, Row};
-use bench_support::{run, table};
+use bench_support::{process, run, table};
 use clap::Parser as _;
 use devcluster::{Cluster, Options};
 use rand::rngs::StdRng;
@@ -81,7 +81,7 @@ async fn soak(plan: &Plan, store: StoreKind) -> Result<()> {
     setup::install_definitions(&client).await?;
     setup::create_caller(&client, &[crawl_api::lease::LEASE_GROUP]).await?;
     setup::create_fleet(&client, plan.proxies.into(), plan.leases).await?;
-    let program = plan.program();
+    let program = process::program("lease-apiserver", env!("CARGO_BIN_EXE_lease-apiserver"));
     let replicas = Replicas::start(&cluster, &program, store)?;
     let soak = Soak {
         plan,

@@ -1,10 +1,19 @@
-//! What a process under a benchmark has used.
+//! The programs that a benchmark measures, and what their processes have used.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
 use crate::machine;
+
+/// One of our programs: in the folder `BENCH_PROGRAMS`, or else beside `built`, a program that cargo built with the benchmark.
+pub fn program(name: &str, built: &str) -> PathBuf {
+    match std::env::var_os("BENCH_PROGRAMS") {
+        Some(folder) => Path::new(&folder).join(name),
+        None => Path::new(built).with_file_name(name),
+    }
+}
 
 /// The most memory that was resident since [`forget_peak`], MiB.
 pub fn peak_mib(pid: i32) -> Result<f64> {
