@@ -61,7 +61,7 @@ pub(super) struct Check {
     pub(super) ignores_failures: bool,
     /// Why it, or a part of it, can never be evaluated.
     defect: Option<String>,
-    /// The last failure that was logged, and when.
+    /// Monotonic time and text of the last failure that was logged.
     failure: Mutex<Option<(Duration, String)>>,
 }
 

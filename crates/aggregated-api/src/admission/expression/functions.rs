@@ -1,5 +1,5 @@
-//! The functions that kube-apiserver has. Most are those of `cel` and kube-cel. The others are here, because their results
-//! there differ from those of kube-apiserver, or because they are called often.
+//! The functions that kube-apiserver has. Most come from `cel` and kube-cel. This module implements those that these
+//! crates evaluate differently from kube-apiserver, and those that policies call often.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;

@@ -82,7 +82,7 @@ impl<'a> Scope<'a> {
                 }
                 let is_map = matches!(range, Value::Map(_));
                 self.locals[outer].1 = Ok(if is_map { key } else { value });
-                // The result so far may be an error, which a later element can outweigh.
+                // An error is not final: in `all` and `exists`, a later element that decides the result replaces it.
                 match self.eval(&each.loop_step) {
                     result @ (Ok(_) | Err(Error::Failed(_))) => self.locals[outer + 1].1 = result,
                     Err(error) => return Err(error),

@@ -105,7 +105,7 @@ impl<T: Object> Subject<T> {
     }
 }
 
-/// The body of a subresource as its strategy gets it, with the name of the parent and without a status.
+/// What policies see of a create on a subresource: the decoded body without its status, named after the parent object.
 pub(super) fn subresource_body<T: Object>(
     write: &Write<'_, T>,
     kind: &str,

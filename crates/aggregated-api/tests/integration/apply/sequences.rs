@@ -31,7 +31,7 @@ pub(super) enum Action {
     Delete,
 }
 
-/// Removes all managers.
+/// A patch that clears `managedFields`.
 pub(super) fn reset() -> Action {
     Action::MergePatch(json!({"metadata": {"managedFields": [{}]}}))
 }
