@@ -74,8 +74,9 @@ conformance: ## Compare the aggregated API with the Go API server (CASE=part of 
 	@$(STEP) "Conformance cases" cargo test $(CARGO_FLAGS) --quiet --package aggregated-api --test conformance -- $(CASE)
 
 .PHONY: manifests
-manifests: ## Generate the CRDs in config/crd, and render the chart into manifests
+manifests: ## Generate the CRDs and the copies of the table of reasons, and render the chart into manifests
 	@$(STEP) "Generate CRDs" cargo run $(CARGO_FLAGS) --quiet --package crawl-api --bin crdgen -- config/crd
+	@$(STEP) "Copy the table of reasons" cargo run $(CARGO_FLAGS) --quiet --package crawl-api --bin crdgen -- --reasons
 	@$(STEP) "Build devcluster" cargo build $(CARGO_FLAGS) --quiet --workspace --bin devcluster
 	@$(STEP) "Render the chart" ./hack/render-manifests.sh
 

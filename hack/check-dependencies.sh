@@ -66,6 +66,13 @@ for package in crawl-api scaling; do
     fi
 done
 
+# Crawlers compile lease-client, so it must not bring the parts of a server with it.
+if cargo tree --quiet --locked --package lease-client --edges normal,build --prefix none --format '{p}' |
+    awk '{print $1}' | sort -u | grep -xE 'axum|clap|prometheus|rcgen|tracing-subscriber' >&2; then
+    echo "error: lease-client must not depend on these; use them only behind the feature server of runtime-kit" >&2
+    failed=1
+fi
+
 if cargo tree --quiet --locked --package proxy-operator --package lease-apiserver --package kubectl-px --edges normal \
     --prefix none --format '{p} {f}' | grep -E '^tokio .*test-util' >&2; then
     echo "error: a shipped program has tokio's feature test-util; enable it in [dev-dependencies] only" >&2
@@ -80,9 +87,10 @@ direct_features() {
 
 # In a build of the whole workspace, a package could use a feature that only another package enables, and would not
 # compile alone. If its dependencies have the same features alone, this cannot happen. crawl-api is an exception, because
-# it uses kube without the client; hack/lint.sh compiles it alone.
+# it uses kube without the client, and so is lease-client, which uses runtime-kit without the server. hack/lint.sh
+# compiles these two alone.
 workspace_features=$(direct_features --workspace)
-for package in aggregated-api bench-support devcluster fake-clouds forwarder kubectl-px lease-apiserver lease-client mock-cloud proxy-dial proxy-operator replay runtime-kit; do
+for package in aggregated-api bench-support devcluster fake-clouds forwarder kubectl-px lease-apiserver mock-cloud proxy-dial proxy-operator replay runtime-kit; do
     different=$(comm -23 <(direct_features --package "$package") <(echo "$workspace_features"))
     while read -r name version features; do
         [ -n "$name" ] || continue

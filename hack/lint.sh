@@ -25,6 +25,7 @@ optional() {
 "$step" "Dependencies and their features" ./hack/check-dependencies.sh
 "$step" "Paths in the docs" ./hack/check-paths.sh
 "$step" "crawl-api alone" cargo check --locked --quiet --package crawl-api
+"$step" "lease-client alone" cargo check --locked --quiet --package lease-client
 optional typos "Spelling" typos
 optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/test-node/*.sh
 optional yamllint "YAML" yamllint --strict config

@@ -2,15 +2,17 @@
 
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::ConditionUpdate;
-use crawl_api::lease::denial;
+use crawl_api::lease::denial::{EndedBy, Reason};
 use crawl_api::lease_demand::{DELETING, LeaseDemandStatus, STARTING};
 use runtime_kit::plural::{count, count_with};
 
 use super::metrics::Metric;
 
-/// Members that have worked and accept no leases now. A new member would. Those that have never worked are not among them:
-/// if the template is broken, each would cause another.
-const REPLACEABLE: [&str; 3] = [denial::CORDONED, denial::DRAINING, denial::UNHEALTHY];
+/// The names of the reasons that this event ends.
+fn reasons_ended_by(event: EndedBy) -> impl Iterator<Item = &'static str> {
+    let reasons = Reason::ALL.iter();
+    reasons.filter_map(move |reason| (reason.ended_by() == event).then_some(reason.name()))
+}
 
 /// The demand of a pool, and what a metric makes of it.
 #[derive(Clone, Debug, PartialEq)]
@@ -114,14 +116,11 @@ impl Demand {
         self.leases_per_member.is_some_and(|leases| leases > 0)
     }
 
-    /// The members for which others are added.
+    /// The members for which others are added: they have worked and accept no leases now. Those that have never worked are
+    /// not among them: if the template is broken, each would cause another.
     fn replaced(&self) -> i32 {
-        let counts = REPLACEABLE.map(|reason| self.members(reason));
-        if self.can_grow() {
-            counts.iter().sum()
-        } else {
-            0
-        }
+        let counts = reasons_ended_by(EndedBy::Recovery).map(|reason| self.members(reason));
+        if self.can_grow() { counts.sum() } else { 0 }
     }
 
     fn members(&self, reason: &str) -> i32 {
@@ -157,7 +156,7 @@ impl Demand {
         } else if in_cooldown > 0 {
             (in_cooldown, self.explain_cooldown())
         } else if let Some(leases) = status.need_own_exit {
-            let cause = "sessionPolicy Required accepts only the exit of the session, so more proxies would not help";
+            let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
             (leases, (c::REASON_NEED_OWN_EXIT, cause.to_owned()))
         } else {
             let cause = "the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
@@ -191,7 +190,7 @@ impl Demand {
                 self.can_grow() && i64::from(members) < i64::from(replicas)
             },
         };
-        let mut unusable = [denial::CREDENTIALS_UNAVAILABLE, denial::UNLEASABLE].into_iter();
+        let mut unusable = reasons_ended_by(EndedBy::Repair);
         if starting > 0 {
             let cause = format!(
                 "{} starting. If this lasts, see kubectl px doctor POOL",

@@ -92,7 +92,7 @@ impl Commands {
 }
 
 /// Tests run all commands of these pages.
-const TESTED_PAGES: [&str; 15] = [
+const TESTED_PAGES: [&str; 16] = [
     "README.md",
     "docs/admission.md",
     "docs/autoscaling.md",
@@ -102,6 +102,7 @@ const TESTED_PAGES: [&str; 15] = [
     "docs/install.md",
     "docs/leasing.md",
     "docs/operations.md",
+    "docs/other-clients.md",
     "docs/replay.md",
     "docs/security.md",
     "docs/sidecar.md",

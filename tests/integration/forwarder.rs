@@ -2,8 +2,10 @@
 
 mod bans;
 mod failures;
+mod full_pool;
 mod rust_client;
 mod setup;
+mod spreading;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,13 +1,13 @@
 //! May this lease use this proxy? [`check`] decides it for the choice, the binding of a waiting lease, the refusal, the
 //! review (`kubectl px why`), the dry run and the demand.
 //!
-//! A new limit is a row in the table of reasons and a line in [`check`].
+//! A new limit is a row in the table of [`crawl_api::lease::denial`] and a line in [`check`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease::denial;
-use crawl_api::proxy::{ExitMode, NotAccepting};
+pub(crate) use crawl_api::lease::denial::{Reason, Shortage};
+use crawl_api::proxy::ExitMode;
 
 use crate::allocator::limits::cooldowns::{Cooldowns, Parties};
 use crate::allocator::limits::proxy_usage::ProxyUsage;
@@ -15,66 +15,6 @@ use crate::allocator::limits::target_capacity::ExitIndex;
 use crate::allocator::model::pool_info::PoolInfo;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
-
-/// What a reason means for the demand of a pool. If the candidates of a lease differ, the last of these counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Shortage {
-    /// The proxy cannot serve the lease, whatever other leases do.
-    Unusable,
-    /// The spec of the proxy does not fit the lease. Further members of its pool would have the same.
-    Mismatch,
-    /// The site refuses exits. It would probably refuse more proxies, too.
-    Cooldown,
-    /// Other leases use the proxy.
-    InUse,
-}
-
-macro_rules! reasons {
-    ($($reason:ident: $name:expr, $shortage:ident, $description:literal;)*) => {
-        /// Why a lease may not use a proxy.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(crate) enum Reason {
-            $(#[doc = $description] $reason,)*
-        }
-
-        impl Reason {
-            pub(crate) const ALL: &[Self] = &[$(Self::$reason),*];
-
-            /// The name in the API.
-            pub(crate) fn name(self) -> &'static str {
-                match self { $(Self::$reason => $name,)* }
-            }
-
-            pub(crate) fn shortage(self) -> Shortage {
-                match self { $(Self::$reason => Shortage::$shortage,)* }
-            }
-
-            fn description(self) -> &'static str {
-                match self { $(Self::$reason => $description,)* }
-            }
-        }
-    };
-}
-
-reasons! {
-    SessionExitGone: denial::SESSION_EXIT_GONE, Unusable, "the exit of the session does not exist any more";
-    OtherExit: denial::OTHER_EXIT, Unusable, "not the exit of the session, which sessionPolicy Required wants";
-    RotatingExit: denial::ROTATING_EXIT, Mismatch, "another exit for each connection, so no session can keep it";
-    Draining: denial::DRAINING, Unusable, "being drained or deleted";
-    Cordoned: denial::CORDONED, Unusable, "cordoned";
-    Unleasable: denial::UNLEASABLE, Unusable, "maxLeases is 0, or the Proxy cannot be read";
-    Unhealthy: denial::UNHEALTHY, Unusable, "the last probes failed, or none has succeeded yet";
-    CredentialsUnavailable: denial::CREDENTIALS_UNAVAILABLE, Unusable, "the Secret with the credentials cannot be used";
-    SchemeMismatch: denial::SCHEME_MISMATCH, Mismatch, "none of the requested schemes";
-    TargetNotAllowed: denial::TARGET_NOT_ALLOWED, Mismatch, "not allowed for this target";
-    InCooldown: denial::IN_COOLDOWN, Cooldown, "the exit IP rests for this target, because of a ban or by request";
-    AtCapacity: denial::AT_CAPACITY, InUse, "every slot is taken";
-    ReservedForWaiters: denial::RESERVED_FOR_WAITERS, InUse, "the free slots are reserved for leases that wait";
-    AtTargetCapacity: denial::AT_TARGET_CAPACITY, InUse, "the exit IP has maxLeasesPerTarget leases for this target";
-    AboveFairShare: denial::ABOVE_FAIR_SHARE, InUse,
-        "your namespace has its share of the pool, or of its exits for the target, and the last free ones are kept for others";
-    Paced: denial::PACED, Cooldown, "this target has refused most exits, so exits are leased slowly for it";
-}
 
 /// Whether a lease may use a proxy now, or the first reason against it.
 pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<(), Reason> {
@@ -270,49 +210,7 @@ impl ProxyFacts<'_> {
     }
 }
 
-impl From<NotAccepting> for Reason {
-    fn from(cause: NotAccepting) -> Self {
-        match cause {
-            NotAccepting::Draining => Self::Draining,
-            NotAccepting::Cordoned => Self::Cordoned,
-            NotAccepting::Unleasable => Self::Unleasable,
-            NotAccepting::Unhealthy => Self::Unhealthy,
-            NotAccepting::CredentialsUnavailable => Self::CredentialsUnavailable,
-        }
-    }
-}
-
-impl Reason {
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::ALL
-            .iter()
-            .copied()
-            .find(|reason| reason.name() == name)
-    }
-
-    /// What helps against a reason.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "most reasons need no advice"
-    )]
-    pub(crate) fn advice(self) -> Option<&'static str> {
-        match self {
-            Self::SessionExitGone => Some(
-                "No proxy has the exit of the session any more: use sessionPolicy Preferred to get another one",
-            ),
-            Self::OtherExit => Some(
-                "The session accepts only its own exit: use waitSeconds to wait for it, or sessionPolicy Preferred to get \
-                 another one meanwhile",
-            ),
-            Self::RotatingExit => Some(
-                "A gateway with exit.mode Rotating cannot keep the exit of a session: use another pool, or no session",
-            ),
-            _ => None,
-        }
-    }
-}
-
 /// What the reason of this name means.
 pub fn describe_reason(reason: &str) -> &'static str {
-    Reason::named(reason).map_or("not available", Reason::description)
+    Reason::named(reason).map_or("not available", Reason::meaning)
 }

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::endpoint::Scheme;
 use crate::lease_report::{LeaseBinding, Traffic};
+use crate::names::ANNOTATION_RANDOM_ID;
+
+pub mod denial;
 
 /// API group that lease-apiserver serves.
 pub const LEASE_GROUP: &str = "leases.crawl.example.com";
@@ -29,45 +32,6 @@ pub const REASON_NO_PROXY_AVAILABLE: &str = "NoProxyAvailable";
 /// again.
 pub const REASON_REQUEST_ID_REUSED: &str = "RequestIDReused";
 
-/// Why a proxy cannot be leased: the reasons in `details.causes` of [`REASON_NO_PROXY_AVAILABLE`].
-pub mod denial {
-    /// All `maxLeases` slots are taken.
-    pub const AT_CAPACITY: &str = "AtCapacity";
-    /// The exit IP has `maxLeasesPerTarget` leases for the requested target.
-    pub const AT_TARGET_CAPACITY: &str = "AtTargetCapacity";
-    /// The last probes failed, or none has succeeded yet.
-    pub const UNHEALTHY: &str = "Unhealthy";
-    /// The proxy is being drained or deleted.
-    pub const DRAINING: &str = "Draining";
-    /// lease-apiserver cannot read the Secret with the credentials of the proxy.
-    pub const CREDENTIALS_UNAVAILABLE: &str = "CredentialsUnavailable";
-    /// `spec.cordoned` is set.
-    pub const CORDONED: &str = "Cordoned";
-    /// `maxLeases` is 0.
-    pub const UNLEASABLE: &str = "Unleasable";
-    /// The proxy has none of the requested schemes.
-    pub const SCHEME_MISMATCH: &str = "SchemeMismatch";
-    /// The proxy's `allowedTargets` or `deniedTargets` exclude the requested target.
-    pub const TARGET_NOT_ALLOWED: &str = "TargetNotAllowed";
-    /// The exit rests for the wanted target, because of a ban or by request.
-    pub const IN_COOLDOWN: &str = "InCooldown";
-    /// Most exits rest for the wanted target, so the others are leased one at a time.
-    pub const PACED: &str = "Paced";
-    /// The namespace of the lease has its share of the pool, or of its exits for the target, and the last free ones are kept for
-    /// others.
-    pub const ABOVE_FAIR_SHARE: &str = "AboveFairShare";
-    /// The free slots are reserved for leases that have waited longer.
-    pub const RESERVED_FOR_WAITERS: &str = "ReservedForWaiters";
-    /// The session needs its own exit (`sessionPolicy: Required`), and this proxy has another one.
-    pub const OTHER_EXIT: &str = "OtherExit";
-    /// The session needs its own exit (`sessionPolicy: Required`), and no proxy has it any more.
-    pub const SESSION_EXIT_GONE: &str = "SessionExitGone";
-    /// The proxy is a gateway with another exit for each connection, so it cannot keep the exit of a session.
-    pub const ROTATING_EXIT: &str = "RotatingExit";
-    /// Only in a `LeaseReview`: the proxy is free, but the namespace or pod may have no more leases. A create gets 403.
-    pub const QUOTA_EXCEEDED: &str = "QuotaExceeded";
-}
-
 /// Condition of a lease: it has a proxy.
 pub const BOUND: &str = "Bound";
 /// Condition of a lease: the holder should create another one. Present only while it is true.
@@ -85,6 +49,19 @@ pub mod session_moved {
     pub const EXIT_UNAVAILABLE: &str = "ExitUnavailable";
     /// A holder wanted another exit, such as after a ban.
     pub const EXIT_REPLACED: &str = "ExitReplaced";
+}
+
+/// Sets [`ANNOTATION_RANDOM_ID`] on a lease that is about to be created.
+pub fn mark_random_id(metadata: &mut ObjectMeta) {
+    let annotations = metadata.annotations.get_or_insert_default();
+    annotations.insert(ANNOTATION_RANDOM_ID.to_owned(), "true".to_owned());
+}
+
+/// Whether a lease has [`ANNOTATION_RANDOM_ID`].
+pub fn has_random_id(metadata: &ObjectMeta) -> bool {
+    let annotations = metadata.annotations.as_ref();
+    let value = annotations.and_then(|all| all.get(ANNOTATION_RANDOM_ID));
+    value.is_some_and(|value| value == "true")
 }
 
 /// The right to use one proxy for a limited time.
@@ -227,6 +204,12 @@ pub struct ProxyLeaseSpec {
     /// Whether the lease may get another exit while that of its session cannot be used. Default: Preferred.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_policy: Option<SessionPolicy>,
+
+    /// If true, the lease gets no other exit merely because other leases use that of its session: it waits, or the
+    /// create is refused. With sessionPolicy Preferred it still gets another exit if its own is unhealthy, drained,
+    /// in cooldown or gone. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_waits: Option<bool>,
 }
 
 /// What a lease gets if the exit of its session cannot be used.
@@ -252,6 +235,7 @@ impl Default for ProxyLeaseSpec {
             session: None,
             session_ttl_seconds: None,
             session_policy: None,
+            session_waits: None,
         }
     }
 }

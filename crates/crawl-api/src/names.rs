@@ -77,3 +77,7 @@ pub const TAG_SPEC_HASH: &str = "crawl-spec-hash";
 /// disappeared earlier no longer prevent the creation of new ones (`MassExternalDeletion`). Other values are
 /// ignored.
 pub const ANNOTATION_RESUME: &str = "crawl.example.com/resume";
+
+/// Annotation of a ProxyLease: `true` if its name or requestID is random, so that the crawler's next attempt will have
+/// another one. The demand of the pool then counts denied attempts as if they had neither.
+pub const ANNOTATION_RANDOM_ID: &str = "crawl.example.com/random-id";

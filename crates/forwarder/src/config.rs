@@ -13,6 +13,8 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
+use crate::log::Sink;
+
 /// Settings of a forwarder. Begin with [`Config::new`].
 #[non_exhaustive]
 pub struct Config {
@@ -23,6 +25,8 @@ pub struct Config {
     pub password: Option<String>,
     /// How many leases a site gets at most, for clients without session and site.
     pub leases_per_site: usize,
+    /// Whether each connection without a session gets the next exit of its site, instead of the least busy one.
+    pub rotates: bool,
     /// A lease without connections is released after this time.
     pub release_after: Duration,
     /// Connections of clients at a time.
@@ -33,6 +37,7 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// For a leased proxy to reach the site.
     pub connect_timeout: Duration,
+    pub(crate) connection_log: Option<Sink>,
     pub(crate) dialer: Dialer,
 }
 
@@ -47,13 +52,20 @@ impl Config {
             },
             password: None,
             leases_per_site: 4,
+            rotates: false,
             release_after: Duration::from_secs(30),
             max_connections: 16_384,
             max_sessions: 1_000,
             handshake_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(20),
+            connection_log: None,
             dialer: dialer(proxy_ca_file)?,
         })
+    }
+
+    /// Calls a function with a line of JSON for each tunnel and each request of plain HTTP, when it has ended.
+    pub fn log_connections(&mut self, write: impl Fn(&str) + Send + Sync + 'static) {
+        self.connection_log = Some(Arc::new(write));
     }
 
     pub(crate) fn wait(&self) -> Duration {

@@ -1,14 +1,14 @@
 //! A proxy on loopback that sends connections through leased proxies, so that clients need no code for leases.
 //!
 //! ```text
-//! client ── inbound: HTTP, SOCKS5 ── fleet: route → exit ── proxy-dial ── leased proxy ── site
-//!                 │                        │
-//!           user: who wants what     lease-client, cooldowns
+//! client ── inbound: HTTP, SOCKS5 ── fleet: dial, leases ── proxy-dial ── leased proxy ── site
+//!                 │                     │         │
+//!           user: who wants what      plan    lease-client
 //! ```
 //!
-//! The user name of a client selects a *route*. A route has *exits*, each of which is a held lease. Once a route has an
-//! exit, a connection needs no request to the API and no lock that all connections share. The only address that the
-//! forwarder ever dials is that of a leased proxy.
+//! The user name of a client selects a *route*, which has leases. [`plan`] decides about them without I/O, and [`fleet`]
+//! carries that out. Once a route has a lease, a connection needs no request to the API. The only address that the forwarder
+//! ever dials is that of a leased proxy.
 
 #![warn(missing_docs)]
 
@@ -17,6 +17,8 @@ mod destination;
 mod fleet;
 mod inbound;
 mod log;
+mod monitor;
+mod plan;
 mod refusal;
 mod relay;
 mod server;

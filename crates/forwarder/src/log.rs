@@ -1,13 +1,11 @@
 //! Warnings, of which each kind appears once in a while, however many connections cause it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use runtime_kit::Clock;
-
-use crate::refusal::Refusal;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 
@@ -18,15 +16,16 @@ pub(crate) struct Log {
     clock: Arc<dyn Clock>,
     /// When each kind was last written.
     written: Mutex<HashMap<String, Duration>>,
+    written_once: Mutex<HashSet<String>>,
 }
 
 impl Log {
     pub(crate) fn new(sink: Sink, clock: Arc<dyn Clock>) -> Self {
-        let written = Mutex::default();
         Self {
             sink,
             clock,
-            written,
+            written: Mutex::default(),
+            written_once: Mutex::default(),
         }
     }
 
@@ -43,10 +42,11 @@ impl Log {
         (self.sink)(text);
     }
 
-    /// Many clients show neither the reason nor the message.
-    pub(crate) fn refused(&self, refusal: &Refusal) {
-        if !refusal.is_routine() {
-            self.warn(&refusal.reason(), &refusal.to_string());
+    /// Warns of something that does not change while the forwarder runs, such as a missing permission.
+    pub(crate) fn warn_once(&self, text: &str) {
+        let is_new = self.written_once.lock().insert(text.to_owned());
+        if is_new {
+            (self.sink)(text);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::fmt::{self, Write};
 
-use crawl_api::lease::{REASON_NO_PROXY_AVAILABLE, denial};
+use crawl_api::lease::denial::{LeaseDenial, Reason};
 use http::StatusCode;
 
 /// How the forwarder names itself in `Proxy-Status`.
@@ -20,8 +20,7 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            #[cfg(test)]
-            const ALL: &[Self] = &[$(Self::$kind),*];
+            pub(crate) const ALL: &[Self] = &[$(Self::$kind),*];
 
             /// Its name, its status, and its error type of RFC 9209.
             fn parts(self) -> (&'static str, StatusCode, &'static str) {
@@ -60,10 +59,24 @@ pub(crate) struct Refusal {
     causes: Vec<String>,
     /// Printable ASCII.
     message: String,
-    pub(crate) retry_after: Option<u32>,
+    retry_after: Option<u32>,
+    /// It is set if waiting for a proxy might have helped. Decisions depend on this, and never on the causes or the message.
+    pub(crate) denial: Option<LeaseDenial>,
 }
 
 impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        self.parts().0
+    }
+
+    /// Challenges and `--check` are no trouble, and neither are the spare connections of browsers.
+    pub(crate) fn is_routine(self) -> bool {
+        matches!(
+            self,
+            Self::UserNameRequired | Self::NotAProxyRequest | Self::HandshakeTimeout
+        )
+    }
+
     pub(crate) fn because(self, message: impl AsRef<str>) -> Refusal {
         let message = runtime_kit::shortened(message.as_ref(), MAX_MESSAGE_BYTES);
         let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
@@ -72,11 +85,27 @@ impl Kind {
             causes: Vec::new(),
             message: message.chars().map(printable).collect(),
             retry_after: None,
+            denial: None,
         }
     }
 }
 
 impl Refusal {
+    /// The refusal of a connection that gets no lease for these reasons.
+    pub(crate) fn denied(denial: LeaseDenial, message: &str) -> Self {
+        let mut refusal = if denial.has(Reason::QuotaExceeded) {
+            Kind::QuotaExceeded.because(message)
+        } else {
+            let names = denial.reasons.iter().map(|reason| reason.name());
+            names.fold(Kind::NoProxyAvailable.because(message), Self::with_cause)
+        };
+        refusal.retry_after = denial
+            .retry_after
+            .and_then(|time| time.as_secs().try_into().ok());
+        refusal.denial = Some(denial);
+        refusal
+    }
+
     pub(crate) fn with_cause(mut self, cause: &str) -> Self {
         let name: String = cause
             .chars()
@@ -92,23 +121,10 @@ impl Refusal {
         self.causes.iter().any(|known| known == cause)
     }
 
-    /// Whether it has causes, and all of them are among these.
-    pub(crate) fn has_only(&self, causes: &[&str]) -> bool {
-        !self.causes.is_empty() && self.causes.iter().all(|cause| causes.contains(&&**cause))
-    }
-
     /// Whether the target lists of all proxies exclude the host. Another host may get one.
     pub(crate) fn is_about_host(&self) -> bool {
-        self.has_only(&[denial::TARGET_NOT_ALLOWED])
-    }
-
-    /// Challenges and `--check` are no trouble, and neither are the spare connections of browsers.
-    pub(crate) fn is_routine(&self) -> bool {
-        use Kind::{HandshakeTimeout, NotAProxyRequest, UserNameRequired};
-        matches!(
-            self.kind,
-            UserNameRequired | NotAProxyRequest | HandshakeTimeout
-        )
+        let denial = self.denial.as_ref();
+        denial.is_some_and(|denial| denial.is_permanent() && denial.has(Reason::TargetNotAllowed))
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -118,7 +134,7 @@ impl Refusal {
     /// The reason phrase, such as `NoProxyAvailable InCooldown`.
     pub(crate) fn reason(&self) -> String {
         let causes = self.causes.iter().map(String::as_str);
-        let words: Vec<_> = [self.kind.parts().0].into_iter().chain(causes).collect();
+        let words: Vec<_> = [self.kind.name()].into_iter().chain(causes).collect();
         words.join(" ")
     }
 
@@ -169,23 +185,18 @@ impl From<lease_client::Error> for Refusal {
                 error,
                 lease_client::Error::NotBound { .. } | lease_client::Error::Lost { .. }
             );
-            let kind = if has_no_proxy {
-                Kind::NoProxyAvailable
+            return if has_no_proxy {
+                Self::denied(LeaseDenial::default(), &error.to_string())
             } else {
-                Kind::LeaseAPIUnavailable
+                Kind::LeaseAPIUnavailable.because(error.to_string())
             };
-            return kind.because(error.to_string());
         };
+        if let Some(denial) = error.denial() {
+            return Self::denied(denial, &status.message);
+        }
         let message = &status.message;
         let details = status.details.as_ref();
         let mut refusal = match status.code {
-            409 if status.reason == REASON_NO_PROXY_AVAILABLE => {
-                let causes = details.iter().flat_map(|details| &details.causes);
-                causes.fold(Kind::NoProxyAvailable.because(message), |refusal, cause| {
-                    refusal.with_cause(&cause.reason)
-                })
-            },
-            403 if message.contains("exceeded quota") => Kind::QuotaExceeded.because(message),
             404 if !lease_client::is_object_missing(status) => Kind::LeaseAPIUnavailable
                 .because("the cluster has no lease API: is lease-apiserver installed?"),
             429 | 500.. => Kind::LeaseAPIUnavailable.because(message),

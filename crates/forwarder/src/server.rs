@@ -5,16 +5,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::LeaseClient;
+use futures::FutureExt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use runtime_kit::SystemClock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::destination::CONTROL_HOST;
-use crate::fleet::Fleet;
-use crate::log::Sink;
+use crate::fleet::{self, Fleet};
+use crate::log::Log;
+use crate::monitor::{Metrics, Monitor};
 use crate::{Config, Error, inbound, refusal};
 
 /// Length of the kernel's queue of connections.
@@ -23,30 +25,45 @@ const BACKLOG: u32 = 4096;
 const MAX_REFUSALS: usize = 64;
 /// Files that are not for tunnels: refusals, and a watch for each lease.
 const SPARE_FILES: usize = 256;
+/// Scrapes that are answered at a time.
+const MAX_SCRAPES: usize = 8;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An open port on loopback, for HTTP and SOCKS5.
+/// An open port: on loopback for HTTP and SOCKS5, or for metrics.
 #[derive(Debug)]
 pub struct Port {
     listener: TcpListener,
     address: SocketAddr,
-    challenges: bool,
+    service: Service,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Service {
+    ProxyWithAuth,
+    ProxyWithoutAuth,
+    Metrics,
 }
 
 impl Port {
     /// Opens a port whose clients must send a user name.
     pub fn with_auth(address: SocketAddr) -> Result<Self, Error> {
-        Self::open(address, true)
+        require_loopback(address)?;
+        Self::open(address, Service::ProxyWithAuth)
     }
 
     /// Opens a port that also serves clients without a user name, unless there is a [`Config::password`].
     pub fn without_auth(address: SocketAddr) -> Result<Self, Error> {
-        Self::open(address, false)
+        require_loopback(address)?;
+        Self::open(address, Service::ProxyWithoutAuth)
     }
 
-    fn open(address: SocketAddr, challenges: bool) -> Result<Self, Error> {
-        require_loopback(address)?;
+    /// Opens a port that serves only `/metrics`, for Prometheus. It may have any address, because it leases nothing.
+    pub fn for_metrics(address: SocketAddr) -> Result<Self, Error> {
+        Self::open(address, Service::Metrics)
+    }
+
+    fn open(address: SocketAddr, service: Service) -> Result<Self, Error> {
         let listen = || {
             let socket = match address {
                 SocketAddr::V4(_) => TcpSocket::new_v4(),
@@ -61,7 +78,7 @@ impl Port {
             Ok(Self {
                 listener,
                 address,
-                challenges,
+                service,
             })
         };
         listen().map_err(|source| Error::Listen { address, source })
@@ -73,9 +90,10 @@ impl Port {
     }
 
     async fn accept(self, fleet: Arc<Fleet>, served: Arc<Semaphore>, refused: Arc<Semaphore>) {
+        let scrapes = Arc::new(Semaphore::new(MAX_SCRAPES));
         loop {
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
+            let (stream, peer) = match self.listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     fleet
                         .log
@@ -84,6 +102,17 @@ impl Port {
                     continue;
                 },
             };
+            if self.service == Service::Metrics {
+                let (permit, fleet) = (
+                    Arc::clone(&scrapes).acquire_owned().await,
+                    Arc::clone(&fleet),
+                );
+                tokio::spawn(async move {
+                    inbound::metrics::serve(stream, &fleet.monitor).await;
+                    drop(permit);
+                });
+                continue;
+            }
             let (permit, is_admitted) = tokio::select! {
                 biased;
                 permit = Arc::clone(&served).acquire_owned() => (permit, true),
@@ -91,7 +120,8 @@ impl Port {
             };
             let client = inbound::Client {
                 fleet: Arc::clone(&fleet),
-                challenges: self.challenges,
+                port: peer.port(),
+                challenges: self.service == Service::ProxyWithAuth,
                 is_admitted,
                 _permit: permit.ok(),
             };
@@ -120,16 +150,20 @@ pub async fn serve<T>(
     warn: impl Fn(&str) + Send + Sync + 'static,
     stop: impl Future<Output = T>,
 ) -> T {
-    let warn: Sink = Arc::new(warn);
     config.max_connections = allow_connections(config.max_connections);
     let served = Arc::new(Semaphore::new(config.max_connections));
     let refused = Arc::new(Semaphore::new(MAX_REFUSALS));
-    let on_notice = Arc::clone(&warn);
-    let leases = LeaseClient::new(client.clone(), namespace)
-        .on_notice(move |notice| on_notice(&notice.to_string()));
-    let fleet = Arc::new(Fleet::new(config, leases, client, namespace, warn));
+    let clock = SystemClock::shared();
+    let log = Arc::new(Log::new(Arc::new(warn), Arc::clone(&clock)));
+    let has_metrics = ports.iter().any(|port| port.service == Service::Metrics);
+    let metrics = has_metrics.then(Metrics::new).and_then(|metrics| {
+        let warn = |error: &_| log.warn_once(&format!("there are no metrics: {error}"));
+        metrics.inspect_err(warn).ok()
+    });
+    let monitor = Monitor::new(metrics, config.connection_log.take(), Arc::clone(&clock));
+    let fleet = Arc::new(Fleet::new(config, client, namespace, clock, log, monitor));
     // In tasks of their own. To wake the main future of a runtime costs a system call, and polls all that it waits for.
-    let mut accepting: JoinSet<()> = ports
+    let mut tasks: JoinSet<()> = ports
         .into_iter()
         .map(|port| {
             port.accept(
@@ -139,11 +173,9 @@ pub async fn serve<T>(
             )
         })
         .collect();
-    let stopped = tokio::select! {
-        stopped = stop => stopped,
-        never = fleet.sweep_forever() => match never {},
-    };
-    accepting.shutdown().await;
+    tasks.spawn(fleet::run(Arc::clone(&fleet)).map(|never| match never {}));
+    let stopped = stop.await;
+    tasks.shutdown().await;
     fleet.close().await;
     stopped
 }

@@ -1,9 +1,12 @@
 //! The user name of a client, which selects pool, session and site.
 
+use std::borrow::Cow;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use crawl_api::lease::PoolRef;
 use crawl_api::target;
+use percent_encoding::percent_decode_str;
 
 use crate::Config;
 use crate::refusal::{Kind, Refusal};
@@ -64,6 +67,7 @@ impl Selection {
         if user.is_empty() || user == DEFAULT_USER {
             return Ok(selection);
         }
+        let user = &*decode_keys(user);
         if !user.contains('=') {
             selection.session =
                 Some(parse_session(user).map_err(|error| format!("the session {error}"))?);
@@ -98,6 +102,27 @@ impl Selection {
     }
 }
 
+/// Node's `URL` percent-encodes the `=` in a user name, and axios sends it like that. Taken for a session, such a name would
+/// silently get the default pool.
+fn decode_keys(user: &str) -> Cow<'_, str> {
+    let mut user = Cow::Borrowed(user);
+    // A URL that was encoded already is encoded twice.
+    for _ in 0..2 {
+        let is_encoded = user.contains('%')
+            && ["%3D", "%3d", "%253D", "%253d"]
+                .iter()
+                .any(|equals| user.contains(equals));
+        // In `session=a%3Db`, the client has sent the keys as they are, so the value is meant as it is, too.
+        if is_encoded && !user.contains('=') {
+            user = percent_decode_str(&user)
+                .decode_utf8_lossy()
+                .into_owned()
+                .into();
+        }
+    }
+    user
+}
+
 /// Who may use a port.
 #[derive(Clone, Copy)]
 pub(crate) struct Access<'a> {
@@ -124,8 +149,12 @@ impl Access<'_> {
         })?;
         let (user, password) = (&decoded[..colon], &decoded[colon + 1..]);
         // `site=example.com:8443,session=a` would lose its session.
-        let rest = String::from_utf8_lossy(password);
-        if user.contains(&b'=')
+        let (name, rest) = (
+            String::from_utf8_lossy(user),
+            String::from_utf8_lossy(password),
+        );
+        let rest = decode_keys(&rest);
+        if decode_keys(&name).contains('=')
             && (rest.starts_with("//") || KEYS.iter().any(|key| rest.contains(key)))
         {
             return Err(invalid(
@@ -203,6 +232,22 @@ mod tests {
         ] {
             let error = Selection::parse(user).unwrap_err();
             assert!(error.contains(problem), "{user}: {error}");
+        }
+    }
+
+    #[test]
+    fn keys_that_a_client_has_percent_encoded_are_decoded() {
+        let expected = Selection::parse("pool=fleet/vendor,session=a@b");
+        for user in [
+            "pool%3Dfleet%2Fvendor,session%3Da%40b",
+            "pool%3dfleet%2fvendor%2csession%3da@b",
+            "pool%253Dfleet%252Fvendor,session%253Da%2540b",
+        ] {
+            assert_eq!(Selection::parse(user), expected, "{user}");
+        }
+        assert!(Selection::parse("account%3Da").is_err());
+        for (user, session) in [("a%40b", "a%40b"), ("session=a%3D", "a%3D")] {
+            assert_eq!(Selection::parse(user).unwrap().session.unwrap(), session);
         }
     }
 

@@ -1,18 +1,23 @@
 //! `kubectl px connect`: a proxy on loopback that sends connections through leased proxies.
 
+use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
 
+use crawl_api::lease::SessionPolicy;
 use forwarder::{Config, Port};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::duration::{parse_seconds, parse_ttl, parse_wait};
 use crate::error::Error;
 use crate::session::KubeFlags;
-use crate::terminal::{exit_code, print, print_warning};
+use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
+
+/// The default of `--leases-per-site` with `--rotate`.
+const LEASES_FOR_ROTATION: usize = 16;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -74,7 +79,7 @@ pub(crate) struct Connect {
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_limit)]
     release_after: Option<Duration>,
 
-    /// Leases for each site at most, for clients without session and site. Default: 4.
+    /// Leases for each site at most, for clients without session and site. Default: 4, and 16 with --rotate.
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     leases_per_site: Option<usize>,
 
@@ -99,7 +104,57 @@ pub(crate) struct Connect {
     proxy_ca_file: Option<PathBuf>,
 
     #[command(flatten)]
+    forwarding: ForwardingFlags,
+
+    #[command(flatten)]
     kube: KubeFlags,
+}
+
+/// The flags that `connect` and `hold --forward` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ForwardingFlags {
+    /// Give each connection without a session the next exit, instead of the least busy one. A site then gets up to 16 leases.
+    #[arg(long)]
+    rotate: bool,
+
+    /// Whether a session may get another exit while its own is drained, dead or banned. Default: preferred.
+    #[arg(long, value_enum, value_name = "POLICY", ignore_case = true)]
+    session_policy: Option<SessionPolicyFlag>,
+
+    /// Print a line of JSON to standard error for each connection, with its exit, site, bytes and outcome.
+    #[arg(long)]
+    log_connections: bool,
+
+    /// Address on which to serve /metrics for Prometheus, such as 127.0.0.1:9128. By default there are no metrics.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+    metrics_listen: Option<SocketAddr>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum SessionPolicyFlag {
+    Preferred,
+    Required,
+}
+
+impl ForwardingFlags {
+    pub(crate) fn apply_to(&self, config: &mut Config) {
+        config.rotates = self.rotate;
+        if self.rotate {
+            config.leases_per_site = LEASES_FOR_ROTATION;
+        }
+        config.lease.session_policy = self.session_policy.map(|policy| match policy {
+            SessionPolicyFlag::Preferred => SessionPolicy::Preferred,
+            SessionPolicyFlag::Required => SessionPolicy::Required,
+        });
+        if self.log_connections {
+            config.log_connections(print_to_stderr);
+        }
+    }
+
+    pub(crate) fn open_metrics_port(&self) -> Result<Option<Port>, Error> {
+        let port = self.metrics_listen.map(Port::for_metrics).transpose();
+        port.map_err(|error| Error::Usage(format!("--metrics-listen: {error}")))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -182,7 +237,13 @@ impl Connect {
                 .iter()
                 .map(|port| format!("Listening on {} for clients without one\n", port.address())),
         );
-        let ports: Vec<_> = [first].into_iter().chain(second).collect();
+        let metrics = self.forwarding.open_metrics_port()?;
+        text.extend(
+            metrics
+                .iter()
+                .map(|port| format!("Listening on {} for Prometheus\n", port.address())),
+        );
+        let ports: Vec<_> = [first].into_iter().chain(second).chain(metrics).collect();
         let own: Vec<_> = ports.iter().map(Port::address).collect();
         let session = self.kube.session_avoiding(&own).await?;
         print(&text)?;
@@ -215,6 +276,7 @@ impl Connect {
 
     fn config(&self) -> Result<Config, Error> {
         let mut config = Config::new(self.proxy_ca_file.as_deref())?;
+        self.forwarding.apply_to(&mut config);
         let lease = &mut config.lease;
         let pool = match (&self.pool_namespace, &self.pool) {
             (Some(namespace), Some(pool)) => Some(format!("{namespace}/{pool}")),
@@ -251,12 +313,24 @@ fn stop_signal() -> Result<impl Future<Output = ()>, Error> {
             source,
         })
     };
-    let mut terminate = catch(SignalKind::terminate())?;
-    let mut interrupt = catch(SignalKind::interrupt())?;
+    let from_terminal = [SignalKind::hangup(), SignalKind::quit()];
+    let from_terminal = from_terminal.into_iter().filter(|kind| !is_ignored(*kind));
+    let kinds = [SignalKind::terminate(), SignalKind::interrupt()];
+    let signals = kinds.into_iter().chain(from_terminal).map(catch);
+    let mut signals = signals.collect::<Result<Vec<_>, _>>()?;
     Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {},
-            _ = interrupt.recv() => {},
-        }
+        let arrivals = signals.iter_mut().map(|signal| Box::pin(signal.recv()));
+        futures::future::select_all(arrivals).await;
     })
+}
+
+/// Whether the process was started with a signal ignored, as `nohup` does it. Catching the signal would undo that.
+fn is_ignored(kind: SignalKind) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    match mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
+        Some(mask) => (mask >> (kind.as_raw_value() - 1)) & 1 == 1,
+        // Only Linux has this file. Elsewhere we know at least that `nohup` takes the output away from the terminal.
+        None => !std::io::stderr().is_terminal(),
+    }
 }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use crawl_api::lease::PoolRef;
+use crawl_api::lease::denial::Reason;
 use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::text::single_line;
 use kube::Api;
@@ -100,6 +101,9 @@ fn render(status: &LeaseReviewStatus) -> String {
         let (reason, proxies, message) =
             (&reason.reason, reason.proxies, single_line(&reason.message));
         text.extend([format!("{proxies} {reason}: {message}\n")]);
+        if let Some(reason) = Reason::named(reason) {
+            text.extend([format!("  {}.\n", reason.remedy())]);
+        }
     }
     text
 }
@@ -129,7 +133,8 @@ mod tests {
              eu-2    InCooldown   2030-01-01T00:00:00Z\n\
              \n\
              A lease can get 1 of 2 proxies.\n\
-             1 InCooldown: the exit IP rests\n"
+             1 InCooldown: the exit IP rests\n  \
+             Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive.\n"
         );
     }
 }

@@ -17,39 +17,40 @@ use crawl_api::lease_report::{
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use kube::api::{ApiResource, DeleteParams, DynamicObject, PostParams, Preconditions, WatchParams};
+use kube::api::{ApiResource, DynamicObject, PostParams, WatchParams};
 use kube::core::WatchEvent;
 use kube::{Api, Client, Config};
+use parking_lot::Mutex;
 use runtime_kit::backoff::BackoffPolicy;
 use runtime_kit::{Clock, SystemClock, chain};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::release::ReleaseQueue;
 use crate::{Error, Lease, Notice};
 
 /// How long failed requests are repeated. A restart of lease-apiserver usually takes less.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 const ATTEMPTS_BEFORE_NOTICE: u32 = 3;
-const RETRY: BackoffPolicy = BackoffPolicy {
+pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
     base: Duration::from_millis(500),
     max: Duration::from_secs(5),
 };
 /// How long after `waitSeconds` the server may still answer.
 const WAIT_TOLERANCE: Duration = Duration::from_secs(10);
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// A lease that is not deleted in this time stays until it expires.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The leases of one namespace. Clones share connections and held leases.
 #[derive(Clone)]
 pub struct LeaseClient {
-    api: Api<DynamicObject>,
+    pub(crate) api: Api<DynamicObject>,
     request_timeout: Option<Duration>,
     on_notice: Arc<dyn Fn(Notice) + Send + Sync>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The tasks of held leases, and what ends all of them.
     pub(crate) tasks: TaskTracker,
     pub(crate) closing: CancellationToken,
+    pub(crate) release_queue: Arc<Mutex<ReleaseQueue>>,
 }
 
 impl fmt::Debug for LeaseClient {
@@ -82,12 +83,19 @@ impl LeaseClient {
             clock: SystemClock::shared(),
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
+            release_queue: Arc::default(),
         }
     }
 
     /// How long to wait for each response; `None` for no limit. Default: 15 seconds.
     pub fn with_request_timeout(mut self, timeout: Option<Duration>) -> Self {
         self.request_timeout = timeout;
+        self
+    }
+
+    /// Uses this clock for renewals, pauses and time limits, instead of that of the system.
+    pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        self.clock = clock;
         self
     }
 
@@ -99,6 +107,9 @@ impl LeaseClient {
 
     /// Creates a lease, which must have a name or a `requestID`. It may be Pending if it has `waitSeconds`.
     pub async fn create(&self, lease: &DynamicObject, params: &PostParams) -> Result<Lease, Error> {
+        if let Some(name) = &lease.metadata.name {
+            Box::pin(self.finish_releases_of(name)).await?;
+        }
         let created = self.retry("post", || self.api.create(params, lease)).await;
         Lease::new(created?)
     }
@@ -106,7 +117,7 @@ impl LeaseClient {
     /// Waits until a lease that was just created is Bound. If it gets no proxy, deletes it and returns an error. A lease
     /// that had a proxy before stays: a crawler may use it.
     pub async fn wait_until_bound(&self, lease: Lease, wait: Duration) -> Result<Lease, Error> {
-        let name = lease.name().to_owned();
+        let (name, uid) = (lease.name().to_owned(), lease.uid().map(str::to_owned));
         let status = lease.typed.status.as_ref();
         let had_proxy = status.is_some_and(|status| status.last_token.is_some());
         let timeout = self.clock.sleep(wait.saturating_add(WAIT_TOLERANCE));
@@ -120,7 +131,7 @@ impl LeaseClient {
         match &result {
             Ok(lease) => self.tell_if_moved(lease),
             Err(_) if had_proxy => {},
-            Err(_) => self.try_release(&name, None).await,
+            Err(_) => self.try_release(&name, uid.as_deref()).await,
         }
         result
     }
@@ -255,36 +266,6 @@ impl LeaseClient {
         }
     }
 
-    /// Deletes a lease. Succeeds if it no longer exists, or if its name now belongs to a lease with
-    /// another uid.
-    pub async fn release(&self, name: &str, uid: Option<&str>) -> Result<(), Error> {
-        let preconditions = uid.map(|uid| Preconditions {
-            uid: Some(uid.to_owned()),
-            resource_version: None,
-        });
-        let params = DeleteParams {
-            preconditions,
-            ..DeleteParams::default()
-        };
-        let deleted = self.retry("delete", || self.api.delete(name, &params));
-        match deleted.await {
-            Err(error) if !error.status().is_some_and(|s| matches!(s.code, 404 | 409)) => {
-                Err(error)
-            },
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    /// Like [`Self::release`], but gives up after ten seconds, with [`Notice::NotReleased`].
-    pub async fn try_release(&self, name: &str, uid: Option<&str>) {
-        if let Err(error) = self.within(RELEASE_TIMEOUT, self.release(name, uid)).await {
-            self.tell(Notice::NotReleased {
-                lease: name.to_owned(),
-                problem: error.to_string(),
-            });
-        }
-    }
-
     pub(crate) fn tell(&self, notice: Notice) {
         (self.on_notice)(notice);
     }
@@ -296,12 +277,16 @@ impl LeaseClient {
         }
     }
 
-    async fn retry<T, F>(&self, verb: &'static str, call: impl Fn() -> F) -> Result<T, Error>
+    pub(crate) async fn retry<T, F>(
+        &self,
+        verb: &'static str,
+        call: impl Fn() -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, kube::Error>>,
     {
         let deadline = self.clock.elapsed() + RETRY_FOR + self.request_timeout.unwrap_or_default();
-        let mut attempt = 1;
+        let (mut attempt, mut unanswered) = (1, None);
         loop {
             match self.once(verb, call()).await {
                 Err(error) if self.clock.elapsed() < deadline && error.is_retryable() => {
@@ -309,7 +294,10 @@ impl LeaseClient {
                         let problem = error.to_string();
                         self.tell(Notice::Retrying { problem });
                     }
+                    unanswered = Some(error);
                 },
+                // The caller must learn that the server may have carried out an earlier attempt.
+                Err(error) if error.status().is_none() => return Err(unanswered.unwrap_or(error)),
                 result => return result,
             }
             self.clock.sleep(RETRY.delay(attempt)).await;
@@ -318,7 +306,7 @@ impl LeaseClient {
     }
 
     /// The future is boxed, because that of kube is large and a held lease has several.
-    fn once<T>(
+    pub(crate) fn once<T>(
         &self,
         verb: &'static str,
         call: impl Future<Output = Result<T, kube::Error>>,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crawl_api::lease::denial::LeaseDenial;
 use kube::core::Status;
 use runtime_kit::chain;
 
@@ -60,6 +61,11 @@ impl Error {
             return Some(status);
         }
         None
+    }
+
+    /// The reasons, if a create was refused because no proxy is free or a quota is used up.
+    pub fn denial(&self) -> Option<LeaseDenial> {
+        LeaseDenial::from_status(self.status()?)
     }
 
     /// Whether the server may have carried out the request, or may do so if it is repeated.

@@ -1,13 +1,15 @@
 //! A lease that a task holds: it is created, kept and released there, so a future that is dropped leaves no lease behind.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crawl_api::lease::{LeasePhase, ProxyLease, ProxyLeaseSpec};
+use crawl_api::lease::{LeasePhase, ProxyLease, ProxyLeaseSpec, mark_random_id};
 use crawl_api::lease_report::{
     AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, Traffic,
 };
+use kube::ResourceExt;
 use kube::api::{ApiResource, DynamicObject, PostParams};
 use serde_json::json;
 use tokio::sync::watch;
@@ -54,8 +56,10 @@ pub struct HeldLease {
 impl LeaseClient {
     /// Creates a lease, waits for a proxy for `spec.wait_seconds`, and holds it. If the future is dropped, the lease is
     /// deleted.
+    ///
+    /// In the demand of the pool, denied calls count once for each session, or else for each pod and site.
     pub async fn hold(&self, spec: ProxyLeaseSpec) -> Result<HeldLease, Error> {
-        self.hold_as(Self::new_name(), spec).await
+        self.hold_annotated(&spec, BTreeMap::new()).await
     }
 
     /// A name that no lease has.
@@ -76,12 +80,34 @@ impl LeaseClient {
 
     /// Like [`Self::hold`], with a name. After a denial, try again with the same one: each name counts as demand for the pool.
     pub async fn hold_as(&self, name: String, spec: ProxyLeaseSpec) -> Result<HeldLease, Error> {
+        self.hold_object(new_object(&name, &spec), &spec).await
+    }
+
+    /// Like [`Self::hold`], with annotations on the lease.
+    pub async fn hold_annotated(
+        &self,
+        spec: &ProxyLeaseSpec,
+        annotations: BTreeMap<String, String>,
+    ) -> Result<HeldLease, Error> {
+        let mut object = new_object(&Self::new_name(), spec);
+        object.metadata.annotations = Some(annotations);
+        mark_random_id(&mut object.metadata);
+        self.hold_object(object, spec).await
+    }
+
+    async fn hold_object(
+        &self,
+        object: DynamicObject,
+        spec: &ProxyLeaseSpec,
+    ) -> Result<HeldLease, Error> {
+        let name = object.name_any();
         if self.closing.is_cancelled() {
             return Err(closed(name));
         }
         let abandoned = self.closing.child_token();
         let _guard = abandoned.clone().drop_guard();
-        let task = self.clone().acquire(name.clone(), spec, abandoned);
+        let wait = Duration::from_secs(spec.wait_seconds.try_into().unwrap_or(0));
+        let task = self.clone().acquire(object, wait, abandoned);
         self.tasks.spawn(task).await.unwrap_or_else(|error| {
             let reason = error.to_string();
             Err(Error::NotBound { name, reason })
@@ -90,12 +116,11 @@ impl LeaseClient {
 
     async fn acquire(
         self,
-        name: String,
-        spec: ProxyLeaseSpec,
+        object: DynamicObject,
+        wait: Duration,
         abandoned: CancellationToken,
     ) -> Result<HeldLease, Error> {
-        let wait = Duration::from_secs(spec.wait_seconds.try_into().unwrap_or(0));
-        let object = new_object(&name, &spec);
+        let name = object.name_any();
         let params = PostParams::default();
         // If a delete overtook the create, the lease would stay.
         let too_late = async {
@@ -206,7 +231,11 @@ impl HeldLease {
         mut spec: LeaseReportSpec,
     ) -> Result<LeaseReportStatus, Error> {
         spec.binding = Some(grant.binding.clone());
+        let sent = self.keeper.client.clock.elapsed();
         let status = self.keeper.client.report(self.name(), spec).await?;
+        if status.phase == Some(LeasePhase::Pending) {
+            self.keeper.record_pending(sent);
+        }
         if status.phase.is_some_and(|phase| phase != LeasePhase::Bound) {
             self.keeper.give_up(grant);
         }
@@ -239,7 +268,8 @@ impl HeldLease {
         self.stop.cancel();
     }
 
-    /// Deletes the lease. If that fails for ten seconds, there is a [`Notice::NotReleased`](crate::Notice::NotReleased).
+    /// Deletes the lease. If that fails for ten seconds, there is a [`Notice::NotReleased`](crate::Notice::NotReleased),
+    /// and the delete is repeated in the background.
     pub async fn release(mut self) {
         self.start_release();
         if let Err(error) = (&mut self.task).await

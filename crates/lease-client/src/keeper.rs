@@ -10,6 +10,7 @@ use std::time::Duration;
 use crawl_api::lease::{DRAINING, LeasePhase, LeaseRenewalStatus};
 use crawl_api::lease_report::{LeaseBinding, Traffic};
 use futures::StreamExt;
+use jiff::Timestamp;
 use runtime_kit::backoff::BackoffPolicy;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -32,11 +33,34 @@ const MAX_RENEWAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Reason of a refused renewal: the lease waits for another exit, and can be renewed when it has one.
 const LEASE_PENDING: &str = "LeasePending";
 
+/// Why a held lease has ended. Users see the text in [`LeaseState::Lost`].
+#[derive(Debug, thiserror::Error)]
+enum Loss {
+    #[error("it was released")]
+    Released,
+    #[error("it was deleted")]
+    Deleted,
+    #[error("another lease has its name")]
+    NameTaken,
+    /// The lease is Expired or Revoked, for the reason in its condition.
+    #[error("{0}")]
+    Ended(String),
+    /// The server has refused a request, and would refuse it again.
+    #[error("{0}")]
+    Refused(Error),
+    /// Its time has passed by the client's clock. The server may still have the lease.
+    #[error("it could not be renewed in time: {0}")]
+    NotRenewed(Error),
+}
+
 #[derive(Debug)]
 pub(crate) struct Keeper {
     pub(crate) client: LeaseClient,
     pub(crate) name: String,
     uid: Option<String>,
+    ttl: Duration,
+    /// The monotonic time until which the lease certainly lasts.
+    expires: parking_lot::Mutex<Duration>,
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) traffic: Counters,
     pub(crate) in_contact: AtomicBool,
@@ -49,8 +73,12 @@ pub(crate) struct Keeper {
 impl Keeper {
     pub(crate) fn new(client: LeaseClient, lease: &Lease) -> Result<Self, Error> {
         let grant = Grant::new(lease, lease.proxy_url()?)?;
+        let remaining = initial_remaining(lease, client.clock.now());
+        let expires = client.clock.elapsed().saturating_add(remaining);
         Ok(Self {
             client,
+            ttl: seconds(lease.typed.spec.ttl_seconds),
+            expires: parking_lot::Mutex::new(expires),
             name: lease.name().to_owned(),
             uid: lease.uid().map(str::to_owned),
             state: watch::Sender::new(state_of(lease, grant)),
@@ -64,60 +92,60 @@ impl Keeper {
 
     /// Keeps the lease until `stop`, and then deletes it.
     pub(crate) async fn run(self: Arc<Self>, lease: Lease, stop: CancellationToken) {
-        let remaining = self.initial_remaining(&lease);
-        let cause = tokio::select! {
-            () = stop.cancelled() => "it was released".to_owned(),
-            cause = Box::pin(self.renew_until_lost(remaining)) => cause,
-            cause = Box::pin(self.watch_until_lost(lease)) => cause,
+        let loss = tokio::select! {
+            () = stop.cancelled() => Loss::Released,
+            loss = Box::pin(self.renew_until_lost()) => loss,
+            loss = Box::pin(self.watch_until_lost(lease)) => loss,
         };
-        self.state.send_replace(LeaseState::Lost(cause));
+        let uid = self.uid.as_deref();
+        if matches!(loss, Loss::NotRenewed(_)) {
+            // The holder may keep this lease until it has another one, for which it may need the same slot.
+            self.client.release_in_background(&self.name, uid);
+        }
+        self.state.send_replace(LeaseState::Lost(loss.to_string()));
         stop.cancelled().await;
         if let Some(traffic) = self.traffic.take() {
             // Only statistics are lost if this fails.
             let last = self.client.renew(&self.name, Some(traffic));
             drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
         }
-        let uid = self.uid.as_deref();
         self.client.try_release(&self.name, uid).await;
     }
 
-    /// A create may return an existing lease, so its ttl may be partly used up. If the clocks differ,
-    /// assumes the ttl at most.
-    fn initial_remaining(&self, lease: &Lease) -> Duration {
-        let ttl = seconds(lease.typed.spec.ttl_seconds);
-        let status = lease.typed.status.as_ref();
-        let expires = status.and_then(|status| status.expires_at.as_ref());
-        let left = expires.map(|at| at.0.duration_since(self.client.clock.now()));
-        left.map_or(ttl, |left| {
-            Duration::try_from(left).unwrap_or_default().min(ttl)
-        })
+    /// Records that the server has called the lease Pending, in its answer to a request that was sent at this time. The
+    /// server decides how long the lease waits, and its whole ttl begins when it gets a proxy.
+    pub(crate) fn record_pending(&self, sent: Duration) {
+        let mut expires = self.expires.lock();
+        *expires = sent.saturating_add(self.ttl).max(*expires);
     }
 
-    /// Returns the cause.
-    async fn renew_until_lost(&self, remaining: Duration) -> String {
+    /// Renews the lease until that is no longer possible, and returns why.
+    async fn renew_until_lost(&self) -> Loss {
         let clock = &self.client.clock;
-        let mut expires = clock.elapsed().saturating_add(remaining);
-        let left = |expires: Duration| expires.saturating_sub(clock.elapsed());
+        let left = || self.expires.lock().saturating_sub(clock.elapsed());
         let (mut failures, mut drain_announced) = (0, false);
         loop {
             let delay = match failures {
-                0 => renewal_delay(left(expires)),
-                _ => RETRY.delay(failures).min(left(expires)),
+                0 => renewal_delay(left()),
+                _ => RETRY.delay(failures).min(left()),
             };
             tokio::select! {
                 () = clock.sleep(delay) => {},
                 () = self.renew_now.notified() => {},
             }
             let sent = clock.elapsed();
-            let status = match self.renew(left(expires)).await {
+            let status = match self.renew(left()).await {
                 Ok(status) => status,
-                Err(error) if is_final(&error) => return error.to_string(),
-                Err(error) if left(expires).is_zero() => {
-                    return format!("it could not be renewed in time: {error}");
+                Err(error) if is_final(&error) => return Loss::Refused(error),
+                Err(error) if is_pending(&error) => {
+                    self.record_pending(sent);
+                    failures = 0;
+                    continue;
                 },
+                Err(error) if left().is_zero() => return Loss::NotRenewed(error),
                 Err(error) => {
                     failures += 1;
-                    if failures == 1 && error.status().is_none_or(|s| s.reason != LEASE_PENDING) {
+                    if failures == 1 {
                         let (lease, problem) = (self.name.clone(), error.to_string());
                         self.client.tell(Notice::NotRenewed { lease, problem });
                     }
@@ -125,7 +153,7 @@ impl Keeper {
                 },
             };
             failures = 0;
-            expires = sent.saturating_add(seconds(status.remaining_seconds));
+            *self.expires.lock() = sent.saturating_add(seconds(status.remaining_seconds));
             if status.binding != self.grant().map(|grant| grant.binding.clone()) {
                 self.read_now.notify_one();
             }
@@ -144,15 +172,16 @@ impl Keeper {
         let limit = left.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT);
         let renewal = self.client.renew(&self.name, traffic);
         let renewed = self.client.within(limit, renewal).await;
-        self.in_contact.store(renewed.is_ok(), Ordering::Relaxed);
+        let in_contact = renewed.as_ref().err().is_none_or(is_pending);
+        self.in_contact.store(in_contact, Ordering::Relaxed);
         if let (Err(_), Some(traffic)) = (&renewed, traffic) {
             self.traffic.add(traffic);
         }
         renewed
     }
 
-    /// Returns the cause.
-    async fn watch_until_lost(&self, mut lease: Lease) -> String {
+    /// Publishes the changes of the lease until it ends, and returns why it has ended.
+    async fn watch_until_lost(&self, mut lease: Lease) -> Loss {
         let mut known = lease.typed.binding();
         let mut short_watches = 0;
         loop {
@@ -160,7 +189,7 @@ impl Keeper {
             let watch = async {
                 let mut changes = self.client.changes(&lease).await;
                 while let Some(change) = changes.next().await {
-                    let changed = change.ok_or_else(|| "it was deleted".to_owned())?;
+                    let changed = change.ok_or(Loss::Deleted)?;
                     if !self.observe(&changed, &mut known).await? {
                         break;
                     }
@@ -177,7 +206,7 @@ impl Keeper {
                     .await;
                 Ok(())
             };
-            let watched: Result<(), String> = tokio::select! {
+            let watched: Result<(), Loss> = tokio::select! {
                 watched = watch => watched,
                 () = self.read_now.notified() => Ok(()),
             };
@@ -193,7 +222,7 @@ impl Keeper {
                     }
                     lease = newer;
                 },
-                Err(error) if is_final(&error) => return error.to_string(),
+                Err(error) if is_final(&error) => return Loss::Refused(error),
                 // The renewals decide when an outage ends the lease.
                 Err(_) => {},
             }
@@ -202,16 +231,12 @@ impl Keeper {
 
     /// Publishes a state of the lease. `known` is the last binding that was published. Returns whether that worked, or
     /// why the lease is lost.
-    async fn observe(
-        &self,
-        lease: &Lease,
-        known: &mut Option<LeaseBinding>,
-    ) -> Result<bool, String> {
+    async fn observe(&self, lease: &Lease, known: &mut Option<LeaseBinding>) -> Result<bool, Loss> {
         if lease.uid() != self.uid.as_deref() {
-            return Err("another lease has its name".to_owned());
+            return Err(Loss::NameTaken);
         }
         let binding = match lease.phase() {
-            LeasePhase::Expired | LeasePhase::Revoked => return Err(lease.reason()),
+            LeasePhase::Expired | LeasePhase::Revoked => return Err(Loss::Ended(lease.reason())),
             LeasePhase::Pending => None,
             LeasePhase::Bound => lease.typed.binding(),
         };
@@ -308,6 +333,18 @@ fn state_of(lease: &Lease, grant: Grant) -> LeaseState {
     }
 }
 
+/// A create may return an existing lease, so its ttl may be partly used up. If the clocks differ,
+/// assumes the ttl at most.
+fn initial_remaining(lease: &Lease, now: Timestamp) -> Duration {
+    let ttl = seconds(lease.typed.spec.ttl_seconds);
+    let status = lease.typed.status.as_ref();
+    let expires = status.and_then(|status| status.expires_at.as_ref());
+    let left = expires.map(|at| at.0.duration_since(now));
+    left.map_or(ttl, |left| {
+        Duration::try_from(left).unwrap_or_default().min(ttl)
+    })
+}
+
 fn seconds(count: i32) -> Duration {
     Duration::from_secs(count.try_into().unwrap_or(0))
 }
@@ -321,6 +358,12 @@ fn renewal_delay(remaining: Duration) -> Duration {
     (remaining / 2 + remaining / 10)
         .saturating_sub(jitter.delay(1))
         .max(MIN_INTERVAL)
+}
+
+fn is_pending(error: &Error) -> bool {
+    error
+        .status()
+        .is_some_and(|status| status.reason == LEASE_PENDING)
 }
 
 /// True if a retry cannot help. Permissions, credentials and a missing API may be restored.

@@ -35,8 +35,9 @@ mod held;
 mod keeper;
 mod lease;
 mod notice;
+mod release;
 
-pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec};
+pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec, denial};
 pub use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, Traffic};
 
 pub use self::client::LeaseClient;

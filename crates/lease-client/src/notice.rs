@@ -19,7 +19,7 @@ pub enum Notice {
     Draining { lease: String, deadline: Timestamp },
     /// The lease was given another proxy.
     OtherExit { lease: String },
-    /// The proxy stays taken until the lease expires.
+    /// A release has failed. It is repeated until the client is closed, and the proxy stays taken meanwhile.
     NotReleased { lease: String, problem: String },
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for Notice {
             Self::OtherExit { lease } => write!(f, "lease {lease} has another exit now"),
             Self::NotReleased { lease, problem } => write!(
                 f,
-                "lease {lease} was not deleted and stays until it expires: {problem}"
+                "lease {lease} was not deleted, and stays until it expires if this program ends before the API returns: {problem}"
             ),
         }
     }

@@ -7,7 +7,7 @@ use std::{fmt, io};
 use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::proxy_credentials::Credentials;
 use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -65,6 +65,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             },
             Scheme::Socks5 => socks5::handshake(self, target, credentials).await,
         }
+    }
+
+    /// Succeeds if the proxy answers a request that names no target, whatever the answer is. The connection is of no use
+    /// afterwards.
+    pub async fn ping(mut self) -> Result<(), Error> {
+        let request: &[u8] = match self.scheme {
+            Scheme::Http | Scheme::Https => b"OPTIONS * HTTP/1.0\r\nMax-Forwards: 0\r\n\r\n",
+            Scheme::Socks5 => &socks5::GREETING_WITH_PASSWORD,
+        };
+        let exchange = async {
+            self.write_all(request).await?;
+            self.flush().await?;
+            self.read_u8().await
+        };
+        exchange.await.map(drop).map_err(|source| Error::Closed {
+            step: "a test request",
+            source,
+        })
     }
 
     /// The stream, and the bytes that must be read before it.

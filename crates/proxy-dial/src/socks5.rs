@@ -17,6 +17,8 @@ const IPV4: u8 = 1;
 const DOMAIN: u8 = 3;
 const IPV6: u8 = 4;
 
+pub(crate) const GREETING_WITH_PASSWORD: [u8; 4] = [VERSION, 2, NO_AUTH, PASSWORD];
+
 const NOT_SOCKS5: Error = Error::InvalidResponse("it is not SOCKS5");
 
 pub(crate) async fn handshake(
@@ -25,7 +27,7 @@ pub(crate) async fn handshake(
     credentials: Option<&Credentials>,
 ) -> Result<(), Error> {
     let greeting: &[u8] = match credentials {
-        Some(_) => &[VERSION, 2, NO_AUTH, PASSWORD],
+        Some(_) => &GREETING_WITH_PASSWORD,
         None => &[VERSION, 1, NO_AUTH],
     };
     write(proxy, greeting).await?;

@@ -2,7 +2,9 @@
 //! classes, backoff, leader election, supervised tasks, admin endpoints, logging, a connection to
 //! the API server, watches, and reloaded files. It does not know proxies or leases.
 
+#[cfg(feature = "server")]
 pub mod admin;
+#[cfg(feature = "server")]
 pub mod api_requests;
 pub mod backoff;
 pub mod clock;
@@ -10,11 +12,14 @@ pub mod decode;
 pub mod duration;
 pub mod error_class;
 pub mod error_text;
+#[cfg(feature = "server")]
 pub mod kubeconfig;
 pub mod leader;
 pub mod listen;
+#[cfg(feature = "server")]
 pub mod logging;
 pub mod managed_fields;
+#[cfg(feature = "server")]
 pub mod metrics_server;
 pub mod names;
 pub mod plural;

@@ -54,6 +54,23 @@ async fn a_ban_closes_the_tunnels_to_its_site_and_rests_one_exit_however_often_i
     assert!(retry_after.unwrap().parse::<u32>().unwrap() > 60, "{head}");
 }
 
+/// After two bans the site is paced, so the third exit is granted only once in a minute.
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_second_ban_the_session_gets_the_third_exit() {
+    let fleet = Fleet::start("forwarder-second-ban", |_| {}).await;
+    let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
+    let user = format!("session=a,site={}", shop.ip());
+    let mut exits = vec![forwarder.open(&user, shop).await.exit];
+    for _ in 0..2 {
+        forwarder.post(&user, "/report").await.unwrap();
+        let tunnel = forwarder.open(&user, shop).await;
+        assert_eq!(tunnel.moved_from.as_ref(), exits.last());
+        assert!(!exits.contains(&tunnel.exit));
+        exits.push(tunnel.exit);
+    }
+    assert_eq!(fleet.leases().await.len(), 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_changes_the_exit_and_rests_none() {
     let fleet = Fleet::start("forwarder-rotation", |pool| pool.replicas = 2).await;

@@ -188,9 +188,15 @@ pub(super) struct Tunnel {
     stream: BufReader<TcpStream>,
     /// The address that the site sees.
     pub(super) exit: String,
+    /// The header `Px-Session-Moved`.
+    pub(super) moved_from: Option<String>,
 }
 
 impl Tunnel {
+    pub(super) fn local_port(&self) -> u16 {
+        self.stream.get_ref().local_addr().unwrap().port()
+    }
+
     pub(super) async fn works(&mut self) -> bool {
         self.stream.write_all(b"x").await.is_ok()
             && self.stream.read_u8().await.is_ok_and(|byte| byte == b'x')
@@ -208,8 +214,12 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    /// Returns the connection after the head of a response with 200, or that head.
-    async fn send(&self, user: &str, request: &str) -> Result<BufReader<TcpStream>, String> {
+    /// Returns the head of a response, and the connection if the status is 200.
+    async fn send(
+        &self,
+        user: &str,
+        request: &str,
+    ) -> Result<(String, BufReader<TcpStream>), String> {
         let mut stream = BufReader::new(TcpStream::connect(self.address).await.unwrap());
         let login = STANDARD.encode(format!("{user}:x"));
         let request = format!("{request} HTTP/1.1\r\nProxy-Authorization: Basic {login}\r\n\r\n");
@@ -222,14 +232,14 @@ impl Forwarder {
             > 2
         {}
         if head.starts_with("HTTP/1.1 200") {
-            Ok(stream)
+            Ok((head, stream))
         } else {
             Err(head)
         }
     }
 
     pub(super) async fn try_open(&self, user: &str, site: SocketAddr) -> Result<Tunnel, String> {
-        let mut stream = self.send(user, &format!("CONNECT {site}")).await?;
+        let (head, mut stream) = self.send(user, &format!("CONNECT {site}")).await?;
         let mut line = String::new();
         stream
             .read_line(&mut line)
@@ -239,7 +249,13 @@ impl Forwarder {
             .strip_suffix('\n')
             .ok_or("the tunnel has closed")?
             .to_owned();
-        Ok(Tunnel { stream, exit })
+        let mut lines = head.lines();
+        let moved_from = lines.find_map(|line| line.strip_prefix("Px-Session-Moved: "));
+        Ok(Tunnel {
+            stream,
+            exit,
+            moved_from: moved_from.map(str::to_owned),
+        })
     }
 
     pub(super) async fn open(&self, user: &str, site: SocketAddr) -> Tunnel {

@@ -4,6 +4,8 @@ use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::lease::denial::EndedBy;
+
 use super::{LockedState, PROXIES_PER_LOCK, State, WritePending};
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::denial::Denial;
@@ -26,14 +28,12 @@ impl State {
         proxy: &ProxyFacts<'_>,
         target_free_at: &mut TargetFreeAt,
     ) -> Option<Duration> {
-        let is_timed = matches!(
-            reason,
-            Reason::InCooldown
-                | Reason::AtCapacity
-                | Reason::ReservedForWaiters
-                | Reason::AtTargetCapacity
-                | Reason::Paced
-        );
+        let is_timed = match reason.ended_by() {
+            // The end of this one depends on the whole pool, so `with_shares` computes it.
+            _ if reason == Reason::AboveFairShare => false,
+            EndedBy::ReleaseInPool | EndedBy::ReleaseForTarget | EndedBy::Time => true,
+            EndedBy::AnyRelease | EndedBy::Recovery | EndedBy::Repair | EndedBy::Nothing => false,
+        };
         if !is_timed {
             return None;
         }
@@ -73,17 +73,14 @@ impl State {
         if turn.paced_until.is_some() || is_excluded_by(Reason::OtherExit) {
             return None;
         }
-        let needs_slot = [
-            Reason::AtCapacity,
-            Reason::ReservedForWaiters,
-            Reason::AboveFairShare,
-        ];
+        let is_ended_by =
+            |event: EndedBy| denial.reasons().any(|reason| reason.ended_by() == event);
         let has_free_exit = is_excluded_by(Reason::AboveFairShare);
         let target = if turn.missing_exits > 1 || (turn.missing_exits == 1 && has_free_exit) {
             request.target.as_ref()
-        } else if needs_slot.into_iter().any(is_excluded_by) {
+        } else if is_ended_by(EndedBy::ReleaseInPool) {
             None
-        } else if is_excluded_by(Reason::AtTargetCapacity) {
+        } else if is_ended_by(EndedBy::ReleaseForTarget) {
             request.target.as_ref()
         } else {
             return None;

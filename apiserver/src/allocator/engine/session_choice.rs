@@ -1,17 +1,19 @@
 //! Chooses the exit of a lease with a session.
 //!
 //! The lease gets the exit of its session. If that is not available, the session uses a substitute and returns later. If
-//! the exit is gone, the substitute stays: preferably one in the same country.
+//! the exit is gone, the substitute stays: preferably one in the same country. With `sessionWaits`, an exit that is merely in
+//! use counts as available, and the lease waits for it.
 
 use std::sync::Arc;
 
+use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease::session_moved;
 use crawl_api::proxy::ExitMode;
 
 use super::State;
 use crate::allocator::index::record_write::SessionWrite;
 use crate::allocator::index::tracked_proxy::TrackedProxy;
-use crate::allocator::limits::cooldowns::ALL_TARGETS;
+use crate::allocator::limits::cooldowns::{ALL_TARGETS, REPLACEMENT_TIME};
 use crate::allocator::limits::sessions::{SessionExit, SessionMove, SessionRecord};
 use crate::allocator::model::constraints::SessionKey;
 use crate::allocator::model::counts::Counts;
@@ -70,8 +72,67 @@ impl State {
         })
     }
 
-    /// Whether the lease accepts only the exit that its session has.
-    pub(crate) fn needs_own_exit(&self, request: &LeaseRequest) -> bool {
+    /// Whether the lease accepts only the exit that its session has, so that more proxies would not help it.
+    pub(crate) fn needs_own_exit(&mut self, request: &LeaseRequest) -> bool {
+        self.requires_own_exit(request) || !self.awaited_proxies(request).is_empty()
+    }
+
+    /// The proxies that a lease with `sessionWaits` waits for: those with the exit or the substitute of its session that can
+    /// serve it once other leases have ended. If there are none, it accepts any proxy.
+    fn awaited_proxies(&mut self, request: &LeaseRequest) -> Vec<ProxyId> {
+        if !request
+            .session
+            .as_ref()
+            .is_some_and(|session| session.waits)
+        {
+            return Vec::new();
+        }
+        let [mut own, mut substitute] = self.session_proxies(request);
+        let lease = LeaseFacts {
+            request,
+            exits: AcceptedExits::Any,
+            shared: Vec::new(),
+            earlier_leases: None,
+            turn: Turn::default(),
+        };
+        // The short cooldown after another lease has asked for `Replace` must not move this session.
+        let cooldown_ends_soon = |id: ProxyId| {
+            let proxy = self.proxies.facts(id);
+            proxy
+                .and_then(|proxy| proxy.cooldown_end(request.target.as_deref(), &request.namespace))
+                .is_some_and(|end| end <= self.now + REPLACEMENT_TIME)
+        };
+        let is_usable = |id: &ProxyId| match self.proxies.check(&lease, *id) {
+            Ok(()) => true,
+            Err(Reason::InCooldown) => cooldown_ends_soon(*id),
+            Err(reason) => reason.shortage() == Shortage::InUse,
+        };
+        own.retain(is_usable);
+        substitute.retain(is_usable);
+        if !own.iter().any(|id| self.needs_substitute(request, *id)) {
+            own.append(&mut substitute);
+        }
+        own
+    }
+
+    /// Whether a session with `sessionWaits` keeps its substitute although this lease may use its own exit, because that is
+    /// in cooldown for another site of the session.
+    fn needs_substitute(&self, request: &LeaseRequest, own: ProxyId) -> bool {
+        let waits = request
+            .session
+            .as_ref()
+            .is_some_and(|session| session.waits);
+        let record = self.session_record(request).filter(|_| waits);
+        let Some((record, proxy)) = record.zip(self.proxies.facts(own)) else {
+            return false;
+        };
+        let rests_for = |target| proxy.cooldown_end(target, &request.namespace).is_some();
+        !rests_for(request.target.as_deref())
+            && record.targets.iter().any(|target| rests_for(Some(target)))
+    }
+
+    /// Whether `sessionPolicy: Required` binds the lease to the exit of its session.
+    fn requires_own_exit(&self, request: &LeaseRequest) -> bool {
         request
             .session
             .as_ref()
@@ -102,8 +163,11 @@ impl State {
         };
         let exits = if own.is_empty() && self.session_record(request).is_some_and(is_unknown) {
             AcceptedExits::Only(own)
-        } else if !self.needs_own_exit(request) {
-            AcceptedExits::Any
+        } else if !self.requires_own_exit(request) {
+            match self.awaited_proxies(request) {
+                awaited if awaited.is_empty() => AcceptedExits::Any,
+                awaited => AcceptedExits::Only(awaited),
+            }
         } else if own.is_empty() {
             AcceptedExits::Gone
         } else {
@@ -141,7 +205,10 @@ impl State {
         record.add_target(&target.unwrap_or_else(|| ALL_TARGETS.into()));
         let mut moved = None;
         if record.exit.is_same(&chosen) {
-            (record.exit, record.substitute) = (chosen, None);
+            record.exit = chosen;
+            if !self.needs_substitute(request, id) {
+                record.substitute = None;
+            }
         } else if let [own, _] = self.session_proxies(request)
             && own.is_empty()
         {

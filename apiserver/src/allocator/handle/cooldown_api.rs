@@ -11,12 +11,9 @@ use super::pending_write::store_op;
 use super::shared_state::SharedState;
 pub use crate::allocator::engine::bans::RefusalReport;
 use crate::allocator::limits::ban_record::{BanKey, BanRecord};
-use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey, Parties};
+use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey, Parties, REPLACEMENT_TIME};
 use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::proxy_info::ProxyInfo;
-
-/// How long a lease avoids the exit that it has given up.
-const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 
 /// A cooldown whose object is being written. If it is dropped without [`Self::finish`], a controller reads the object
 /// again.

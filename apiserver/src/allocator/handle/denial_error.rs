@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use aggregated_api::error::{ApiError, GroupResource};
 use crawl_api::lease::REASON_NO_PROXY_AVAILABLE;
+use crawl_api::lease::denial::EndedBy;
 use http::StatusCode;
 
 use crate::allocator::model::constraints::LeaseConstraints;
@@ -34,10 +35,11 @@ impl Denial {
                 counts.join(", "),
             )
         };
+        // The advice to try again does not help against these reasons, so the message says what does.
         let remedies = self
-            .counts
-            .keys()
-            .filter_map(|reason| Reason::named(reason)?.advice());
+            .reasons()
+            .filter(|reason| reason.ended_by() == EndedBy::Nothing)
+            .map(Reason::remedy);
         for remedy in remedies {
             message = format!("{message}. {remedy}");
         }

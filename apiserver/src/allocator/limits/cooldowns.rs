@@ -14,6 +14,8 @@ use crate::allocator::model::counts::{Counts, NestedCounts};
 
 /// [`Cooldown::target`] of an exit that rests for all targets.
 pub const ALL_TARGETS: &str = "";
+/// How long the leases of a namespace avoid an exit that one of them has given up.
+pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
 
 /// Namespace and name of a `ProxyCooldown`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

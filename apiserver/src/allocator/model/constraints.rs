@@ -37,6 +37,8 @@ pub struct SessionConstraint {
     pub ttl: Duration,
     /// Whether the lease accepts no other exit.
     pub required: bool,
+    /// Whether the lease accepts no other exit while that of its session is merely in use.
+    pub waits: bool,
 }
 
 /// Identifies a session.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::lease::denial::Reason;
+
 /// Seconds until the next attempt if it is unknown when a slot becomes free.
 const DEFAULT_RETRY_SECONDS: u32 = 5;
 /// Stands for the reason if there is no proxy to exclude.
@@ -50,6 +52,11 @@ impl Denial {
         let left = retry_at.saturating_sub(now);
         let rounded_up = left.as_secs() + u64::from(left.subsec_nanos() > 0);
         u32::try_from(rounded_up).unwrap_or(u32::MAX).max(1)
+    }
+
+    /// The reasons that exclude at least one candidate.
+    pub(crate) fn reasons(&self) -> impl Iterator<Item = Reason> {
+        self.counts.keys().filter_map(|name| Reason::named(name))
     }
 
     /// The reason that excludes most candidates.

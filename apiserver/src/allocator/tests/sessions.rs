@@ -11,8 +11,10 @@ use crawl_api::proxy::{ExitMode, NotAccepting};
 use super::simulation::{Simulation, for_session, for_target};
 use crate::allocator::Slot;
 use crate::allocator::constraints::LeaseConstraints;
+use crate::allocator::engine::bans::RefusalReport;
 use crate::allocator::lease::NewLease;
-use crate::allocator::proxy_info::ProxyInfo;
+use crate::allocator::limits::ban_history::Refusal;
+use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::testing::proxy;
 
 const SHOP: Option<&str> = Some("shop.example");
@@ -338,6 +340,81 @@ fn a_waiting_lease_follows_its_session_to_another_exit() {
     let (slot, extras) = simulation.allocator.bind(&uid).unwrap();
     extras.on_commit.unwrap().committed(1);
     assert_eq!(&*slot.proxy.name, "b");
+}
+
+fn patient(target: Option<&str>, name: &str) -> LeaseConstraints {
+    let mut constraints = for_session(target, name);
+    constraints.session.as_mut().unwrap().waits = true;
+    constraints
+}
+
+/// The reasons for which a lease is denied.
+fn denial_reasons(
+    simulation: &mut Simulation,
+    constraints: &LeaseConstraints,
+) -> Vec<&'static str> {
+    let denial = simulation.start_grant(constraints).unwrap().unwrap_err();
+    denial.counts.into_keys().collect()
+}
+
+#[test]
+fn a_session_that_waits_leaves_neither_its_exit_nor_its_substitute_because_they_are_in_use() {
+    let mut simulation = Simulation::new();
+    let mut own = proxy("a", 1);
+    simulation.allocator.observe_proxy(own.clone());
+    let session = patient(None, "account");
+    visit(&mut simulation, &session);
+    grant(&mut simulation, &for_target(None));
+    simulation.allocator.observe_proxy(proxy("b", 1));
+    let in_use = [denial::AT_CAPACITY, denial::OTHER_EXIT];
+    assert_eq!(denial_reasons(&mut simulation, &session), in_use);
+
+    change(&simulation, &mut own, |own| {
+        own.accepting = Err(NotAccepting::Draining);
+    });
+    let moved = ("b", Some(session_moved::EXIT_UNAVAILABLE));
+    assert_eq!(summary(&visit(&mut simulation, &session)), moved);
+    grant(&mut simulation, &for_target(None));
+    let rival = simulation.lease_count;
+    simulation.allocator.observe_proxy(proxy("c", 1));
+    assert_eq!(denial_reasons(&mut simulation, &session), in_use);
+    release(&mut simulation, rival);
+    assert_eq!(summary(&visit(&mut simulation, &session)), moved);
+}
+
+#[test]
+fn a_session_that_waits_leaves_its_exit_for_a_long_cooldown_and_only_for_that_site() {
+    let mut simulation = Simulation::new();
+    simulation.allocator.observe_proxy(proxy("a", 1));
+    let (for_shop, for_all) = (patient(SHOP, "account"), patient(None, "account"));
+    let own = visit(&mut simulation, &for_shop).proxy;
+    let exit = exit_id(own.exit_ip.as_deref(), &own.uid);
+    simulation.allocator.observe_proxy(proxy("b", 1));
+    let (other, shop) = (simulation.new_lease().key, "shop.example".into());
+    simulation.allocator.avoid_exit(&other, &exit, &shop);
+    assert_eq!(
+        denial_reasons(&mut simulation, &for_shop),
+        [denial::IN_COOLDOWN, denial::OTHER_EXIT]
+    );
+
+    simulation.report(&RefusalReport {
+        refusal: Refusal::Banned,
+        exit,
+        target: shop,
+        proxy_namespace: "fleet".into(),
+        lease_namespace: "crawlers".into(),
+        used_until: simulation.now(),
+        retry_after: Duration::ZERO,
+    });
+    assert_eq!(&*visit(&mut simulation, &for_shop).proxy.name, "b");
+    assert_eq!(&*visit(&mut simulation, &for_all).proxy.name, "a");
+    grant(&mut simulation, &for_target(SHOP));
+    simulation.allocator.observe_proxy(proxy("c", 1));
+    assert_eq!(
+        denial_reasons(&mut simulation, &for_shop),
+        [denial::AT_CAPACITY, denial::OTHER_EXIT],
+        "the lease for the other sites has not ended the substitute"
+    );
 }
 
 #[test]

@@ -101,6 +101,7 @@ pub(super) fn for_session(target: Option<&str>, name: &str) -> LeaseConstraints 
         key: Arc::new(key),
         ttl: Duration::from_hours(24 * 30),
         required: false,
+        waits: false,
     };
     LeaseConstraints {
         session: Some(session),

@@ -8,7 +8,9 @@ use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CreatePlan, CreateStrategy, RequestCtx};
 use async_trait::async_trait;
 use crawl_api::endpoint::Scheme;
-use crawl_api::lease::{Holder, ProxyLease, ProxyLeaseSpec, REASON_NO_PROXY_AVAILABLE, denial};
+use crawl_api::lease::{
+    Holder, ProxyLease, ProxyLeaseSpec, REASON_NO_PROXY_AVAILABLE, denial, has_random_id,
+};
 use crawl_api::names::GROUP;
 use http::StatusCode;
 use kube::ResourceExt;
@@ -38,8 +40,13 @@ const MAX_HOSTS_LENGTH: usize = 120;
 fn attempt_id(lease: &ProxyLease, holder: &Holder) -> AttemptId {
     let (metadata, spec) = (&lease.metadata, &lease.spec);
     let is_generated = metadata.generate_name.as_deref().unwrap_or_default() != "";
-    let name = metadata.name.as_ref().filter(|_| !is_generated);
-    let identity = match (name, &spec.session, &spec.request_id) {
+    let is_random = has_random_id(metadata);
+    let name = metadata
+        .name
+        .as_ref()
+        .filter(|_| !is_generated && !is_random);
+    let request_id = spec.request_id.as_ref().filter(|_| !is_random);
+    let identity = match (name, &spec.session, request_id) {
         (Some(name), ..) => ("name", Some(name.clone())),
         (None, Some(session), _) => ("session", Some(session.clone())),
         (None, None, Some(id)) => ("requestID", Some(id.clone())),
@@ -128,6 +135,7 @@ fn validate_session(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
     let fields = [
         ("spec.sessionTTLSeconds", spec.session_ttl_seconds.is_some()),
         ("spec.sessionPolicy", spec.session_policy.is_some()),
+        ("spec.sessionWaits", spec.session_waits.is_some()),
     ];
     let given = fields.into_iter().filter(|(_, is_given)| *is_given);
     given
@@ -300,7 +308,13 @@ impl LeaseStrategy {
 
     pub(super) fn quota_error(&self, lease: &ProxyLease, exceeded: &ExceededQuota) -> ApiError {
         self.metrics.count_denial(denial::QUOTA_EXCEEDED);
-        ApiError::forbidden(self.resource(), &lease.name_any(), &exceeded.to_string())
+        let why = exceeded.to_string();
+        let error = ApiError::forbidden(self.resource(), &lease.name_any(), &why);
+        match exceeded {
+            ExceededQuota::Leases { .. } => error.cause(denial::QUOTA_EXCEEDED, why, ""),
+            // The cause would tell clients to release a lease, which does not help against these.
+            ExceededQuota::Finalizers { .. } | ExceededQuota::Selectors => error,
+        }
     }
 
     fn denial_error(

@@ -71,6 +71,7 @@ fn session(
         key: Arc::new(key),
         ttl: session_ttl(spec),
         required: spec.session_policy == Some(SessionPolicy::Required),
+        waits: spec.session_waits == Some(true),
     })
 }
 
@@ -122,6 +123,7 @@ pub fn changed_fields(
         session,
         session_ttl_seconds,
         session_policy,
+        session_waits,
     } = new;
     let pool_key = |spec: &ProxyLeaseSpec| {
         let pool = spec.pool_ref.clone()?;
@@ -154,6 +156,11 @@ pub fn changed_fields(
             has_same_policy,
             &old.session_policy,
             session_policy,
+        ),
+        compare(
+            "spec.sessionWaits",
+            &old.session_waits.unwrap_or_default(),
+            &session_waits.unwrap_or_default(),
         ),
     ]
     .into_iter()

@@ -93,7 +93,13 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
     let status = lease.status.as_ref();
     let is_deleted = lease.metadata.deletion_timestamp.is_some();
     let proxy = status.and_then(|status| status.proxy.as_ref());
-    let constraints = fields::constraints(namespace, &lease.spec);
+    let mut constraints = fields::constraints(namespace, &lease.spec);
+    if let Ok(constraints) = &mut constraints
+        && let Some(session) = &mut constraints.session
+    {
+        // A lease that waits after `Replace` wants another exit than that of its session.
+        session.waits &= status.is_none_or(|status| status.last_token.is_none());
+    }
     let session = constraints.as_ref().ok();
     let session = session.and_then(LeaseConstraints::session_key);
     let state = match (phase(lease), proxy, constraints) {

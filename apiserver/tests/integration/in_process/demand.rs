@@ -58,7 +58,13 @@ async fn the_demand_of_a_pool_counts_each_lease_that_somebody_wants_once() {
 
     let other_pod = CRAWLER.in_pod("p", "uid-p");
     server.pod("p", "uid-p");
-    for _ in 0..3 {
+    let with_random_id = |mut lease: Value| {
+        lease["metadata"]["annotations"] = json!({"crawl.example.com/random-id": "true"});
+        lease
+    };
+    for round in 0..3 {
+        let id = format!("random-{round}");
+        let with_request_id = generated(&json!({"target": "shop.example", "requestID": id}));
         for (caller, denied) in [
             // One pod that lacks three proxies.
             (&CRAWLER, wanted("x", "shop.example")),
@@ -67,6 +73,9 @@ async fn the_demand_of_a_pool_counts_each_lease_that_somebody_wants_once() {
             // Without a name or requestID: once for each holder and target.
             (&CRAWLER, generated(&json!({"target": "shop.example"}))),
             (&CRAWLER, generated(&json!({"target": "www.shop.example"}))),
+            // A random name or requestID counts as none.
+            (&CRAWLER, with_random_id(wanted(&id, "shop.example"))),
+            (&CRAWLER, with_random_id(with_request_id)),
             (&other_pod, generated(&json!({"target": "shop.example"}))),
         ] {
             let (code, refused) = server.create(caller, &denied).await;

@@ -46,6 +46,7 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
         );
         assert_eq!((*code, &status["reason"]), (403, &json!("Forbidden")));
         assert_eq!(status["message"], expected);
+        assert_eq!(status["details"]["causes"][0]["reason"], "QuotaExceeded");
     }
     let denials = server.counted(
         "lease_apiserver_denials_total",

@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from ._cluster import Cluster
 from ._http import Http, Response
+from ._reasons import QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS
 from .errors import ApiError, ApiUnreachable, ConfigurationError, LeaseError, NoProxyAvailable
 
 log = logging.getLogger("crawl_leases")
@@ -172,7 +173,9 @@ def is_outage(error: BaseException) -> bool:
 
 
 def exceeds_quota(error: BaseException | None) -> bool:
-    return isinstance(error, ApiError) and error.status == 403 and "exceeded quota" in str(error)
+    if not isinstance(error, ApiError) or error.status != 403:
+        return False
+    return QUOTA_EXCEEDED in error.causes if error.causes else QUOTA_WORDS_OF_OLD_SERVERS in str(error)
 
 
 def _may_be_starting(error: ApiError) -> bool:
@@ -188,9 +191,11 @@ def refusal(response: Response) -> ApiError:
     except (ValueError, KeyError, TypeError):
         text = response.body.decode(errors="replace").strip()[:500]
         message, reason, details = f"status {response.status} from the API server: {text}", "", {}
+    listed = details.get("causes") or []
+    causes = {cause.get("reason", ""): cause.get("message", "") for cause in listed}
     if reason != "NoProxyAvailable":
-        return ApiError(response.status, reason, message)
-    causes = {cause.get("reason", ""): cause.get("message", "") for cause in details.get("causes") or []}
+        fields = [cause["field"] for cause in listed if cause.get("field")]
+        return ApiError(response.status, reason, message, causes=causes, fields=fields)
     return NoProxyAvailable(message, causes, seconds(details.get("retryAfterSeconds"), DEFAULT_RETRY_AFTER))
 
 

@@ -9,7 +9,7 @@ A state has at most one task, which ends when the state does. Reports and delete
 
 import asyncio
 import logging
-import uuid
+import math
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
@@ -17,8 +17,8 @@ from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any
 
-from . import _background
-from ._api import PATIENCE, Api, Lease, is_outage
+from . import _background, _request_ids
+from ._api import PATIENCE, Api, Lease, exceeds_quota, is_outage
 from ._exit import Exit
 from ._wanted import Wanted
 from .errors import ApiError, ApiUnreachable, LeaseError, NoProxyAvailable
@@ -81,6 +81,17 @@ class Lost:
 State = Unheld | Changing | Bound | Lost
 
 
+@dataclass
+class Create:
+    """The request for a lease that must be deleted in the end."""
+
+    metadata: Mapping[str, Any]
+    spec: Mapping[str, Any]
+    task: asyncio.Task[Lease]
+    #: Whether the lease is looked for if the request gets no answer.
+    may_leave_lease: bool
+
+
 class Holding:
     """Keeps a lease, and gets another one if it ends early."""
 
@@ -96,8 +107,7 @@ class Holding:
         self._task: asyncio.Task[Any] | None = None
         #: The name of the last lease that had a proxy.
         self._name = ""
-        #: The create of the lease that must be deleted in the end.
-        self._created: asyncio.Task[Lease] | None = None
+        self._created: Create | None = None
         #: The last report or delete. Each waits for the one before it.
         self._outbox: asyncio.Task[Any] | None = None
         #: The exit and the result of the last report, so that many threads report one ban once.
@@ -231,21 +241,31 @@ class Holding:
         # The earlier lease may have the same name, or an exit whose ban the server does not know yet.
         self._delete_lease()
         await self._flush()
-        spec = self._wanted.spec()
-        if self._wanted.name:
-            metadata = {"name": self._wanted.name}
-        else:
-            metadata = {"generateName": "crawler-"}
-            spec["requestID"] = str(uuid.uuid4())
-        self._created = _background.keep_running(self._api.create(metadata, spec, patience=self._patience))
-        await asyncio.wait([self._created])
-        created = self._created.result()
+        created = await self._send_create()
         lease = await self._wait_while_pending(created)
         if lease.phase != "Bound":
             raise await self._denial(lease)
         # Only the response to a create has the password.
         url = lease.status["proxyURL"] if lease is created else await self._api.credentials(lease.name)
         return self._adopt(lease, url)
+
+    async def _send_create(self) -> Lease:
+        """If this is cancelled, the request continues, so that its lease can be deleted."""
+        api, wanted, spec = self._api, self._wanted, self._wanted.spec()
+        if wanted.name:
+            metadata = {"name": wanted.name}
+        else:
+            metadata = {"generateName": "crawler-"}
+            spec["requestID"] = _request_ids.take(api.namespace, wanted)
+        task = _background.keep_running(api.create(metadata, spec, patience=self._patience))
+        # A lease with a name may be that of another process. And a create that begins in an outage hardly reaches the
+        # server, while the searches for such leases would add up.
+        self._created = Create(metadata, spec, task, may_leave_lease=not wanted.name and api.outage is None)
+        await asyncio.wait([task])
+        if not wanted.name and (isinstance(task.exception(), NoProxyAvailable) or exceeds_quota(task.exception())):
+            _request_ids.put_back(spec["requestID"], api.namespace, wanted)
+        created: Lease = task.result()
+        return created
 
     async def _follow_lease(self, used: Exit) -> Exit:
         """Waits until the lease has another proxy. Creates another lease if it has ended."""
@@ -359,14 +379,28 @@ class Holding:
         if (created := self._created) is None:
             return
 
-        async def delete(patience: float) -> None:
-            # In a long outage, abandoned creates would add up.
-            await asyncio.wait([created], timeout=PATIENCE)
-            if not created.cancel() and created.exception() is None:
-                await self._api.delete(created.result().name, patience)
+        async def delete(_: float) -> None:
+            # A server that starts gives each lease its full time again, so no outage is too long for a delete.
+            if lease := await self._lease_of(created):
+                await self._api.delete(lease.name, math.inf)
 
         self._created = None
         self._send("the release of a lease", delete)
+
+    async def _lease_of(self, create: Create) -> Lease | None:
+        """Returns the lease that a create has made, even if its answer was lost."""
+        # In a long outage, abandoned creates would add up.
+        await asyncio.wait([create.task], timeout=PATIENCE)
+        if not create.task.cancel():
+            if (error := create.task.exception()) is None:
+                return create.task.result()
+            if not is_outage(error):
+                return None
+        if create.may_leave_lease:
+            # A dry run returns the lease that has the request ID. If there is none, the name in the answer is unused.
+            with suppress(ApiError):
+                return await self._api.create(create.metadata, create.spec, dry_run=True, patience=math.inf)
+        return None
 
     async def _flush(self) -> None:
         if self._outbox is not None:

@@ -12,6 +12,7 @@ from . import _background
 from ._api import Api, exceeds_quota, is_outage
 from ._exit import Exit
 from ._holding import Bound, Holding, Lost
+from ._reasons import ENDED_BY, EndedBy
 from ._wanted import Wanted
 from .errors import ApiError, LeaseError, NoProxyAvailable
 
@@ -25,11 +26,6 @@ EXPLANATION_SECONDS = 5.0
 HANDOVER_SECONDS = 2.0
 #: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
 OUTAGE_SECONDS = 3600.0
-
-#: Causes of a denial that a release can end, that time ends, and that nothing ends.
-CAPACITY = frozenset({"AtCapacity", "AtTargetCapacity", "ReservedForWaiters", "AboveFairShare"})
-COOLDOWN = frozenset({"InCooldown", "Paced"})
-PERMANENT = frozenset({"TargetNotAllowed", "SchemeMismatch", "RotatingExit"})
 
 
 @dataclass(eq=False)
@@ -152,8 +148,9 @@ class LeaseSet:
     @property
     def needs_slot(self) -> bool:
         """Whether the release of another lease may help."""
-        causes = self._causes()
-        may_be_full = self._is_pending() and (not causes or bool(causes & CAPACITY))
+        ends = self._denial_ends()
+        is_in_use = EndedBy.RELEASE_IN_POOL in ends or EndedBy.RELEASE_FOR_TARGET in ends
+        may_be_full = self._is_pending() and (not ends or is_in_use)
         return bool(self.waiters) and (may_be_full or self.size == 0 or exceeds_quota(self.denial))
 
     def update(self) -> None:
@@ -234,7 +231,7 @@ class LeaseSet:
         members = [member for member in ready if member.exit.name not in tried.exits]
         if not members and self._must_repeat_exit(tried):
             members = ready
-            if self._causes() & COOLDOWN:
+            if EndedBy.TIME in self._denial_ends():
                 # Better exits will return. Until then, a broken one must not use up the retries.
                 members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
         proven = [member for member in members if member.history.has_worked]
@@ -304,7 +301,7 @@ class LeaseSet:
 
     def _is_permanent(self, denial: LeaseError) -> bool:
         if isinstance(denial, NoProxyAvailable):
-            return bool(denial.causes) and denial.causes.keys() <= PERMANENT
+            return _ends_of(denial) == {EndedBy.NOTHING}
         if isinstance(denial, ApiError) and denial.status in (400, 422):
             return True
         # Before the first lease, the configuration is wrong. Later, somebody may mend the cluster.
@@ -320,5 +317,10 @@ class LeaseSet:
         is_growing = self._growing is not None and self._growing[0].is_pending
         return is_growing or any(member.holding.is_pending for member in self.members)
 
-    def _causes(self) -> set[str]:
-        return set(self.denial.causes) if isinstance(self.denial, NoProxyAvailable) else set()
+    def _denial_ends(self) -> set[EndedBy | None]:
+        return _ends_of(self.denial) if isinstance(self.denial, NoProxyAvailable) else set()
+
+
+def _ends_of(denial: NoProxyAvailable) -> set[EndedBy | None]:
+    """What would end the reasons of a denial. None stands for a reason that only a newer server knows."""
+    return {ENDED_BY.get(reason) for reason in denial.causes}

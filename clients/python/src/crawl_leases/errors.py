@@ -1,6 +1,6 @@
 """Exceptions of this package. All of them are a `LeaseError`."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 
@@ -27,21 +27,31 @@ class ApiUnreachable(LeaseError):
 class ApiError(LeaseError):
     """The API server refused a request."""
 
-    def __init__(self, status: int, reason: str, message: str) -> None:
+    def __init__(
+        self,
+        status: int,
+        reason: str,
+        message: str,
+        *,
+        causes: Mapping[str, str] | None = None,
+        fields: Collection[str] = (),
+    ) -> None:
         super().__init__(message)
         #: HTTP status code.
         self.status = status
         #: For programs, such as `Forbidden`.
         self.reason = reason
+        #: The causes by their reasons, such as `{"AtCapacity": "3 proxies: every slot is taken"}` or `QuotaExceeded`.
+        self.causes = dict(causes or {})
+        #: The fields of the lease that the server has refused, such as `spec.target`.
+        self.fields = frozenset(fields)
 
 
 class NoProxyAvailable(ApiError):
     """No proxy is free that the lease may use."""
 
     def __init__(self, message: str, causes: Mapping[str, str], retry_after: float) -> None:
-        super().__init__(409, "NoProxyAvailable", message)
-        #: Why proxies are refused, such as `{"AtCapacity": "3 proxies: every slot is taken"}`.
-        self.causes = dict(causes)
+        super().__init__(409, "NoProxyAvailable", message, causes=causes)
         #: Seconds after which another attempt may succeed.
         self.retry_after = retry_after
 

@@ -41,7 +41,7 @@ from ._scrapy_download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy_redirects import Redirects
 from ._scrapy_refused import SETTING, RefusedPages
 from ._wanted import session_name
-from .errors import ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
+from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
 log = logging.getLogger("crawl_leases")
 
@@ -354,7 +354,7 @@ class LeaseMiddleware:
 def _is_about_one_request(error: LeaseError) -> bool:
     if isinstance(error, NoProxyAvailable):
         return error.causes.keys() != {"SchemeMismatch"}
-    return "spec.target" in str(error) or "spec.session" in str(error)
+    return isinstance(error, ApiError) and not error.fields.isdisjoint({"spec.target", "spec.session"})
 
 
 def _control_request(request: Request) -> Request:

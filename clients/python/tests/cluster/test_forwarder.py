@@ -1,18 +1,24 @@
-"""Programs that know nothing of leases, through `kubectl px connect`. They are the recipes of docs/crawlers.md."""
+"""Programs that know nothing of leases, through `kubectl px connect`. They are the recipes of docs/crawlers.md and
+docs/other-clients.md."""
 
 import os
+import re
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+from contextlib import contextmanager
 
 import pytest
+from conftest import REPOSITORY
 from crawling.system import objects, wait_for
 from crawling.web import EXITS
 from test_docs import FORWARDER_BLOCKS, build_go
 
 START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT, GO = FORWARDER_BLOCKS
+OTHER_CLIENTS = (REPOSITORY / "docs/other-clients.md").read_text()
+UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 SITE = "shop.example.com"
 
 
@@ -22,7 +28,8 @@ class Forwarder:
             self.address = f"127.0.0.1:{free.getsockname()[1]}"
         self.folder = folder
         (folder / "ca.crt").write_bytes(web.certificate)
-        trust = dict.fromkeys(["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"], str(folder / "ca.crt"))
+        names = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"]
+        trust = dict.fromkeys(names, str(folder / "ca.crt"))
         self.environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
         self.environment |= trust
 
@@ -41,18 +48,23 @@ class Forwarder:
         with socket.socket() as client:
             return client.connect_ex((host, int(port))) == 0
 
+    @contextmanager
+    def running(self, *command):
+        with subprocess.Popen([*command, "--listen", self.address, "--listen-without-auth=none"]) as process:
+            try:
+                wait_for("the forwarder", lambda: process.poll() is not None or self.is_listening())
+                yield
+            finally:
+                process.send_signal(signal.SIGTERM)
+
 
 @pytest.fixture
 def forwarder(web, shop, tmp_path):
     web.name(shop, [SITE])
     forwarder = Forwarder(web, tmp_path)
     command = START.replace("--pool eu", "--pool six").strip().removesuffix("&").split()
-    with subprocess.Popen([*command, "--listen", forwarder.address, "--listen-without-auth=none"]) as process:
-        try:
-            wait_for("the forwarder", lambda: process.poll() is not None or forwarder.is_listening())
-            yield forwarder
-        finally:
-            process.send_signal(signal.SIGTERM)
+    with forwarder.running(*command):
+        yield forwarder
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
 
 
@@ -109,3 +121,40 @@ def test_go_reads_the_environment(forwarder, shop):
     build_go(forwarder.folder, "main.go")
     output = forwarder.run("./crawler", HTTPS_PROXY=f"http://account-7:x@{forwarder.address}")
     assert output == f"Hello, {leased_exits()['account-7']}."
+
+
+@pytest.fixture
+def node(forwarder):
+    """Runs a recipe in JavaScript, and returns its output."""
+    if not (shutil.which("node") and shutil.which("npm")):
+        pytest.skip("Node.js with npm is not installed")
+    assert START in OTHER_CLIENTS, "both pages start the same forwarder"
+    modules = subprocess.check_output([REPOSITORY / "hack/node-modules.sh"], text=True, timeout=900)
+    (forwarder.folder / "node_modules").symlink_to(modules.strip())
+
+    def run(recipe, **variables):
+        (forwarder.folder / "crawler.mjs").write_text(forwarder.adapt(recipe))
+        return forwarder.run("node", "crawler.mjs", **variables)
+
+    return run
+
+
+def test_undici_has_an_exit_for_each_account_and_reports_a_ban(leases, node, shop):
+    shop.ban_first()
+    output = node(UNDICI)
+    exits, banned = leased_exits(), shop.addresses()[0]
+    assert len({banned, *exits.values()}) == 3
+    assert output.splitlines() == [f"{account} Hello, {exits[account]}." for account in ("account-7", "account-8")]
+    assert banned in [cooldown["spec"]["exitIP"] for cooldown in objects("proxycooldowns")]
+
+
+def test_a_session_of_crawlee_is_a_session_of_the_forwarder(node):
+    output = node(CRAWLEE, CRAWLEE_LOG_LEVEL="WARNING")
+    ((session, exit),) = leased_exits().items()
+    assert output == f"{session} Hello, {exit}.\n"
+
+
+def test_axios_reads_the_environment(node, forwarder):
+    (proxy,) = re.findall(r"`https_proxy=(.*?)`", OTHER_CLIENTS)
+    output = node(AXIOS, https_proxy=forwarder.adapt(proxy))
+    assert output == f"Hello, {leased_exits()['account-7']}.\n"

@@ -6,12 +6,14 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 import requests
 from conftest import Leases, wait_for, wait_for_async
 
 from crawl_leases import ApiError, LeaseError, NoProxyAvailable, Proxy, _background, alease, lease
+from crawl_leases._api import Api
 
 SHOP = "shop.example.com"
 
@@ -181,15 +183,31 @@ def test_a_child_process_needs_its_own_lease(leases: Leases) -> None:
         assert exit_ip != proxy.exit_ip
 
 
-def test_asyncio_is_never_blocked(leases: Leases) -> None:
+def test_asyncio_is_never_blocked(leases: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each request is held back until the crawler's loop has run a task. A call that blocks the loop prevents that."""
+    send, requests_sent, blocked = Api._call, [], []
+
     async def crawl() -> None:
-        async with alease("eu", target=SHOP) as proxy:
-            first = proxy.exit_ip
-            await proxy.rate_limited("1", status=429)
-            assert proxy.exit_ip != first
-            proxy.ok()
+        loop = asyncio.get_running_loop()
+
+        async def send_if_loop_runs(api: Api, method: str, path: str, *arguments: Any) -> Any:
+            turn = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
+            if not blocked and (await asyncio.wait([asyncio.wrap_future(turn)], timeout=20))[1]:
+                blocked.append(f"{method} {path}")
+            requests_sent.append(path.rpartition("/")[2])
+            return await send(api, method, path, *arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Api, "_call", send_if_loop_runs)
+            async with alease("eu", target=SHOP) as proxy:
+                first = proxy.exit_ip
+                await proxy.rate_limited("1", status=429)
+                assert proxy.exit_ip != first
+                proxy.ok()
+                await wait_for_async("both reports", lambda: requests_sent.count("report") == 2)
 
     asyncio.run(crawl())
+    assert not blocked
 
 
 def test_a_cancelled_wait_leaves_no_lease(leases: Leases) -> None:

@@ -44,10 +44,14 @@ def cooldowns(site):
 
 
 @contextmanager
-def pools(web):
-    """`six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a gateway."""
+def pools(web, wanted=None):
+    """Creates pools. `wanted` has the URLs of the proxies and the spec of the members, by the name of the pool.
+
+    By default, `six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a
+    gateway.
+    """
     session = {"usernameTemplate": "{{username}}-{{session}}"}
-    wanted = {
+    wanted = wanted or {
         "six": (web.static, {"maxLeases": 1}),
         "one": (web.static[:1], {"maxLeases": 1}),
         "rotating": ([web.rotating], {"maxLeases": 1, "exit": {"mode": "Rotating"}}),
@@ -60,8 +64,9 @@ def pools(web):
 
 def kubectl(*arguments, **options):
     """Runs kubectl as the administrator, and returns its output."""
-    command = ["kubectl", "--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", _client.api().namespace]
-    return subprocess.check_output([*command, *arguments], text=True, **options)
+    # kubectl accepts no flag before the name of a plugin.
+    flags = ["--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", _client.api().namespace]
+    return subprocess.check_output(["kubectl", *arguments, *flags], text=True, **options)
 
 
 @contextmanager

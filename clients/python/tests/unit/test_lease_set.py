@@ -15,6 +15,7 @@ QUOTA = ApiError(403, "Forbidden", "exceeded quota")
 
 
 class FakeApi:
+    namespace = "crawlers"
     outage = None
 
     def __init__(self, proxies=3, refusal=None):

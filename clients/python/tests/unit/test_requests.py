@@ -1,12 +1,15 @@
 """Requests to the API server that fail."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
 import pytest
 from fake_server import BOUND, LOST, fake_server
 
-from crawl_leases import ApiError, Client, NoProxyAvailable, lease
+from crawl_leases import ApiError, ApiUnreachable, Client, NoProxyAvailable, lease
+from crawl_leases._api import exceeds_quota
+from crawl_leases._holding import Holding, Wanted
 
 
 def refusal(status: int, reason: str, **details: Any) -> tuple[int, dict[str, Any]]:
@@ -71,3 +74,60 @@ def test_a_release_outlasts_the_start_of_kube_apiserver(tmp_path):
         with lease("eu", client=client):
             pass
     assert [method for method, _, _ in server.requests] == ["POST", "DELETE", "DELETE", "DELETE"]
+
+
+def test_the_request_id_of_a_denial_is_repeated_until_a_lease_has_it(tmp_path):
+    denial = refusal(409, "NoProxyAvailable")
+    with fake_server(denial, denial, (201, BOUND), (201, BOUND)) as server:
+        config = server.write_kubeconfig(tmp_path / "config", {"token": "t"})
+        for page in ("a", "b"):
+            with pytest.raises(NoProxyAvailable), lease("eu", target=f"http://ids.test/{page}", client=Client(config)):
+                pass
+        client = Client(config)
+        with lease("crawlers/eu", target="ids.test", client=client), lease("eu", target="ids.test", client=client):
+            pass
+    ids = [body["spec"]["requestID"] for method, _, body in server.requests if method == "POST"]
+    assert ids[0] == ids[1] == ids[2] != ids[3]
+
+
+@pytest.mark.parametrize(
+    ("message", "causes", "is_quota"),
+    [
+        ("any words", ["QuotaExceeded"], True),
+        ("forbidden: exceeded quota: leases", [], True),
+        ("a policy says: exceeded quota", ["FieldValueInvalid"], False),
+        ("the user cannot create proxyleases", [], False),
+    ],
+)
+def test_a_quota_is_recognised_by_its_cause_and_for_old_servers_by_their_words(tmp_path, message, causes, is_quota):
+    status, body = refusal(403, "Forbidden", causes=[{"reason": cause} for cause in causes])
+    with fake_server((status, {**body, "message": message})) as server:
+        client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
+        with pytest.raises(ApiError) as refused, lease("eu", client=client):
+            pass
+    assert exceeds_quota(refused.value) == is_quota
+
+
+def test_a_release_is_repeated_after_an_outage_of_any_length(tmp_path, monkeypatch):
+    down = refusal(503, "ServiceUnavailable")
+    # With this, the time for which other requests are repeated is over at once.
+    monkeypatch.setattr("crawl_leases._holding.REPORT_SECONDS", -300)
+    with fake_server((201, BOUND), down, down) as server:
+        client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
+        with lease("eu", ttl=300, client=client):
+            pass
+    assert [method for method, _, _ in server.requests] == ["POST", "DELETE", "DELETE", "DELETE"]
+
+
+def test_a_lease_whose_create_was_never_answered_is_deleted_when_the_api_returns(tmp_path):
+    async def give_up(api):
+        holding = Holding(api, Wanted("eu", None, None, ("http",), 300, 0, None), patience=0)
+        with pytest.raises(ApiUnreachable):
+            await holding.acquire()
+        await holding.release()
+
+    with fake_server(LOST, refusal(503, "ServiceUnavailable"), (201, BOUND)) as server:
+        asyncio.run(give_up(Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"})).api()))
+    (_, _, lost), *_, (_, path, search), (method, deleted, _) = server.requests
+    assert path.endswith("?dryRun=All") and search == lost
+    assert method == "DELETE" and deleted.endswith("/crawler-x1")

@@ -28,13 +28,7 @@ pub enum NotAccepting {
 impl NotAccepting {
     /// The reason of a denied lease, one of [`denial`].
     pub fn reason(self) -> &'static str {
-        match self {
-            Self::Draining => denial::DRAINING,
-            Self::Cordoned => denial::CORDONED,
-            Self::Unleasable => denial::UNLEASABLE,
-            Self::Unhealthy => denial::UNHEALTHY,
-            Self::CredentialsUnavailable => denial::CREDENTIALS_UNAVAILABLE,
-        }
+        denial::Reason::from(self).name()
     }
 }
 

@@ -22,18 +22,18 @@ use crate::log::Log;
 /// How long the first lease of a namespace waits for its cooldowns.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An exit rests for a site.
+/// An exit may not be used for a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Rest {
+pub(super) struct Cooldown {
     /// Registrable domain; `None` for all sites.
-    site: Option<String>,
+    pub(super) site: Option<String>,
     pub(super) until: Timestamp,
     /// The site has refused the exit, so open tunnels are of no use. Otherwise a user has asked for the rest.
     pub(super) is_reported: bool,
     is_shared: bool,
 }
 
-impl Rest {
+impl Cooldown {
     /// With `None`, whether it is for all sites.
     pub(super) fn covers(&self, domain: Option<&str>) -> bool {
         self.site.is_none() || self.site.as_deref() == domain
@@ -42,9 +42,9 @@ impl Rest {
 
 /// The cooldowns of a namespace, by exit IP or uid of the proxy, and by name.
 #[derive(Default)]
-pub(super) struct Rests(HashMap<String, HashMap<String, Rest>>);
+pub(super) struct NamespaceCooldowns(HashMap<String, HashMap<String, Cooldown>>);
 
-impl Rests {
+impl NamespaceCooldowns {
     fn set(&mut self, cooldown: Decoded<ProxyCooldown>, exists: bool) {
         let Some(cooldown) = readable_part(cooldown) else {
             return;
@@ -55,7 +55,7 @@ impl Rests {
         let exit = exit_ip.or(spec.proxy_uid).unwrap_or_default();
         let rests = self.0.entry(exit.clone()).or_default();
         if exists {
-            let rest = Rest {
+            let rest = Cooldown {
                 site,
                 until: spec.until.0,
                 is_reported: status.reason != CooldownReason::Requested,
@@ -74,7 +74,7 @@ pub(super) struct Cooldowns {
     namespace: String,
     log: Arc<Log>,
     /// A namespace appears when its first list has succeeded or failed.
-    known: watch::Sender<HashMap<String, Rests>>,
+    known: watch::Sender<HashMap<String, NamespaceCooldowns>>,
     watched: Mutex<Vec<String>>,
     stop: CancellationToken,
 }
@@ -112,16 +112,16 @@ impl Cooldowns {
         drop(tokio::time::timeout(LIST_TIMEOUT, listed).await);
     }
 
-    pub(super) fn changes(&self) -> watch::Receiver<HashMap<String, Rests>> {
+    pub(super) fn changes(&self) -> watch::Receiver<HashMap<String, NamespaceCooldowns>> {
         self.known.subscribe()
     }
 
     /// The cooldowns that keep our leases from this exit.
-    pub(super) fn of(&self, grant: &Grant, now: Timestamp) -> Vec<Rest> {
+    pub(super) fn of(&self, grant: &Grant, now: Timestamp) -> Vec<Cooldown> {
         let exit = grant.exit_ip.as_ref().unwrap_or(&grant.proxy.uid);
         let mut found = Vec::new();
         for (namespace, rests) in &*self.known.borrow() {
-            let applies = |rest: &&Rest| {
+            let applies = |rest: &&Cooldown| {
                 *namespace == grant.proxy.namespace
                     || (*namespace == self.namespace && !rest.is_shared)
             };
@@ -139,14 +139,14 @@ impl Cooldowns {
     async fn watch(self: Arc<Self>, namespace: String) {
         let api = Api::namespaced(self.client.clone(), &namespace);
         let mut events = watch_decoded::<ProxyCooldown>(api, &watcher::Config::default(), &[]);
-        let change = |change: &mut dyn FnMut(&mut Rests)| {
+        let change = |change: &mut dyn FnMut(&mut NamespaceCooldowns)| {
             self.known
                 .send_modify(|known| change(known.entry(namespace.clone()).or_default()));
         };
-        let (mut listed, mut has_warned) = (Rests::default(), false);
+        let (mut listed, mut has_warned) = (NamespaceCooldowns::default(), false);
         while let Some(event) = events.next().await {
             match event {
-                Ok(watcher::Event::Init) => listed = Rests::default(),
+                Ok(watcher::Event::Init) => listed = NamespaceCooldowns::default(),
                 Ok(watcher::Event::InitApply(cooldown)) => listed.set(cooldown, true),
                 Ok(watcher::Event::InitDone) => {
                     change(&mut |rests| *rests = std::mem::take(&mut listed));

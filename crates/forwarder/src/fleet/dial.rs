@@ -1,124 +1,231 @@
-//! Connects through an exit, and through another one if its proxy fails. No byte of the client is sent before that has
-//! succeeded, so no request is ever repeated.
+//! Connects through an exit, decides who is to blame if that fails, and tries another exit if that may help.
+//!
+//! Tunnels and requests of plain HTTP differ only in their [`Attempt`]. Each destination passes through [`connect`] before a
+//! lease is sought for it.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::endpoint::Scheme;
+use http::StatusCode;
 use lease_client::Grant;
 use nix::errno::Errno;
 use proxy_dial::{Connection, Fault};
 use tokio::time::timeout;
 
-use super::Fleet;
-use super::exit::Usage;
+use super::shared::Fleet;
+use super::usage::{Caller, Usage, choose_exit, lease_has_ended};
 use crate::destination::Destination;
+use crate::plan::{self, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
 
 /// The first one, and two retries.
 const ATTEMPTS: usize = 3;
 /// For TCP and TLS to the proxy itself.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a retry waits for another exit before it uses the one that has failed.
-const RETRY_PATIENCE: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    Tunnel,
-    /// Plain HTTP. An HTTP proxy gets the request itself, because most refuse tunnels to port 80.
-    Request,
+/// What a client wants to do through an exit.
+pub(crate) trait Attempt: Send {
+    type Output: Send;
+
+    fn run(
+        &mut self,
+        usage: &Usage,
+        grant: &Grant,
+        to: &Destination,
+    ) -> impl Future<Output = Result<Self::Output, Failure>> + Send;
+
+    /// Whether it is safe to run it again after its last failure, because the site has received nothing that has an effect.
+    fn may_repeat(&self) -> bool;
+
+    /// What the client gets in place of a refusal, after [`Failure::ErrorPage`].
+    fn take_error_page(&mut self) -> Option<Self::Output>;
 }
 
-impl Purpose {
-    pub(crate) fn needs_tunnel(self, grant: &Grant) -> bool {
-        self == Self::Tunnel || grant.endpoint.scheme == Scheme::Socks5
-    }
-}
-
-enum Failure {
+/// Why an [`Attempt`] has failed.
+pub(crate) enum Failure {
     Dial(proxy_dial::Error),
     ProxyTimeout,
     /// The proxy or the site hangs.
     TunnelTimeout,
     /// The exit was drained or lost meanwhile.
-    Moved,
+    ExitWorsened,
+    /// An HTTP proxy has answered a request with its own page, because it cannot or will not reach the site.
+    ErrorPage,
+    /// A request was sent, and there is no response for the client. If `suspects_proxy` is set, the connection was closed
+    /// where a working HTTP proxy usually sends an error page.
+    NoResponse {
+        problem: String,
+        suspects_proxy: bool,
+    },
+    /// The request cannot be sent through any exit.
+    Invalid(Refusal),
 }
 
-impl Fleet {
-    /// Returns the connection, and the exit that it goes through.
-    pub(crate) async fn dial(
-        self: &Arc<Self>,
-        mut usage: Usage,
-        to: &Destination,
-        purpose: Purpose,
-    ) -> Result<(Usage, Connection), Refusal> {
-        let mut attempt = 1;
-        loop {
-            let failure = tokio::select! {
-                biased;
-                () = usage.exit.worsened() => Failure::Moved,
-                dialed = self.dial_exit(&usage, to, purpose, attempt == 1) => match dialed {
-                    Ok(connection) => {
-                        self.set_reachable(&usage.exit);
-                        return Ok((usage, connection));
-                    },
-                    Err(failure) => failure,
-                },
-            };
-            let (refusal, is_worth_retry) = self.judge(&usage, to, failure, attempt);
-            if !is_worth_retry || attempt == ATTEMPTS {
-                return Err(refusal);
-            }
-            attempt += 1;
-            let route = Arc::clone(&usage.route);
-            drop(usage);
-            usage = Box::pin(route.choose(self, to, RETRY_PATIENCE)).await?;
-        }
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Blame {
+    /// The proxy fails for all sites.
+    Proxy,
+    Credentials,
+    /// The proxy works, but does not reach this destination. That may be the fault of either.
+    Path,
+    /// The lease has changed, and nothing has failed.
+    Lease,
+    /// No other exit would do better.
+    Nobody,
+}
 
-    /// Tries the same exit once more if it has new credentials, or before a session leaves it.
-    async fn dial_exit(
-        &self,
+/// Opens a tunnel.
+pub(crate) struct Tunnel;
+
+impl Attempt for Tunnel {
+    type Output = Connection;
+
+    async fn run(
+        &mut self,
         usage: &Usage,
-        to: &Destination,
-        purpose: Purpose,
-        is_first: bool,
-    ) -> Result<Connection, Failure> {
-        let mut may_repeat = true;
-        loop {
-            let grant = usage.exit.grant();
-            let error = match self.dial_once(&grant, to, purpose).await {
-                Err(Failure::Dial(error)) if std::mem::take(&mut may_repeat) => error,
-                result => return result,
-            };
-            let repeats = match error.fault() {
-                Fault::Credentials => Box::pin(usage.exit.refresh_credentials(&grant)).await,
-                Fault::Proxy => is_first && usage.route.key.selection.session.is_some(),
-                Fault::Target => false,
-            };
-            if !repeats {
-                return Err(Failure::Dial(error));
-            }
-        }
-    }
-
-    async fn dial_once(
-        &self,
         grant: &Grant,
         to: &Destination,
-        purpose: Purpose,
     ) -> Result<Connection, Failure> {
-        let config = &self.config;
-        let connect = timeout(
-            PROXY_TIMEOUT.min(config.connect_timeout),
-            config.dialer.connect(&grant.endpoint),
-        );
-        let mut connection = connect
-            .await
+        dial_proxy(usage, grant, Some(to)).await
+    }
+
+    fn may_repeat(&self) -> bool {
+        true
+    }
+
+    fn take_error_page(&mut self) -> Option<Connection> {
+        None
+    }
+}
+
+/// Runs an attempt on the exit of a client, and on others while that may help. Returns the exit on which it has succeeded.
+pub(crate) async fn connect<A: Attempt>(
+    fleet: &Arc<Fleet>,
+    caller: Caller,
+    to: &Destination,
+    attempt: &mut A,
+) -> Result<(Usage, A::Output), Refusal> {
+    let connection = plan::Connection {
+        to,
+        client_port: caller.port,
+        retry: None,
+    };
+    let (key, began_at) = (caller.route_key(fleet, to), fleet.clock.elapsed());
+    let (refusal, exit) = match choose_exit(fleet, &key, connection).await {
+        Err(refusal) => (refusal, None),
+        Ok(mut usage) => {
+            let result = fail_over(&mut usage, &key, connection, attempt).await;
+            match result.or_else(|refusal| attempt.take_error_page().ok_or(refusal)) {
+                Ok(output) => {
+                    usage.set_open(to, connection.client_port);
+                    return Ok((usage, output));
+                },
+                Err(refusal) => (refusal, Some(Arc::clone(&usage.visit.exit))),
+            }
+        },
+    };
+    let (selection, exit) = (&key.selection, exit.as_deref());
+    fleet
+        .monitor
+        .log_refusal(connection, began_at, selection, exit, &refusal);
+    Err(refusal)
+}
+
+/// Leaves the last exit that was tried in `usage`.
+async fn fail_over<A: Attempt>(
+    usage: &mut Usage,
+    key: &RouteKey,
+    connection: plan::Connection<'_>,
+    attempt: &mut A,
+) -> Result<A::Output, Refusal> {
+    let to = connection.to;
+    let mut failed_paths = Vec::new();
+    let mut number = 1;
+    loop {
+        let (refusal, blame) = match try_exit(usage, to, attempt, number == 1).await {
+            Ok(output) => return Ok(output),
+            Err(failed) => failed,
+        };
+        let retry = record_blame(usage, to, blame, &refusal);
+        // Each timeout takes long, and so it gets only one second opinion.
+        let limit = if refusal.kind == Kind::TargetTimeout {
+            2
+        } else {
+            ATTEMPTS
+        };
+        if retry.is_none() || number >= limit || !attempt.may_repeat() {
+            return Err(refusal);
+        }
+        failed_paths.extend((blame == Blame::Path).then_some(usage.visit.lease));
+        let again = plan::Connection {
+            retry,
+            ..connection
+        };
+        *usage = match Box::pin(choose_exit(&usage.fleet, key, again)).await {
+            Ok(next) if !failed_paths.contains(&next.visit.lease) => next,
+            Err(no_lease) if blame == Blame::Lease => return Err(no_lease),
+            Ok(_) | Err(_) => return Err(refusal),
+        };
+        usage.fleet.monitor.count_retry();
+        number += 1;
+    }
+}
+
+/// Tries the same exit once more if it has new credentials, or before a session leaves it.
+async fn try_exit<A: Attempt>(
+    usage: &Usage,
+    to: &Destination,
+    attempt: &mut A,
+    is_first_exit: bool,
+) -> Result<A::Output, (Refusal, Blame)> {
+    let mut is_repeated = false;
+    loop {
+        let grant = usage.exit.grant();
+        let failure = match attempt.run(usage, &grant, to).await {
+            Ok(output) => {
+                if usage.has_failed_before {
+                    let fleet = &usage.fleet;
+                    fleet.update(|table, _| table.state.record_success(&usage.visit, to));
+                }
+                return Ok(output);
+            },
+            Err(failure) => failure,
+        };
+        let is_timeout = matches!(failure, Failure::ProxyTimeout);
+        let (refusal, blame) = Box::pin(judge(usage, &grant, to, failure)).await;
+        let may_work_now = match blame {
+            _ if is_repeated => false,
+            Blame::Credentials => Box::pin(usage.exit.refresh_credentials(&grant)).await,
+            Blame::Proxy => {
+                is_first_exit && !is_timeout && usage.visit.key.selection.session.is_some()
+            },
+            Blame::Path | Blame::Lease | Blame::Nobody => false,
+        };
+        if may_work_now && attempt.may_repeat() {
+            is_repeated = true;
+        } else if may_work_now && blame == Blame::Credentials {
+            return Err((refusal, Blame::Nobody));
+        } else {
+            return Err((refusal, blame));
+        }
+    }
+}
+
+/// Connects to the proxy of an exit, and asks it for a tunnel if there is a destination.
+pub(crate) async fn dial_proxy(
+    usage: &Usage,
+    grant: &Grant,
+    tunnel_to: Option<&Destination>,
+) -> Result<Connection, Failure> {
+    let config = &usage.fleet.config;
+    let dial = async {
+        let limit = PROXY_TIMEOUT.min(config.connect_timeout);
+        let connected = timeout(limit, config.dialer.connect(&grant.endpoint)).await;
+        let mut connection = connected
             .map_err(|_| Failure::ProxyTimeout)?
             .map_err(Failure::Dial)?;
-        if purpose.needs_tunnel(grant) {
+        if let Some(to) = tunnel_to {
             let open = connection.open_tunnel(&to.target, grant.credentials.as_ref());
             let opened = timeout(config.connect_timeout, open).await;
             opened
@@ -126,57 +233,110 @@ impl Fleet {
                 .map_err(Failure::Dial)?;
         }
         Ok(connection)
+    };
+    tokio::select! {
+        biased;
+        () = usage.exit.worsened() => Err(Failure::ExitWorsened),
+        dialed = dial => dialed,
     }
+}
 
-    /// Marks the exit if it is to blame. Returns what to tell the client, and whether another exit may do better.
-    fn judge(
-        &self,
-        usage: &Usage,
-        to: &Destination,
-        failure: Failure,
-        attempt: usize,
-    ) -> (Refusal, bool) {
-        let grant = usage.exit.grant();
-        let refusal = |kind: Kind, problem: &str| {
-            kind.because(format!(
-                "{} through proxy {}: {problem}",
-                to.target, grant.proxy.name
-            ))
-        };
-        let (refusal, is_proxy_fault) = match failure {
-            Failure::Moved => {
-                return (refusal(Kind::NoProxyAvailable, "its lease has ended"), true);
-            },
-            Failure::Dial(proxy_dial::Error::Connect(error)) if is_our_limit(&error) => {
-                return (refusal(Kind::TooManyConnections, &error.to_string()), false);
-            },
-            // A dead site must not move a session or a page. Other clients lose nothing by a second opinion.
-            Failure::TunnelTimeout => {
-                usage.count_error();
-                let retries = attempt == 1 && usage.route.key.is_shared();
-                if retries {
-                    usage.exit.set_failed(true);
-                }
-                return (
-                    refusal(Kind::TargetTimeout, "no answer within --connect-timeout"),
-                    retries,
-                );
-            },
-            Failure::ProxyTimeout => (
-                refusal(Kind::ProxyUnreachable, "the proxy does not answer"),
-                true,
-            ),
-            Failure::Dial(error) => match error.fault() {
-                Fault::Proxy => (refusal(Kind::ProxyUnreachable, &error.to_string()), true),
-                Fault::Credentials => (refusal(Kind::ProxyAuthFailed, &error.to_string()), true),
-                Fault::Target => (refusal(Kind::TargetUnreachable, &error.to_string()), false),
-            },
-        };
+/// Returns what to tell the client, and who is to blame. A site can make a proxy close its connection, so the proxy is tested
+/// before it is blamed for that.
+async fn judge(
+    usage: &Usage,
+    grant: &Grant,
+    to: &Destination,
+    failure: Failure,
+) -> (Refusal, Blame) {
+    let (kind, blame, problem) = match failure {
+        Failure::Invalid(refusal) => return (refusal, Blame::Nobody),
+        Failure::ExitWorsened => return (lease_has_ended(), Blame::Lease),
+        Failure::ProxyTimeout => {
+            let problem = "the proxy does not answer";
+            (Kind::ProxyUnreachable, Blame::Proxy, problem.to_owned())
+        },
+        Failure::TunnelTimeout => {
+            let problem = "no answer within --connect-timeout";
+            (Kind::TargetTimeout, Blame::Path, problem.to_owned())
+        },
+        Failure::ErrorPage => {
+            let problem = "the proxy has answered with an error page";
+            (Kind::TargetUnreachable, Blame::Path, problem.to_owned())
+        },
+        Failure::NoResponse {
+            problem,
+            suspects_proxy,
+        } => {
+            let is_dead = suspects_proxy && !is_alive(&usage.fleet, grant).await;
+            let blame = if is_dead { Blame::Proxy } else { Blame::Nobody };
+            let problem = format!("the request was sent, and is not repeated: {problem}");
+            (Kind::NoResponse, blame, problem)
+        },
+        Failure::Dial(error) => {
+            let is_closed = matches!(error, proxy_dial::Error::Closed { .. });
+            let (kind, blame) = if is_closed && is_alive(&usage.fleet, grant).await {
+                (Kind::TargetUnreachable, Blame::Path)
+            } else {
+                judge_dial_error(&error)
+            };
+            (kind, blame, error.to_string())
+        },
+    };
+    let text = format!(
+        "{} through proxy {}: {problem}",
+        to.target, grant.proxy.name
+    );
+    (kind.because(text), blame)
+}
+
+fn judge_dial_error(error: &proxy_dial::Error) -> (Kind, Blame) {
+    use proxy_dial::Error::{Connect, TargetRefused};
+    match (error, error.fault()) {
+        (Connect(error), _) if is_our_limit(error) => (Kind::TooManyConnections, Blame::Nobody),
+        // The account at the vendor is used up, whatever the site.
+        (TargetRefused(proxy_dial::Refusal::Http(StatusCode::PAYMENT_REQUIRED)), _)
+        | (_, Fault::Proxy) => (Kind::ProxyUnreachable, Blame::Proxy),
+        (_, Fault::Credentials) => (Kind::ProxyAuthFailed, Blame::Credentials),
+        (_, Fault::Target) => (Kind::TargetUnreachable, Blame::Path),
+    }
+}
+
+/// Whether a proxy answers a request that involves no site.
+async fn is_alive(fleet: &Fleet, grant: &Grant) -> bool {
+    let check = async {
+        fleet
+            .config
+            .dialer
+            .connect(&grant.endpoint)
+            .await?
+            .ping()
+            .await
+    };
+    matches!(timeout(PROXY_TIMEOUT, check).await, Ok(Ok(())))
+}
+
+/// Tells the plan about a failure. Returns `None` if the connection should try no other exit.
+fn record_blame(usage: &Usage, to: &Destination, blame: Blame, refusal: &Refusal) -> Option<Retry> {
+    let (fleet, visit) = (&usage.fleet, &usage.visit);
+    let is_ours = matches!(
+        refusal.kind,
+        Kind::TooManyConnections | Kind::InvalidRequest
+    );
+    if blame != Blame::Lease && !is_ours {
         usage.count_error();
-        if is_proxy_fault {
-            self.set_unreachable(&usage.exit, &refusal);
-        }
-        (refusal, is_proxy_fault)
+    }
+    match blame {
+        Blame::Proxy | Blame::Credentials => {
+            fleet.update(|table, now| table.state.record_proxy_failure(visit, now));
+            fleet.log.warn(&refusal.reason(), &refusal.to_string());
+            Some(Retry::ProxyFailed)
+        },
+        Blame::Path => fleet
+            .update(|table, now| table.state.record_path_failure(visit, to, now))
+            .then_some(Retry::ProxyUnsuitable),
+        Blame::Lease => Some(Retry::ProxyUnsuitable),
+        Blame::Nobody => None,
     }
 }
 

@@ -78,6 +78,11 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
                 spec.target.replace(host).is_some()
             },
             ("exit", _) => report.exit.replace(value).is_some(),
+            ("port", _) => {
+                let port = value.parse().ok().filter(|port| *port > 0);
+                let port = port.ok_or("port must be the local port of a connection, 1 to 65535")?;
+                report.port.replace(port).is_some()
+            },
             ("result", false) => result.replace(parse_result(&value)?).is_some(),
             ("httpStatus", false) => {
                 let status = value
@@ -98,10 +103,10 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
                     .is_some()
             },
             (_, false) => return Err(
-                "unknown field: /report has result, target, exit, httpStatus and retryAfterSeconds"
+                "unknown field: /report has result, target, exit, port, httpStatus and retryAfterSeconds"
                     .into(),
             ),
-            (_, true) => return Err("unknown field: /rotate has target and exit".into()),
+            (_, true) => return Err("unknown field: /rotate has target, exit and port".into()),
         };
         if is_repeated {
             return Err(format!("{name} is given twice"));
@@ -142,8 +147,14 @@ mod tests {
     fn a_wrong_field_is_refused_with_the_remedy() {
         for (is_rotation, query, body, problem) in [
             (false, "reslt=OK", "", "unknown field"),
-            (true, "result=Banned", "", "/rotate has target and exit"),
+            (
+                true,
+                "result=Banned",
+                "",
+                "/rotate has target, exit and port",
+            ),
             (false, "result=Blocked", "", "result must be"),
+            (false, "port=65536", "", "port must be"),
             (false, "httpStatus=600", "", "100 to 599"),
             (false, "retryAfterSeconds=-1", "", "number of seconds"),
             (false, "target=a.example", "site=b.example", "twice"),

@@ -2,11 +2,11 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use crate::fleet::{EXIT_HEADER, EXIT_IP_HEADER};
+use crate::fleet::{EXIT_HEADER, EXIT_IP_HEADER, MOVED_HEADER};
 
 /// They concern one connection (RFC 9110, section 7.6.1), or only the forwarder may set them. `Transfer-Encoding` stays,
 /// because hyper frames the body by it.
-const NOT_PASSED_ON: [&str; 11] = [
+const NOT_PASSED_ON: [&str; 12] = [
     "connection",
     "keep-alive",
     "proxy-authenticate",
@@ -18,6 +18,7 @@ const NOT_PASSED_ON: [&str; 11] = [
     "upgrade",
     EXIT_HEADER,
     EXIT_IP_HEADER,
+    MOVED_HEADER,
 ];
 
 fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
@@ -53,10 +54,22 @@ pub(super) fn passed_on(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
 }
 
 /// Adds headers of the forwarder, which are valid.
-pub(super) fn add(headers: &mut HeaderMap, own: &[(&'static str, String)]) {
+pub(super) fn add(
+    headers: &mut HeaderMap,
+    own: impl IntoIterator<Item = (&'static str, impl AsRef<str>)>,
+) {
     for (name, value) in own {
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(*name), HeaderValue::try_from(value)) {
+        let value = HeaderValue::try_from(value.as_ref());
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), value) {
             headers.insert(name, value);
         }
     }
+}
+
+/// The size of the names and values.
+pub(super) fn count_bytes(headers: &HeaderMap) -> usize {
+    let sizes = headers.iter();
+    sizes
+        .map(|(name, value)| name.as_str().len() + value.len())
+        .sum()
 }

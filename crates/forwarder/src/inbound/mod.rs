@@ -3,11 +3,14 @@
 //! Its first byte tells SOCKS5 from HTTP. Tunnels are opened without an HTTP library, so that they keep none of its buffers.
 //! Plain HTTP goes to [`plain`].
 
+mod client_stream;
 mod control;
 mod head;
 mod headers;
+pub(crate) mod metrics;
 mod plain;
 mod socks5;
+mod upstream;
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use tokio::time::timeout;
 
 use self::head::Head;
 use crate::destination::Destination;
-use crate::fleet::{Fleet, Purpose, Usage};
+use crate::fleet::{self, Caller, Fleet, Tunnel, Usage};
 use crate::refusal::{Kind, Refusal};
 use crate::relay::{Stream, relay};
 use crate::user::{Access, Selection};
@@ -33,6 +36,8 @@ const HANG_UP_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     pub(crate) fleet: Arc<Fleet>,
+    /// The port on the client's side of its connection.
+    pub(crate) port: u16,
     pub(crate) challenges: bool,
     /// If not, there are too many connections, and this one is refused.
     pub(crate) is_admitted: bool,
@@ -135,7 +140,7 @@ impl Client {
                 Box::pin(plain::serve(&self, Box::new(stream), selection)).await;
             },
             Err(Stop::Refused(refusal)) => {
-                self.fleet.log.refused(&refusal);
+                self.fleet.record_refusal(&refusal);
                 Box::pin(inbound.refuse(&refusal)).await;
             },
             Err(Stop::HungUp) => {},
@@ -182,9 +187,8 @@ impl Client {
             let mut response =
                 String::with_capacity(128) + "HTTP/1.1 200 Connection established\r\n";
             if let Next::Tunnel(usage, _) = &next {
-                let lines = usage.exit.headers.iter();
-                response
-                    .extend(lines.flat_map(|(name, value)| [name, ": ", value.as_str(), "\r\n"]));
+                let lines = usage.headers();
+                response.extend(lines.flat_map(|(name, value)| [name, ": ", value, "\r\n"]));
             }
             inbound.write((response + "\r\n").as_bytes()).await?;
         } else {
@@ -221,8 +225,14 @@ impl Client {
         selection: Selection,
         to: &Destination,
     ) -> Result<(Usage, Connection), Refusal> {
-        let usage = self.fleet.choose(selection, to).await?;
-        self.fleet.dial(usage, to, Purpose::Tunnel).await
+        fleet::connect(&self.fleet, self.caller(selection), to, &mut Tunnel).await
+    }
+
+    fn caller(&self, selection: Selection) -> Caller {
+        Caller {
+            selection,
+            port: self.port,
+        }
     }
 }
 

@@ -2,8 +2,6 @@
 
 use std::net::IpAddr;
 
-use crawl_api::lease::denial;
-
 use super::{Inbound, Parsed, Protocol, Stop};
 use crate::destination::Destination;
 use crate::refusal::{Kind, Refusal};
@@ -40,7 +38,7 @@ pub(super) fn refusal(step: Step, refusal: &Refusal) -> Vec<u8> {
     match step {
         Step::Greeting => vec![VERSION, NO_METHOD],
         Step::Password => vec![PASSWORD_VERSION, 1],
-        Step::Request if refusal.has_only(&[denial::TARGET_NOT_ALLOWED]) => reply(2).into(),
+        Step::Request if refusal.is_about_host() => reply(2).into(),
         Step::Request if refusal.kind == Kind::TargetUnreachable => reply(4).into(),
         Step::Request if refusal.kind == Kind::TargetTimeout => reply(6).into(),
         Step::Request if refusal.has_cause(UNKNOWN_COMMAND) => reply(7).into(),

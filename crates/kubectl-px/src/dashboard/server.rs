@@ -25,7 +25,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 13] = [
     ("", HTML, include_str!("page/index.html")),
     ("icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("style.css", "text/css", include_str!("page/style.css")),
@@ -34,6 +34,7 @@ const FILES: [(&str, &str, &str); 12] = [
     ("leases.js", SCRIPT, include_str!("page/leases.js")),
     ("overview.js", SCRIPT, include_str!("page/overview.js")),
     ("proxies.js", SCRIPT, include_str!("page/proxies.js")),
+    ("reasons.js", SCRIPT, include_str!("page/reasons.js")),
     ("scalers.js", SCRIPT, include_str!("page/scalers.js")),
     ("sites.js", SCRIPT, include_str!("page/sites.js")),
     ("widgets.js", SCRIPT, include_str!("page/widgets.js")),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crawl_api::lease::denial::Reason;
 use crawl_api::lease_demand::LeaseDemandStatus;
 
 use super::count;
@@ -47,8 +48,8 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
         unfit(
             pool,
             demand.need_own_exit,
-            "A session with sessionPolicy Required accepts only its own exit, which is full, unusable or gone.",
-            "Wait for that exit, or use sessionPolicy Preferred. More proxies would not help",
+            "A session with sessionPolicy Required or sessionWaits accepts only its own exit, which is full, unusable or gone.",
+            "Wait for that exit, or use sessionPolicy Preferred without sessionWaits. More proxies would not help",
         ),
     ];
     let found = found.into_iter().flatten();
@@ -104,7 +105,15 @@ fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
     } else {
         format!("Recently denied: {}.", list(&demand.denial_reasons))
     };
-    Problem::new(Level::Warn, title(pool, demand, "is not full"), cause)
+    let problem = Problem::new(Level::Warn, title(pool, demand, "is not full"), cause);
+    let most_frequent = demand
+        .denial_reasons
+        .iter()
+        .max_by_key(|(_, leases)| **leases);
+    match most_frequent.and_then(|(name, _)| Reason::named(name)) {
+        Some(reason) => problem.remedy(reason.remedy()),
+        None => problem,
+    }
 }
 
 fn too_small(

@@ -1,6 +1,7 @@
 //! Derives from the conditions of a Proxy or ProxyPool what happens next, and what the user can do.
 
 use crawl_api::conditions::{self as c, find};
+use crawl_api::lease::denial::Reason;
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
@@ -84,10 +85,26 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
     }
 }
 
+impl NextStep {
+    /// If the operator has nothing to do, but lease-apiserver refuses the proxy for a reason, the next step is its remedy.
+    pub(crate) fn or_remedy_for(self, refused: Option<Reason>) -> Self {
+        match refused {
+            Some(reason) if self == next(PROXY_WORKS, None) => {
+                let (meaning, remedy) = (reason.meaning(), reason.remedy());
+                next(
+                    format!("the proxy works, but gets no new leases: {meaning}. {remedy}"),
+                    None,
+                )
+            },
+            Some(_) | None => self,
+        }
+    }
+}
+
 fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     let Some(healthy) = find(conditions, c::HEALTHY).filter(|healthy| healthy.status != "True")
     else {
-        return next("nothing: the proxy works", None);
+        return next(PROXY_WORKS, None);
     };
     if healthy.status == "Unknown" {
         return next("the first probes run", None);
@@ -163,6 +180,7 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     next("nothing", None)
 }
 
+const PROXY_WORKS: &str = "nothing: the proxy works";
 const NO_STATUS: &str =
     "the operator examines it. If nothing happens, check that proxy-operator runs";
 
@@ -310,6 +328,16 @@ mod tests {
         let mut paused = proxy(&[CREATED, unhealthy]);
         paused.spec.paused = true;
         assert!(next_proxy_step(&paused).action.contains("paused"));
+    }
+
+    #[test]
+    fn a_working_proxy_that_gets_no_leases_has_the_remedy_of_the_reason() {
+        let action = |healthy, reason| {
+            let step = next_proxy_step(&proxy(&[CREATED, (c::HEALTHY, healthy, reason)]));
+            step.or_remedy_for(Some(Reason::Cordoned)).action
+        };
+        assert!(action(true, c::REASON_PROBE_SUCCEEDED).contains("kubectl px uncordon"));
+        assert!(action(false, c::REASON_CONNECT_TIMEOUT).contains("replaces the instance"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use crawl_api::admin_api::ProxyView;
 use crawl_api::conditions as c;
+use crawl_api::lease::denial::Reason;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
@@ -42,9 +43,14 @@ pub(crate) async fn read(
         Some(Err(error)) => Some(Err(error)),
         Some(Ok(api)) => Some(admin_api::read_proxy(&api, &session.namespace, name).await),
     };
+    let status = endpoint
+        .as_ref()
+        .ok()
+        .and_then(|found| found.status.as_ref());
+    let refused = status.and_then(|status| Reason::named(status.reason.as_deref()?));
     Ok(ProxyState {
         live,
-        next: next_proxy_step(&proxy),
+        next: next_proxy_step(&proxy).or_remedy_for(refused),
         endpoint: endpoint.map_err(|error| error.to_string()),
         events: read_events(session, &proxy).await,
         proxy,

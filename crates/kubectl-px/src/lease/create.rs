@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crawl_api::lease::mark_random_id;
 use kube::api::PostParams;
 
 use super::flags::{LeaseFlags, LeaseName, to_object};
@@ -90,8 +91,12 @@ impl CreateLease {
             dry_run: self.dry_run == DryRun::Server,
             field_manager: Some(self.field_manager.clone()),
         };
+        let mut object = to_object(manifest)?;
+        if self.lease.name.is_none() && self.request_id.is_none() {
+            mark_random_id(&mut object.metadata);
+        }
         let mut lease = client
-            .create(&to_object(manifest)?, &params)
+            .create(&object, &params)
             .await
             .map_err(|error| session.lease_error(error))?;
         if self.dry_run == DryRun::Server {

@@ -35,7 +35,7 @@ async fn tunnels_of_both_protocols_go_through_proxies_of_each_scheme_and_can_be_
         );
         let creates = forwarder.fake.api.lock().creates.clone();
         let expected = json!({"poolRef": {"name": "eu"}, "session": "account-7", "ttlSeconds": 300,
-            "schemes": SCHEMES, "waitSeconds": 0});
+            "schemes": SCHEMES, "waitSeconds": 0, "sessionWaits": true});
         assert_eq!((creates.len(), &creates[0].0["spec"]), (1, &expected));
         forwarder.stop(Signal::SIGTERM).await;
     }
@@ -159,11 +159,16 @@ async fn connections_that_come_together_share_one_create_and_an_idle_lease_is_re
 #[tokio::test]
 async fn a_new_password_of_the_proxy_is_fetched_and_its_407_never_reaches_the_client() {
     let get = format!("GET http://a.example/ HTTP/1.1\r\n{ACCOUNT}\r\n");
-    for (request, status) in [(connect("a.example:443", ACCOUNT), "200"), (get, "204")] {
+    let get_from_port = get.replace("a.example", "a.example:8080");
+    for (request, wrong, status) in [
+        (connect("a.example:443", ACCOUNT), "hunter2", "200"),
+        (get, "hunter2", "204"),
+        (get_from_port, "tiny", "204"),
+    ] {
         let forwarder = Forwarder::start("http", &[]).await;
         let right = forwarder.fake.api.lock().proxy_url.clone();
         forwarder.fake.api.lock().proxy_url =
-            right.as_ref().map(|url| url.replace("p%40ss", "hunter2"));
+            right.as_ref().map(|url| url.replace("p%40ss", wrong));
         let (head, _) = ask(forwarder.with_auth, &request).await;
         assert_status(&head, "503 ProxyAuthFailed");
         assert!(!head.contains("hunter2"));
@@ -195,6 +200,14 @@ async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_sessio
         "503 NoResponse",
     );
     assert_eq!(forwarder.seen.lock().len(), 2);
+    for (path, status) in [
+        ("login", "401"),
+        ("challenge", "503 NoResponse"),
+        ("", "204"),
+    ] {
+        let request = format!("GET http://a.example/{path} HTTP/1.1\r\n{ACCOUNT}\r\n");
+        assert_status(&ask(forwarder.with_auth, &request).await.0, status);
+    }
     assert_eq!(forwarder.fake.api.lock().creates.len(), 1);
 }
 
@@ -251,6 +264,99 @@ async fn a_lease_that_waits_is_deleted_when_its_client_hangs_up() {
         .fake
         .wait_until("it is deleted", |api| api.leases.is_empty())
         .await;
+}
+
+#[tokio::test]
+async fn a_report_can_name_its_connection_by_the_local_port() {
+    let forwarder = Forwarder::start("http", &[]).await;
+    let (_, shop) = ask(forwarder.with_auth, &connect("shop.example:443", ACCOUNT)).await;
+    let (_, _later) = ask(forwarder.with_auth, &connect("cdn.example:443", ACCOUNT)).await;
+    let port = shop.local_addr().unwrap().port();
+    let report =
+        |login: &str| format!("POST http://px.invalid/report?port={port} HTTP/1.1\r\n{login}\r\n");
+    let (head, _) = ask(forwarder.without_auth, &report("")).await;
+    assert_status(&head, "404 UnknownExit");
+    assert_status(&ask(forwarder.with_auth, &report(ACCOUNT)).await.0, "200");
+    assert_eq!(
+        forwarder.fake.api.lock().reports[0]["target"],
+        "shop.example"
+    );
+}
+
+#[tokio::test]
+async fn closing_the_terminal_releases_the_leases() {
+    // The forwarder respects `nohup`, and would inherit it from whoever runs the tests. A caught signal is not inherited.
+    let _caught = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
+    let forwarder = Forwarder::start("http", &[]).await;
+    let (head, _open) = ask(forwarder.with_auth, &connect("a.example:443", ACCOUNT)).await;
+    assert_status(&head, "200");
+    forwarder.stop(Signal::SIGHUP).await;
+}
+
+#[tokio::test]
+async fn a_required_session_is_asked_for_only_by_leases_with_a_session() {
+    let forwarder = Forwarder::start("http", &["--session-policy=required"]).await;
+    for login in [ACCOUNT, ""] {
+        let (head, _) = ask(forwarder.without_auth, &connect("a.example:443", login)).await;
+        assert_status(&head, "200");
+    }
+    let creates = forwarder.fake.api.lock().creates.clone();
+    let policies: Vec<_> = creates
+        .iter()
+        .map(|(lease, _)| &lease["spec"]["sessionPolicy"])
+        .collect();
+    assert_eq!(json!(policies), json!(["Required", null]));
+}
+
+#[tokio::test]
+async fn the_log_has_a_line_for_each_connection_and_the_metrics_have_the_totals() {
+    let flags = ["--log-connections", "--metrics-listen=127.0.0.1:0"];
+    let forwarder = Forwarder::start("http", &flags).await;
+    let (_, tunnel) = ask(
+        forwarder.with_auth,
+        &connect("www.shop.example:443", ACCOUNT),
+    )
+    .await;
+    let port = tunnel.local_addr().unwrap().port();
+    assert_eq!(ping(tunnel).await, "pingbye");
+    let (head, _) = ask(forwarder.with_auth, &connect("a.example:80", ACCOUNT)).await;
+    assert_status(&head, "503 TargetUnreachable");
+
+    let (_, mut scrape) = ask(forwarder.metrics.unwrap(), "GET /metrics HTTP/1.1\r\n\r\n").await;
+    let mut metrics = String::new();
+    scrape.read_to_string(&mut metrics).await.unwrap();
+    for line in [
+        "px_forwarder_connections_total{outcome=\"Connected\"} 1\n",
+        "px_forwarder_connections_total{outcome=\"TargetUnreachable\"} 1\n",
+        "px_forwarder_sent_bytes_total 4\n",
+    ] {
+        assert!(metrics.contains(line), "{line} in {metrics}");
+    }
+    assert!(!metrics.contains("example") && !metrics.contains("account-7"));
+
+    let stderr = forwarder.stop(Signal::SIGTERM).await.stderr;
+    let lines = stderr
+        .lines()
+        .filter_map(|line| serde_json::from_str(line).ok());
+    let mut lines: Vec<serde_json::Value> = lines.collect();
+    lines.sort_by_key(|line| line["outcome"].to_string());
+    let fields = [
+        "outcome",
+        "site",
+        "session",
+        "proxy",
+        "sentBytes",
+        "receivedBytes",
+    ];
+    let logged: Vec<_> = lines
+        .iter()
+        .map(|line| fields.map(|field| &line[field]))
+        .collect();
+    let expected = json!([
+        ["Connected", "shop.example", "account-7", "eu-1", 4, 7],
+        ["TargetUnreachable", "a.example", "account-7", "eu-1", 0, 0],
+    ]);
+    assert_eq!((json!(logged), &lines[0]["port"]), (expected, &json!(port)));
 }
 
 #[tokio::test]

@@ -117,6 +117,8 @@ async fn wrong_flags_are_refused_at_the_start() {
         (&["--listen=3128"], "write an address and a port"),
         (&["--pool=a b"], "--pool or PX_POOL must be NAME"),
         (&["--site=a b"], "--site or PX_SITE must be a host"),
+        (&["--session-policy=always"], "preferred, required"),
+        (&["--metrics-listen=9128"], "write an address and a port"),
         (&["--max-connections=0"], "a number from 1"),
         (&["--proxy-ca-file=/dev/null"], "no certificate"),
     ] {

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use lease_client::LeaseClient;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
@@ -45,6 +47,10 @@ pub(crate) struct Behaviour {
     pub(crate) ttl_seconds: u32,
     /// Answer renewals with this status code.
     pub(crate) renewal_fails_with: Option<u16>,
+    /// Answer all requests with this status code, as kube-apiserver does when it cannot pass them on.
+    pub(crate) outage: Option<u16>,
+    /// How many deletes have met the outage.
+    pub(crate) failed_deletes: usize,
     /// Takes the place of [`URL`].
     pub(crate) proxy_url: Option<String>,
 }
@@ -55,6 +61,7 @@ pub(crate) struct FakeLeaseApi {
     pub(crate) api: Shared,
     pub(crate) folder: tempfile::TempDir,
     kubeconfig: PathBuf,
+    server: String,
 }
 
 fn status(code: u16, reason: &str, message: &str) -> Response {
@@ -164,13 +171,12 @@ async fn watch(State(api): State<Shared>, Query(query): Query<WatchQuery>) -> Re
     if api.lock().forbid_watch {
         return status(403, "Forbidden", "no watch for you");
     }
-    let name = query
-        .field_selector
-        .strip_prefix("metadata.name=")
-        .expect("one lease")
-        .to_owned();
+    // The forwarder also asks for the waiting leases of other clients, which this fake does not have.
+    let Some(name) = query.field_selector.strip_prefix("metadata.name=") else {
+        return status(501, "NotImplemented", "only one lease can be watched");
+    };
     loop {
-        let found = find(&api, &name);
+        let found = find(&api, name);
         if let Some(lease) = found.filter(|lease| lease["status"]["phase"] != "Pending") {
             return format!("{}\n", json!({"type": "MODIFIED", "object": lease})).into_response();
         }
@@ -193,6 +199,9 @@ async fn renew(
     let Some(lease) = lease else {
         return status(404, "NotFound", "no such lease");
     };
+    if lease["status"]["phase"] == "Pending" {
+        return status(409, "LeasePending", "it waits for a proxy");
+    }
     renewal["status"] = json!({
         "expiresAt": "2030-01-01T00:00:00Z", "remainingSeconds": api.ttl_seconds.max(1),
         "binding": {"proxyUID": "u", "token": lease["status"]["lastToken"]},
@@ -239,6 +248,16 @@ async fn delete(
     Json(lease).into_response()
 }
 
+async fn fail_in_outage(State(api): State<Shared>, request: Request, next: Next) -> Response {
+    let outage = api.lock().outage;
+    let Some(code) = outage else {
+        return next.run(request).await;
+    };
+    api.lock().failed_deletes += usize::from(request.method() == http::Method::DELETE);
+    let code = StatusCode::from_u16(code).expect("a code");
+    (code, "the lease API is not available").into_response()
+}
+
 impl FakeLeaseApi {
     pub(crate) async fn start(api: Behaviour) -> Self {
         let api = Arc::new(Mutex::new(api));
@@ -249,6 +268,7 @@ impl FakeLeaseApi {
             .route(&format!("{base}/{{name}}/renew"), post(renew))
             .route(&format!("{base}/{{name}}/report"), post(report))
             .route(&format!("{base}/{{name}}/credentials"), post(credentials))
+            .layer(from_fn_with_state(Arc::clone(&api), fail_in_outage))
             .with_state(Arc::clone(&api));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
@@ -271,7 +291,15 @@ impl FakeLeaseApi {
             api,
             folder,
             kubeconfig,
+            server,
         }
+    }
+
+    pub(crate) fn client(&self) -> LeaseClient {
+        runtime_kit::tls::install_default_provider();
+        let mut config = kube::Config::new(self.server.parse().expect("a URL"));
+        config.default_retry = false;
+        LeaseClient::new(config.try_into().expect("a client"), "crawlers")
     }
 
     /// Builds a command with a kubeconfig for the fake, and without proxy variables.

@@ -10,8 +10,10 @@
 
 mod connect;
 mod connect_limits;
+mod connect_plain_http;
 mod create_lease;
 mod fake_lease_api;
+mod held_lease;
 mod lease_hold;
 mod proxy_commands;
 mod scripted_proxy;

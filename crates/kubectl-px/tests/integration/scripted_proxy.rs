@@ -89,11 +89,31 @@ async fn serve_http(mut stream: impl Stream, seen: Seen, is_proxy: bool) {
         if head.is_empty() {
             return;
         }
+        if head.starts_with("OPTIONS * ") {
+            return drop(stream.write_all(b"HTTP/1.1 400 No\r\n\r\n").await);
+        }
+        let is_repeated = seen.lock().contains(&head);
         seen.lock().push(head.clone());
         let is_connect = head.starts_with("CONNECT");
         let response = match head.split(' ').nth(1).unwrap() {
+            // This is how tinyproxy refuses the password `tiny`.
+            _ if head.contains("Basic dXNlcjp0aW55\r\n") => "401 No\r\nContent-Length: 0",
             _ if is_proxy && !head.contains(LEASED) => "407 No\r\nContent-Length: 0",
             target if target.ends_with("/drop") => return,
+            // This is squid's page for a site that it cannot reach. The second attempt succeeds.
+            target if target.ends_with("/flaky") && !is_repeated => {
+                "503 No\r\nX-Squid-Error: ERR_CONNECT_FAIL 111\r\nContent-Length: 0"
+            },
+            target if target.ends_with("/busy") => "503 Busy\r\nContent-Length: 0",
+            target if target.ends_with("/login") => "401 No\r\nContent-Length: 0",
+            target if target.ends_with("/challenge") => "407 No\r\nContent-Length: 0",
+            target if target.ends_with("/full") => "413 No\r\nContent-Length: 0",
+            target if target.ends_with("/hints") => {
+                "103 Early Hints\r\nLink: </a.css>\r\n\r\nHTTP/1.1 204 No Content"
+            },
+            target if target.ends_with("/sloppy") => {
+                "204 No Content\r\nX-Powered-By : php\r\nX-Long: a\r\n b\r\nCache Control: no\r\nSet-Cookie: a=\x01"
+            },
             target if is_connect && target.ends_with(":80") => "403 No\r\nContent-Length: 0",
             _ if is_connect => "200 OK",
             _ if head.contains("Upgrade: websocket\r\n")
@@ -164,6 +184,7 @@ pub(crate) struct Forwarder {
     child: Child,
     pub(crate) with_auth: SocketAddr,
     pub(crate) without_auth: SocketAddr,
+    pub(crate) metrics: Option<SocketAddr>,
 }
 
 impl Forwarder {
@@ -194,6 +215,14 @@ impl Forwarder {
         Self {
             with_auth: address().await,
             without_auth: address().await,
+            metrics: if flags
+                .iter()
+                .any(|flag| flag.starts_with("--metrics-listen"))
+            {
+                Some(address().await)
+            } else {
+                None
+            },
             fake,
             seen,
             child,

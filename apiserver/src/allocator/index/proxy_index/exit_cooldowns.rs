@@ -18,6 +18,8 @@ impl ProxyIndex {
         let (exit, target) = (Arc::clone(&cooldown.exit), Arc::clone(&cooldown.target));
         self.limits.cooldowns.insert(cooldown);
         self.update_ranks_of_exit(&exit, &target, None);
+        // Leases that have waited for this exit with `sessionWaits` now accept others.
+        self.capacity_freed = true;
     }
 
     pub(crate) fn remove_cooldown(&mut self, key: &CooldownKey) -> Option<Cooldown> {

@@ -43,6 +43,7 @@ impl Driver {
         self.model
             .cooldowns
             .extend(counted.map(|counted| (counted.key.clone(), counted)));
+        self.bind_waiting(None);
         match self.rng.random_range(0..3) {
             0 => {},
             1 => self.end(&uid),
@@ -73,7 +74,12 @@ impl Driver {
     fn replace(&mut self, key: &LeaseKey) {
         let released = self.allocator().release(&key.uid).now_or_never();
         let extras = released.expect("no write is pending").unwrap();
-        let stored = waiting(&self.model.leases[&key.uid], TTL);
+        let lease = self.model.leases.get_mut(&key.uid).unwrap();
+        if let Some(session) = &mut lease.constraints.session {
+            // The server ignores `sessionWaits` after `Replace`.
+            session.waits = false;
+        }
+        let stored = waiting(lease, TTL);
         self.simulation.add_pending_wait(stored, extras);
         self.commit();
         let added = Lease {
@@ -122,5 +128,6 @@ impl Driver {
             .insert(key.clone(), cooldown.clone());
         self.model.cooldowns.insert(key.clone(), cooldown.clone());
         self.allocator().start_cooldown(cooldown).finish();
+        self.bind_waiting(None);
     }
 }

@@ -45,6 +45,7 @@ impl Driver {
             // Sessions do not end in this test.
             ttl: Duration::from_hours(10_000),
             required: self.rng.random_bool(0.3),
+            waits: self.rng.random_bool(0.5),
         });
         let schemes = [Scheme::Http, Scheme::Https, Scheme::Socks5];
         let number = self.rng.random_range(2..=3);

@@ -34,6 +34,8 @@ struct Session {
     substitute: Option<Arc<str>>,
     /// A holder wanted another exit.
     is_replaced: bool,
+    /// The targets of all leases that it has had.
+    targets: BTreeSet<Option<Arc<str>>>,
 }
 
 #[derive(Debug, Default)]
@@ -116,14 +118,19 @@ impl Model {
 /// Exits.
 impl Model {
     fn rests(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
+        self.cooldown_end(proxy, lease).is_some()
+    }
+
+    fn cooldown_end(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> Option<Duration> {
         let exit = exit(proxy);
-        self.cooldowns.values().any(|cooldown| {
+        let cooldowns = self.cooldowns.values().filter(|cooldown| {
             let owner = &cooldown.key.namespace;
             let concerns_lease = [&proxy.namespace, &lease.namespace].contains(&owner);
             cooldown.exit == exit
                 && is_for(cooldown, lease.target.as_ref())
                 && (cooldown.shared || concerns_lease)
-        })
+        });
+        cooldowns.map(|cooldown| cooldown.ends_at).max()
     }
 
     /// Time between two leases for the target: one a minute for each exit that does not rest. `None` unless more than half
@@ -311,20 +318,69 @@ impl Model {
     }
 
     fn session_accepts(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
-        let required = lease.session.as_ref().filter(|session| session.required);
-        let session = required.and_then(|session| self.sessions.get(&session.key));
-        session.is_none_or(|session| session.is_replaced || session.exit == exit(proxy))
+        if let Some(required) = self.required_exit(lease) {
+            return *required == exit(proxy);
+        }
+        let awaited = self.awaited_proxies(lease);
+        awaited.is_empty() || awaited.iter().any(|other| other.uid == proxy.uid)
+    }
+
+    /// The only exit that a lease with `sessionPolicy: Required` accepts.
+    fn required_exit(&self, lease: &LeaseConstraints) -> Option<&Arc<str>> {
+        let required = lease.session.as_ref().filter(|session| session.required)?;
+        let session = self.sessions.get(&required.key)?;
+        (!session.is_replaced).then_some(&session.exit)
+    }
+
+    /// A lease with `sessionWaits` waits for the exit or the substitute of its session, if these are merely in use or in a
+    /// cooldown that ends within ten seconds.
+    fn awaited_proxies(&self, lease: &LeaseConstraints) -> Vec<&ProxyInfo> {
+        let waiting = lease.session.as_ref().filter(|session| session.waits);
+        let Some(session) = waiting.and_then(|session| self.sessions.get(&session.key)) else {
+            return Vec::new();
+        };
+        let soon = self.now + Duration::from_secs(10);
+        let usable_with = |wanted: Option<&Arc<str>>| {
+            let mut proxies = self.candidates(lease);
+            proxies.retain(|proxy| {
+                wanted == Some(&exit(proxy))
+                    && proxy.accepting.is_ok()
+                    && fits(lease, proxy)
+                    && self
+                        .cooldown_end(proxy, lease)
+                        .is_none_or(|end| end <= soon)
+            });
+            proxies
+        };
+        let mut awaited = usable_with((!session.is_replaced).then_some(&session.exit));
+        if !awaited.iter().any(|own| self.keeps_substitute(own, lease)) {
+            awaited.extend(usable_with(session.substitute.as_ref()));
+        }
+        awaited
+    }
+
+    /// With `sessionWaits`, a substitute stays reserved for the other sites of the session for which its own exit rests.
+    fn keeps_substitute(&self, own: &ProxyInfo, lease: &LeaseConstraints) -> bool {
+        let waiting = lease.session.as_ref().filter(|session| session.waits);
+        let session = waiting.and_then(|session| self.sessions.get(&session.key));
+        let mut targets = session.into_iter().flat_map(|session| &session.targets);
+        let rests_for = |target: &Option<Arc<str>>| {
+            let other = LeaseConstraints {
+                target: target.clone(),
+                ..lease.clone()
+            };
+            self.rests(own, &other)
+        };
+        !self.rests(own, lease) && targets.any(rests_for)
     }
 
     pub(super) fn needs_own_exit(&self, lease: &LeaseConstraints) -> bool {
-        let required = lease.session.as_ref().filter(|session| session.required);
-        let session = required.and_then(|session| self.sessions.get(&session.key));
-        session.is_some_and(|session| !session.is_replaced)
+        self.required_exit(lease).is_some() || !self.awaited_proxies(lease).is_empty()
     }
 
     /// Whether the lease accepts only an exit that does not exist any more.
     pub(super) fn is_exit_gone(&self, lease: &LeaseConstraints) -> bool {
-        self.needs_own_exit(lease) && self.needs_new_exit(lease)
+        self.required_exit(lease).is_some() && self.needs_new_exit(lease)
     }
 
     /// Checks that the allocator remembers the same exits.
@@ -376,14 +432,21 @@ impl Model {
                 returns || !can_return,
                 "{key:?} does not return to its exit"
             );
+            let earlier = self.sessions.get(&key);
             let (exit, substitute) = match known {
                 Some(known) if *known != chosen => (Arc::clone(known), Some(chosen)),
+                Some(_) if self.keeps_substitute(proxy, &constraints) => (
+                    chosen,
+                    earlier.and_then(|earlier| earlier.substitute.clone()),
+                ),
                 Some(_) | None => (chosen, None),
             };
+            let targets = earlier.into_iter().flat_map(|earlier| &earlier.targets);
             let session = Session {
                 exit,
                 substitute,
                 is_replaced: false,
+                targets: targets.chain([&constraints.target]).cloned().collect(),
             };
             self.sessions.insert(key, session);
         }

@@ -1,23 +1,12 @@
 // "Why does my crawler get no proxy?" A LeaseReview answers, as for `kubectl px why`.
 
 import { h } from "./dom.js";
+import { REMEDIES } from "./reasons.js";
 import { badge, bar, card, count, empty, fullName, href, link, longTable, none, notices, number, refusal, relative, route, sum, table, whyLink } from "./widgets.js";
 
 const SCHEMES = ["http", "https", "socks5"];
 const MAX_WAITERS = 10;
 const MAX_SUGGESTIONS = 100;
-const REMEDIES = new Map([
-  ["AtCapacity", "Add proxies, or raise maxLeases."],
-  ["AtTargetCapacity", "Unless the site bans other exits: add proxies, or raise maxLeasesPerTarget."],
-  ["ReservedForWaiters", "Add proxies, or wait in line with waitSeconds."],
-  ["InCooldown", "Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive."],
-  ["Paced", "Let leases wait with waitSeconds, and report successes."],
-  ["Unhealthy", "The view Proxies has the reason of each."],
-  ["Cordoned", "Run kubectl px uncordon when the work on them is done."],
-  ["SchemeMismatch", "Ask for a scheme that the proxies have."],
-  ["TargetNotAllowed", "Change allowedTargets or deniedTargets, or use another pool."],
-  ["QuotaExceeded", "Release leases, or raise the limit."],
-]);
 
 const schemes = () => route().params.schemes?.split(",") ?? SCHEMES.slice(0, 2);
 

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use crawl_api::lease::mark_random_id;
 use forwarder::{Config, DEFAULT_USER, Port};
 use lease_client::{Lease, Notice};
 use runtime_kit::SystemClock;
@@ -22,6 +23,7 @@ use self::child::{Child, OnLoss};
 use self::signals::Signals;
 use super::flags::{LeaseFlags, LeaseName, to_object};
 use super::proxy_environment::{NoProxyFlags, build_variables};
+use crate::connect::ForwardingFlags;
 use crate::error::Error;
 use crate::session::{KubeFlags, Session};
 use crate::terminal::{print_to_stderr, print_warning};
@@ -53,6 +55,7 @@ Examples:
         .default_value("1m")
         .hide_default_value(false)
 }))]
+#[command(mut_group("ForwardingFlags", |flags| flags.requires("forward")))]
 pub(crate) struct Hold {
     #[command(flatten)]
     lease: LeaseFlags,
@@ -69,6 +72,9 @@ pub(crate) struct Hold {
     /// With --forward: PEM file with CAs for proxies with the scheme https, besides those of the system.
     #[arg(long, value_name = "FILE", requires = "forward")]
     proxy_ca_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    forwarding: ForwardingFlags,
 
     #[command(flatten)]
     no_proxy: NoProxyFlags,
@@ -105,9 +111,13 @@ impl Hold {
         let manifest = self
             .lease
             .build_manifest(Some(&session.namespace), &lease_name);
+        let mut manifest = to_object(manifest)?;
+        if self.lease.name.is_none() {
+            mark_random_id(&mut manifest.metadata);
+        }
         let acquisition = Acquisition {
             client: &client,
-            manifest: to_object(manifest)?,
+            manifest,
             wait: Duration::from_secs(self.lease.wait.into()),
             name: &name,
             name_is_random: self.lease.name.is_none(),
@@ -144,6 +154,8 @@ impl Hold {
     ) -> Result<u8, Error> {
         let mut config = Config::new(self.proxy_ca_file.as_deref())?;
         self.lease.apply_to(&mut config.lease)?;
+        self.forwarding.apply_to(&mut config);
+        let metrics = self.forwarding.open_metrics_port()?;
         let password = uuid::Uuid::new_v4().simple().to_string();
         let port = Port::with_auth(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
         let url = format!("http://{DEFAULT_USER}:{password}@{}", port.address());
@@ -158,7 +170,7 @@ impl Hold {
             config,
             session.client,
             &session.namespace,
-            vec![port],
+            [port].into_iter().chain(metrics).collect(),
             print_warning,
             ended,
         )

@@ -1,0 +1,90 @@
+//! The copies of the table of denial reasons that the Python client and the dashboard's page read.
+
+use crawl_api::lease::denial::{EndedBy, QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS, Reason};
+use serde_json::json;
+
+const ORIGIN: &str =
+    "`make manifests` generates this file from crates/crawl-api/src/lease/denial.rs.";
+
+/// The path of each copy in the repository, and its text.
+pub(crate) fn files() -> [(&'static str, String); 2] {
+    [
+        ("clients/python/src/crawl_leases/_reasons.py", python()),
+        (
+            "crates/kubectl-px/src/dashboard/page/reasons.js",
+            javascript(),
+        ),
+    ]
+}
+
+fn python() -> String {
+    let mut members = Vec::new();
+    let mut rows = String::new();
+    for reason in Reason::ALL {
+        let member = python_name(reason.ended_by());
+        rows.extend([format!("    \"{}\": EndedBy.{member},\n", reason.name())]);
+        let line = format!("    {member} = auto()\n");
+        if !members.contains(&line) {
+            members.push(line);
+        }
+    }
+    let members = members.concat();
+    format!(
+        r#""""What ends each reason for which a lease is denied.
+
+{ORIGIN}
+"""
+
+from enum import Enum, auto
+
+
+class EndedBy(Enum):
+{members}
+
+ENDED_BY = {{
+{rows}}}
+
+QUOTA_EXCEEDED = "{QUOTA_EXCEEDED}"
+#: Servers before 0.3.0 send no cause for an exceeded quota, but their message has these words.
+QUOTA_WORDS_OF_OLD_SERVERS = "{QUOTA_WORDS_OF_OLD_SERVERS}"
+"#
+    )
+}
+
+fn python_name(ended_by: EndedBy) -> &'static str {
+    match ended_by {
+        EndedBy::ReleaseInPool => "RELEASE_IN_POOL",
+        EndedBy::ReleaseForTarget => "RELEASE_FOR_TARGET",
+        EndedBy::AnyRelease => "ANY_RELEASE",
+        EndedBy::Time => "TIME",
+        EndedBy::Recovery => "RECOVERY",
+        EndedBy::Repair => "REPAIR",
+        EndedBy::Nothing => "NOTHING",
+    }
+}
+
+fn javascript() -> String {
+    let mut text = format!(
+        "// What a user can do about each reason for which a lease is denied.\n// {ORIGIN}\n\n\
+         export const REMEDIES = new Map([\n"
+    );
+    text.extend(Reason::ALL.iter().map(|reason| {
+        let remedy = json!(format!("{}.", reason.remedy()));
+        format!("  [\"{}\", {remedy}],\n", reason.name())
+    }));
+    text + "]);\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    #[test]
+    fn the_copies_of_the_table_of_reasons_are_current() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        for (path, wanted) in super::files() {
+            let found = std::fs::read_to_string(root.join(path)).unwrap_or_default();
+            assert!(found == wanted, "{path} is stale: run `make manifests`");
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Creates the leases that the plan asks for, and tells the plan what becomes of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::target;
+use jiff::Timestamp;
+use lease_client::{Grant, HeldLease, LeaseState, ProxyLeaseSpec, ReportResult};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::cooldowns::Cooldown;
+use super::exit::Exit;
+use super::shared::{Fleet, Table};
+use super::waiters::build_annotations;
+use crate::plan::{ExitIdentity, ExitStatus, LeaseId, LeaseOrder, RequestId, SiteCooldown};
+use crate::refusal::{Kind, Refusal};
+
+/// How long open tunnels may go on after their lease has given up the exit.
+const GRACE: Duration = Duration::from_secs(30);
+/// How often a new lease asks for another proxy if it gets one that has failed, and how long it waits for each.
+const MAX_REPLACEMENTS: usize = 3;
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between the end of a waiting lease and the create of the next one.
+const QUEUE_PAUSE: Duration = Duration::from_millis(250);
+
+/// A lease that no exit has taken over yet. If it is dropped, it is released, although an earlier exit may still refer to it.
+struct Unclaimed(Option<Arc<HeldLease>>);
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        if let Some(lease) = &self.0 {
+            lease.start_release();
+        }
+    }
+}
+
+/// Starts the task that creates a lease for a request.
+pub(super) fn start_create(
+    fleet: &Arc<Fleet>,
+    table: &mut Table,
+    id: RequestId,
+    order: LeaseOrder,
+) {
+    let fleet = Arc::clone(fleet);
+    let task = tokio::spawn(async move {
+        match Box::pin(create(&fleet, &order)).await {
+            Ok((lease, grant)) => {
+                let lease = Unclaimed(Some(Arc::new(lease)));
+                add_exit(&fleet, id, lease, order.spec, grant).await;
+            },
+            Err(refusal) => {
+                if order.spec.wait_seconds > 0 {
+                    fleet.clock.sleep(QUEUE_PAUSE).await;
+                }
+                fleet.update(|table, now| {
+                    table.requests.remove(&id);
+                    table.state.record_refusal(id, refusal, now);
+                });
+            },
+        }
+    });
+    table.requests.insert(id, AbortOnDropHandle::new(task));
+}
+
+async fn create(fleet: &Fleet, order: &LeaseOrder) -> Result<(HeldLease, Arc<Grant>), Refusal> {
+    if order.is_spare {
+        fleet.leases.dry_run(&order.spec).await?;
+    }
+    let annotations = build_annotations(fleet, order.session_proxy.clone());
+    let lease = fleet
+        .leases
+        .hold_annotated(&order.spec, annotations)
+        .await?;
+    let mut grant = lease.proxy().await?;
+    for _ in 0..MAX_REPLACEMENTS {
+        if !order.unwanted_proxies.contains(&grant.proxy.uid) {
+            break;
+        }
+        lease.replace(&grant, ReportResult::Error).await?;
+        let Ok(other) = tokio::time::timeout(REPLACE_TIMEOUT, lease.proxy()).await else {
+            let name = &grant.proxy.name;
+            let text = format!("proxy {name} does not answer, and no other is free");
+            return Err(Kind::ProxyUnreachable.because(text));
+        };
+        grant = other?;
+    }
+    Ok((lease, grant))
+}
+
+/// Hands a lease that has got a proxy to the plan.
+async fn add_exit(
+    fleet: &Arc<Fleet>,
+    request: RequestId,
+    mut unclaimed: Unclaimed,
+    spec: ProxyLeaseSpec,
+    grant: Arc<Grant>,
+) {
+    fleet.cooldowns.follow(&grant).await;
+    let site = spec.target.as_deref().map(target::domain_of);
+    let known = fleet.cooldowns.of(&grant, fleet.clock.now()).into_iter();
+    // The server has just checked the cooldowns for the target. If we still know one, our watch is behind.
+    let (outdated, cooldowns): (Vec<_>, Vec<_>) = known.partition(|cooldown| cooldown.covers(site));
+    let status = build_status(fleet, &grant, false, &cooldowns);
+    let identity = Arc::new(ExitIdentity {
+        lease: grant.lease.clone(),
+        binding: grant.binding.clone(),
+        proxy: grant.proxy.clone(),
+        ip: grant.exit_ip.clone(),
+    });
+    fleet.update(|table, now| {
+        table.requests.remove(&request);
+        let state = &mut table.state;
+        if let Some(id) = state.record_grant(request, Arc::clone(&identity), status, now)
+            && let Some(lease) = unclaimed.0.take()
+        {
+            let exit = Arc::new(Exit::new(lease, spec, grant, &identity));
+            table.exits.insert(id, Arc::clone(&exit));
+            tokio::spawn(follow(Arc::clone(fleet), id, exit, outdated));
+        }
+    });
+}
+
+/// Converts a time of the wall clock to one of the monotonic clock.
+pub(super) fn to_monotonic(fleet: &Fleet, time: Timestamp) -> Duration {
+    let left = Duration::try_from(time.duration_since(fleet.clock.now()));
+    fleet.clock.elapsed() + left.unwrap_or_default()
+}
+
+fn build_status(
+    fleet: &Fleet,
+    grant: &Arc<Grant>,
+    is_draining: bool,
+    cooldowns: &[Cooldown],
+) -> ExitStatus {
+    let cooldowns = cooldowns.iter().map(|cooldown| SiteCooldown {
+        site: cooldown.site.clone(),
+        until: to_monotonic(fleet, cooldown.until),
+    });
+    let lists = Arc::clone(grant);
+    ExitStatus {
+        scheme: grant.endpoint.scheme,
+        allows: Arc::new(move |host| lists.allows(host)),
+        is_draining,
+        cooldowns: cooldowns.collect(),
+    }
+}
+
+/// Keeps an exit and its lease in the plan up to date, and closes its tunnels in the end.
+async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<Cooldown>) {
+    let binding = exit.grant().binding.clone();
+    let (mut states, mut changes) = (exit.lease.watch(), fleet.cooldowns.changes());
+    let mut published = None;
+    loop {
+        let state = states.borrow_and_update().clone();
+        let Some(grant) = state.grant().filter(|grant| grant.binding == binding) else {
+            if !matches!(state, LeaseState::Lost(_)) {
+                await_replacement(&fleet, id);
+            } else if exit.set_gone() {
+                fleet.update(|table, _| table.state.record_loss(id));
+                exit.close_tunnels(None);
+                exit.lease.start_release();
+            }
+            break;
+        };
+        let mut cooldowns = fleet.cooldowns.of(grant, fleet.clock.now());
+        cooldowns.retain(|cooldown| !outdated.contains(cooldown));
+        let next_end = cooldowns.iter().map(|cooldown| cooldown.until).min();
+        let next_end = next_end.map(|end| to_monotonic(&fleet, end));
+        let latest = Some((state.clone(), cooldowns.clone()));
+        if published != latest {
+            published = latest;
+            let is_draining = matches!(state, LeaseState::Draining(_));
+            let status = build_status(&fleet, grant, is_draining, &cooldowns);
+            // The plan comes first, because the connections that the exit wakes ask it for another lease.
+            fleet.update(|table, _| table.state.update_status(id, status));
+            exit.update(grant, is_draining, &cooldowns);
+        }
+        let until_next_end = next_end.map(|end| end.saturating_sub(fleet.clock.elapsed()));
+        tokio::select! {
+            () = exit.gone() => break,
+            _ = states.changed() => {},
+            _ = changes.changed() => {},
+            () = fleet.clock.sleep(until_next_end.unwrap_or_default()), if next_end.is_some() => {},
+        }
+    }
+    fleet.clock.sleep(GRACE).await;
+    exit.close_tunnels(None);
+    fleet.table.lock().exits.remove(&id);
+}
+
+/// A lease has given up its exit after `Replace`. Its route keeps it, and gets the next proxy that the server gives it.
+pub(super) fn await_replacement(fleet: &Arc<Fleet>, id: LeaseId) {
+    fleet.update(|table, now| {
+        let Some(exit) = table.exits.get(&id).filter(|exit| exit.set_gone()) else {
+            return;
+        };
+        let unclaimed = Unclaimed(Some(Arc::clone(&exit.lease)));
+        let Some(request) = table.state.record_replacement(id, exit.spec.clone(), now) else {
+            return;
+        };
+        let (fleet, exit) = (Arc::clone(fleet), Arc::clone(exit));
+        let task = tokio::spawn(async move {
+            match next_grant(&exit).await {
+                Ok(grant) => add_exit(&fleet, request, unclaimed, exit.spec.clone(), grant).await,
+                Err(refusal) => {
+                    fleet.update(|table, now| table.state.record_refusal(request, refusal, now));
+                },
+            }
+        });
+        table.requests.insert(request, AbortOnDropHandle::new(task));
+    });
+}
+
+/// Waits until the lease of an exit has another proxy.
+async fn next_grant(exit: &Exit) -> Result<Arc<Grant>, Refusal> {
+    let (old, mut states) = (exit.grant(), exit.lease.watch());
+    let has_left = |state: &LeaseState| {
+        state
+            .grant()
+            .is_none_or(|grant| grant.binding != old.binding)
+    };
+    drop(states.wait_for(has_left).await);
+    Ok(exit.lease.proxy().await?)
+}

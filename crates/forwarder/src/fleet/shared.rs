@@ -1,0 +1,117 @@
+//! What the tasks of a forwarder share.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lease_client::LeaseClient;
+use parking_lot::Mutex;
+use runtime_kit::Clock;
+use tokio::sync::{Notify, oneshot};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::cooldowns::Cooldowns;
+use super::exit::Exit;
+use crate::config::Config;
+use crate::log::Log;
+use crate::monitor::Monitor;
+use crate::plan::{Admission, ConnectionId, LeaseId, RequestId, Settings, State};
+use crate::refusal::Refusal;
+
+/// The answer to a connection that has waited.
+pub(super) type Reply = Result<Admission, Refusal>;
+
+pub(crate) struct Fleet {
+    pub(crate) config: Config,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) log: Arc<Log>,
+    pub(crate) monitor: Monitor,
+    pub(super) settings: Settings,
+    pub(super) client: kube::Client,
+    pub(super) leases: LeaseClient,
+    pub(super) cooldowns: Arc<Cooldowns>,
+    /// A random name by which this forwarder tells its own leases from those of other forwarders.
+    pub(super) id: String,
+    /// A connection locks it twice for a moment, when it begins and when it ends.
+    pub(super) table: Mutex<Table>,
+    /// Wakes the task that runs the plan.
+    pub(super) wake: Notify,
+}
+
+/// The state of the plan, and the real things behind its IDs. They change under one lock, so they always agree.
+pub(super) struct Table {
+    pub(super) state: State,
+    /// An exit stays here until its tunnels have had their time to finish.
+    pub(super) exits: HashMap<LeaseId, Arc<Exit>>,
+    pub(super) replies: HashMap<ConnectionId, oneshot::Sender<Reply>>,
+    /// The task that creates the lease of each request. If it is dropped, the lease is deleted.
+    pub(super) requests: HashMap<RequestId, AbortOnDropHandle<()>>,
+}
+
+impl Fleet {
+    pub(crate) fn new(
+        config: Config,
+        client: kube::Client,
+        namespace: &str,
+        clock: Arc<dyn Clock>,
+        log: Arc<Log>,
+        monitor: Monitor,
+    ) -> Self {
+        let settings = Settings {
+            namespace: namespace.to_owned(),
+            lease: config.lease.clone(),
+            wait: config.wait(),
+            release_after: config.release_after,
+            leases_per_site: config.leases_per_site,
+            max_sessions: config.max_sessions,
+            rotates: config.rotates,
+        };
+        let notices = Arc::clone(&log);
+        let leases = LeaseClient::new(client.clone(), namespace)
+            .with_clock(Arc::clone(&clock))
+            .on_notice(move |notice| {
+                let text = notice.to_string();
+                notices.warn(&text, &text);
+            });
+        let table = Table {
+            state: State::new(settings.clone()),
+            exits: HashMap::new(),
+            replies: HashMap::new(),
+            requests: HashMap::new(),
+        };
+        Self {
+            cooldowns: Arc::new(Cooldowns::new(client.clone(), namespace, Arc::clone(&log))),
+            config,
+            clock,
+            log,
+            monitor,
+            settings,
+            client,
+            leases,
+            id: LeaseClient::new_name(),
+            table: Mutex::new(table),
+            wake: Notify::new(),
+        }
+    }
+
+    /// Changes the table at the present time, and has the plan run afterwards.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Table, Duration) -> T) -> T {
+        let result = change(&mut self.table.lock(), self.clock.elapsed());
+        self.wake.notify_one();
+        result
+    }
+
+    /// Counts a refusal, and warns of it. Many clients show neither its reason nor its message.
+    pub(crate) fn record_refusal(&self, refusal: &Refusal) {
+        if !refusal.kind.is_routine() {
+            self.monitor.count_refusal(refusal);
+            self.log.warn(&refusal.reason(), &refusal.to_string());
+        }
+    }
+
+    /// Releases all leases.
+    pub(crate) async fn close(&self) {
+        self.cooldowns.stop();
+        self.leases.close().await;
+    }
+}

@@ -1,0 +1,98 @@
+//! The task that runs the plan whenever something has happened, and carries out its effects.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::leases::start_create;
+use super::shared::{Fleet, Reply, Table};
+use super::waiters::{poll_demand, watch_waiting_leases};
+use crate::plan::{ConnectionId, Effect};
+use crate::refusal::Refusal;
+
+/// The plan also depends on the time, so it runs at least this often: while somebody waits, and otherwise.
+const BUSY_TICK: Duration = Duration::from_millis(50);
+const IDLE_TICK: Duration = Duration::from_millis(500);
+
+/// Runs until the forwarder stops.
+pub(crate) async fn run(fleet: Arc<Fleet>) -> Infallible {
+    let has_lease = Notify::new();
+    // A forwarder without a lease is in nobody's way, and sends no request.
+    let watch = async {
+        has_lease.notified().await;
+        Box::pin(watch_waiting_leases(&fleet)).await
+    };
+    tokio::select! {
+        never = run_plan(&fleet, &has_lease) => never,
+        never = watch => never,
+        never = Box::pin(poll_demand(&fleet)) => never,
+    }
+}
+
+async fn run_plan(fleet: &Arc<Fleet>, has_lease: &Notify) -> Infallible {
+    loop {
+        let tick = {
+            let table = &mut *fleet.table.lock();
+            let now = fleet.clock.elapsed();
+            for (id, exit) in &table.exits {
+                table.state.update_contact(*id, exit.lease.is_in_contact());
+            }
+            for effect in table.state.settle(now) {
+                carry_out(fleet, table, effect, now);
+            }
+            let state = &table.state;
+            fleet
+                .monitor
+                .set_gauges(state.held_leases(), state.waiting_connections());
+            if state.held_leases() > 0 {
+                has_lease.notify_one();
+            }
+            if state.has_waiters() {
+                BUSY_TICK
+            } else {
+                IDLE_TICK
+            }
+        };
+        tokio::select! {
+            () = fleet.wake.notified() => {},
+            () = fleet.clock.sleep(tick) => {},
+        }
+    }
+}
+
+fn carry_out(fleet: &Arc<Fleet>, table: &mut Table, effect: Effect, now: Duration) {
+    match effect {
+        Effect::Serve(connection, admission) => reply(table, connection, Ok(admission), now),
+        Effect::Refuse(connection, refusal) => reply(table, connection, Err(refusal), now),
+        Effect::Create(request, order) => start_create(fleet, table, request, *order),
+        Effect::Check(waiter, spec) => {
+            let fleet = Arc::clone(fleet);
+            tokio::spawn(async move {
+                let refusal = fleet.leases.dry_run(&spec).await.err().map(Refusal::from);
+                fleet.update(|table, now| table.state.record_check(&waiter, refusal, now));
+            });
+        },
+        Effect::Cancel(request) => drop(table.requests.remove(&request)),
+        Effect::Release { lease, gives_way } => {
+            if let Some(exit) = table.exits.get(&lease) {
+                exit.set_gone();
+                exit.lease.start_release();
+            }
+            if gives_way {
+                fleet.monitor.count_lease_given_way();
+            }
+        },
+    }
+}
+
+fn reply(table: &mut Table, connection: ConnectionId, reply: Reply, now: Duration) {
+    let unsent = match table.replies.remove(&connection) {
+        Some(sender) => sender.send(reply).err(),
+        None => Some(reply),
+    };
+    if let Some(Ok(admission)) = unsent {
+        table.state.end_connection(&admission.visit, now);
+    }
+}

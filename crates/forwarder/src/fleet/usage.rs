@@ -1,0 +1,205 @@
+//! Gives a connection its exit, and counts what goes through it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use lease_client::Traffic;
+use tokio::sync::oneshot;
+
+use super::exit::{Exit, MOVED_HEADER, is_header_value};
+use super::shared::{Fleet, Reply};
+use crate::destination::Destination;
+use crate::monitor::ConnectionRecord;
+use crate::plan::{
+    Admission, Arrival, Connection, ConnectionId, ExitIdentity, RouteId, RouteKey, Visit,
+};
+use crate::refusal::{Kind, Refusal};
+use crate::user::Selection;
+
+/// The client that wants a connection.
+pub(crate) struct Caller {
+    pub(crate) selection: Selection,
+    /// The port on its side of the connection to the forwarder.
+    pub(crate) port: u16,
+}
+
+impl Caller {
+    pub(super) fn route_key(self, fleet: &Fleet, to: &Destination) -> RouteKey {
+        let mut selection = self.selection;
+        fleet.settings.normalize(&mut selection.pool);
+        RouteKey::new(selection, &to.domain)
+    }
+}
+
+/// One tunnel or request on an exit. While it exists, the lease counts as busy.
+pub(crate) struct Usage {
+    pub(crate) exit: Arc<Exit>,
+    pub(super) fleet: Arc<Fleet>,
+    pub(super) visit: Arc<Visit>,
+    /// The exit has failed before, for this destination or for all.
+    pub(super) has_failed_before: bool,
+    moved_from: Option<Arc<ExitIdentity>>,
+    has_response: AtomicBool,
+    /// It is set once the connection is open, if there is a log or metrics.
+    record: Option<Box<ConnectionRecord>>,
+}
+
+/// The place of a connection among those that wait. If it is dropped, the connection leaves.
+struct Place<'a> {
+    fleet: &'a Fleet,
+    route: RouteId,
+    id: ConnectionId,
+    reply: oneshot::Receiver<Reply>,
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.fleet.update(|table, now| {
+            table.state.remove_waiting(self.route, self.id);
+            table.replies.remove(&self.id);
+            if let Ok(Ok(admission)) = self.reply.try_recv() {
+                table.state.end_connection(&admission.visit, now);
+            }
+        });
+    }
+}
+
+/// Chooses the exit for a connection, and waits for a lease if its route has no good one.
+pub(super) async fn choose_exit(
+    fleet: &Arc<Fleet>,
+    key: &RouteKey,
+    connection: Connection<'_>,
+) -> Result<Usage, Refusal> {
+    let mut place = {
+        let mut table = fleet.table.lock();
+        let now = fleet.clock.elapsed();
+        match table.state.add_connection(key, connection, now)? {
+            Arrival::Admitted {
+                admission,
+                needs_plan,
+            } => {
+                let exit = table.exits.get(&admission.visit.lease).cloned();
+                drop(table);
+                if needs_plan {
+                    fleet.wake.notify_one();
+                }
+                return Usage::new(fleet, admission, exit);
+            },
+            Arrival::Waits(route, id) => {
+                let (sender, reply) = oneshot::channel();
+                table.replies.insert(id, sender);
+                Place {
+                    fleet,
+                    route,
+                    id,
+                    reply,
+                }
+            },
+        }
+    };
+    fleet.wake.notify_one();
+    let admission = (&mut place.reply).await.map_err(|_| lease_has_ended())??;
+    let exit = fleet
+        .table
+        .lock()
+        .exits
+        .get(&admission.visit.lease)
+        .cloned();
+    Usage::new(fleet, admission, exit)
+}
+
+pub(super) fn lease_has_ended() -> Refusal {
+    Kind::NoProxyAvailable.because("the lease has ended before the connection was open")
+}
+
+impl Usage {
+    fn new(
+        fleet: &Arc<Fleet>,
+        admission: Admission,
+        exit: Option<Arc<Exit>>,
+    ) -> Result<Self, Refusal> {
+        let Admission {
+            visit,
+            moved_from,
+            has_failed_before,
+        } = admission;
+        if let (Some(from), Some(session)) = (&moved_from, &visit.key.selection.session) {
+            let (from, to) = (from.address(), visit.exit.address());
+            let text = format!("session {session:?} has moved from exit {from} to {to}");
+            fleet.log.warn(&text, &text);
+            fleet.monitor.count_session_move();
+        }
+        Ok(Self {
+            exit: exit.ok_or_else(lease_has_ended)?,
+            fleet: Arc::clone(fleet),
+            visit,
+            has_failed_before,
+            moved_from,
+            has_response: AtomicBool::new(false),
+            record: None,
+        })
+    }
+
+    /// From now on the connection counts in the log and the metrics.
+    pub(super) fn set_open(&mut self, to: &Destination, client_port: u16) {
+        self.record = self.fleet.monitor.begin_connection(to, client_port);
+    }
+
+    /// Notes the status of a response of plain HTTP for the log.
+    pub(crate) fn set_status(&mut self, status: u16) {
+        if let Some(record) = &mut self.record {
+            record.status = Some(status);
+        }
+    }
+
+    /// The headers that tell the client about its exit.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let exit = self.exit.headers.iter();
+        let moved = self.moved_from.iter().map(|from| from.address());
+        let moved = moved.filter(|address| is_header_value(address));
+        exit.map(|(name, value)| (*name, value.as_str()))
+            .chain(moved.map(|address| (MOVED_HEADER, address)))
+    }
+
+    /// Returns when the tunnel must close. If the user name has a site, all hosts belong to that site.
+    pub(crate) async fn closed(&self) {
+        let visit = &self.visit;
+        self.exit
+            .closed_for(&visit.to.domain, visit.site.as_deref())
+            .await;
+    }
+
+    /// Counts bytes for the next renewal. The first that come back count as a response.
+    pub(crate) fn count(&self, sent: usize, received: usize) {
+        let is_first = received > 0 && !self.has_response.swap(true, Ordering::Relaxed);
+        self.exit.lease.count(Traffic {
+            ok: is_first.into(),
+            errors: 0,
+            bytes: (sent + received).try_into().unwrap_or_default(),
+        });
+        if let Some(record) = &self.record {
+            self.fleet.monitor.count_bytes(record, sent, received);
+        }
+    }
+
+    pub(super) fn count_error(&self) {
+        self.exit.lease.count(Traffic {
+            errors: 1,
+            ..Traffic::default()
+        });
+    }
+}
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        let (fleet, visit) = (&self.fleet, &self.visit);
+        let now = fleet.clock.elapsed();
+        if fleet.table.lock().state.end_connection(visit, now) {
+            fleet.wake.notify_one();
+        }
+        if let Some(record) = &self.record {
+            let selection = &visit.key.selection;
+            fleet.monitor.end_connection(record, selection, &visit.exit);
+        }
+    }
+}

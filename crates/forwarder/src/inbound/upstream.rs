@@ -1,0 +1,358 @@
+//! Sends a request of plain HTTP through an exit.
+
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use crawl_api::endpoint::Scheme;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Request, Response, StatusCode, Uri, Version, header};
+use http_body_util::{Either, Empty};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::SendRequest;
+use hyper_util::rt::TokioIo;
+use lease_client::Grant;
+use proxy_dial::{Connection, Fault, Target};
+use runtime_kit::chain;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::client_stream::Exchange;
+use super::headers;
+use crate::destination::Destination;
+use crate::fleet::{Attempt, Exit, Failure, Usage, dial_proxy};
+use crate::refusal::Kind;
+
+/// For the head of a response. A client that has closed its side may still want it, so nothing else ends the wait.
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(5);
+const RESPONSE_TIMEOUT_WITH_UPLOAD: Duration = Duration::from_hours(1);
+/// How long an upload with `Expect: 100-continue` waits for the site to ask for it. Many sites never do.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RESPONSE_HEADERS: usize = 500;
+
+type RequestBody = Either<Upload, Empty<Bytes>>;
+
+/// A connection to a proxy, which the next request of the same client may use again.
+pub(super) struct Upstream {
+    sender: SendRequest<RequestBody>,
+    exit: Weak<Exit>,
+    /// Set if it is a tunnel to a site.
+    tunnel_to: Option<Target>,
+    is_new: bool,
+}
+
+pub(super) enum Outcome {
+    Response(Box<(Response<Incoming>, Upstream)>),
+    /// The proxy has closed a connection that was idle. The client sees the same, and knows whether it may repeat the request.
+    Stale,
+}
+
+/// One request of a client, which may be sent through several exits.
+pub(super) struct Forwarding {
+    head: Parts,
+    /// It is taken when the request is sent, so a request with a body is sent only once.
+    body: Option<Incoming>,
+    has_body: bool,
+    is_upgrade: bool,
+    /// The connection that the client's last request has used.
+    idle: Option<Upstream>,
+    exchange: Arc<Exchange>,
+    may_repeat: bool,
+    error_page: Option<Outcome>,
+}
+
+impl Forwarding {
+    pub(super) fn new(
+        request: Request<Incoming>,
+        idle: Option<Upstream>,
+        exchange: Arc<Exchange>,
+    ) -> Self {
+        let (head, body) = request.into_parts();
+        let has_body = !body.is_end_stream();
+        Self {
+            is_upgrade: headers::wants_upgrade(&head.headers),
+            head,
+            body: has_body.then_some(body),
+            has_body,
+            idle,
+            exchange,
+            may_repeat: true,
+            error_page: None,
+        }
+    }
+
+    /// An HTTP proxy gets the request itself, because most refuse tunnels to port 80.
+    async fn open(
+        &mut self,
+        usage: &Usage,
+        grant: &Grant,
+        to: &Destination,
+    ) -> Result<Upstream, Failure> {
+        let needs_tunnel = grant.endpoint.scheme == Scheme::Socks5;
+        if self.is_upgrade && !needs_tunnel {
+            // Many proxies drop the header Upgrade, and others refuse a tunnel to this port.
+            match dial_proxy(usage, grant, Some(to)).await {
+                Ok(connection) => return Upstream::start(usage, connection, Some(to)).await,
+                Err(Failure::Dial(error)) if error.fault() == Fault::Target => {},
+                Err(failure) => return Err(failure),
+            }
+        }
+        let idle = self.idle.take().filter(|idle| {
+            let tunnel_to = idle.tunnel_to.as_ref();
+            idle.exit.as_ptr() == Arc::as_ptr(&usage.exit)
+                && tunnel_to.is_none_or(|target| *target == to.target)
+        });
+        if let Some(mut idle) = idle
+            && idle.sender.ready().await.is_ok()
+        {
+            return Ok(idle);
+        }
+        let tunnel_to = needs_tunnel.then_some(to);
+        let connection = dial_proxy(usage, grant, tunnel_to).await?;
+        Upstream::start(usage, connection, tunnel_to).await
+    }
+
+    /// `proxy` is `None` in a tunnel, where the site itself reads the request.
+    fn build_request(
+        &mut self,
+        to: &Destination,
+        proxy: Option<&Grant>,
+    ) -> Result<Request<RequestBody>, Failure> {
+        let invalid = || Failure::Invalid(Kind::InvalidRequest.because("the URL is invalid"));
+        let mut head = self.head.clone();
+        let target = to.target.to_string();
+        let authority = target.strip_suffix(":80").unwrap_or(&target);
+        let path = head.uri.path_and_query().map_or("", PathAndQuery::as_str);
+        let slash = if path.starts_with('/') { "" } else { "/" };
+        let uri = match proxy {
+            Some(_) => format!("http://{authority}{slash}{path}"),
+            None => format!("{slash}{path}"),
+        };
+        head.uri = Uri::try_from(uri).map_err(|_| invalid())?;
+        head.version = Version::HTTP_11;
+        head.headers = headers::passed_on(&head.headers, self.is_upgrade);
+        // The URL counts, whatever the client's Host says (RFC 9112, section 3.2.2).
+        head.headers
+            .insert(header::HOST, authority.try_into().map_err(|_| invalid())?);
+        if let Some(credentials) = proxy.and_then(|grant| grant.credentials.as_ref()) {
+            let value = proxy_dial::basic_auth(credentials).map_err(Failure::Dial)?;
+            head.headers.insert(header::PROXY_AUTHORIZATION, value);
+        }
+        let expect = head.headers.get(header::EXPECT);
+        let waits =
+            expect.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let go_ahead = waits.then(|| Arc::new(Notify::new()));
+        let body = match self.body.take() {
+            Some(body) => Either::Left(Upload::new(body, go_ahead.clone(), &self.exchange)),
+            None => Either::Right(Empty::new()),
+        };
+        let mut request = Request::from_parts(head, body);
+        let exchange = Arc::clone(&self.exchange);
+        hyper::ext::on_informational(&mut request, move |response| {
+            match (response.status(), &go_ahead) {
+                // hyper sends its own 100 when the body is first read.
+                (StatusCode::CONTINUE, Some(go_ahead)) => go_ahead.notify_one(),
+                (StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS, _) => {},
+                (status, _) => exchange.send_interim(&build_interim(status, response.headers())),
+            }
+        });
+        Ok(request)
+    }
+}
+
+impl Attempt for Forwarding {
+    type Output = Outcome;
+
+    async fn run(
+        &mut self,
+        usage: &Usage,
+        grant: &Grant,
+        to: &Destination,
+    ) -> Result<Outcome, Failure> {
+        self.error_page = None;
+        let mut upstream = self.open(usage, grant, to).await?;
+        let proxy = upstream.tunnel_to.is_none().then_some(grant);
+        let request = self.build_request(to, proxy)?;
+        self.may_repeat = false;
+        let limit = if self.has_body {
+            RESPONSE_TIMEOUT_WITH_UPLOAD
+        } else {
+            RESPONSE_TIMEOUT
+        };
+        let response = match timeout(limit, upstream.sender.send_request(request)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) if !upstream.is_new && !error.is_parse() => return Ok(Outcome::Stale),
+            Ok(Err(error)) => {
+                return Err(Failure::NoResponse {
+                    problem: chain(&error).to_string(),
+                    suspects_proxy: proxy.is_some() && !error.is_parse(),
+                });
+            },
+            Err(elapsed) => return Err(no_response(&elapsed)),
+        };
+        let (status, fields) = (response.status(), response.headers());
+        if proxy.is_some() && Box::pin(refuses_credentials(usage, grant, to, status, fields)).await
+        {
+            // The proxy has not passed the request on.
+            self.may_repeat = !self.has_body;
+            return Err(Failure::Dial(proxy_dial::Error::CredentialsRefused));
+        }
+        if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+            let problem = "the site has answered 407, which a client would take for a challenge of the forwarder";
+            return Err(no_response(&problem));
+        }
+        let is_error_page = proxy.is_some() && is_error_page(status, fields);
+        upstream.is_new = false;
+        let outcome = Outcome::Response(Box::new((response, upstream)));
+        if is_error_page {
+            self.may_repeat = !self.has_body && self.head.method.is_safe();
+            self.error_page = Some(outcome);
+            return Err(Failure::ErrorPage);
+        }
+        Ok(outcome)
+    }
+
+    fn may_repeat(&self) -> bool {
+        self.may_repeat
+    }
+
+    fn take_error_page(&mut self) -> Option<Outcome> {
+        self.error_page.take()
+    }
+}
+
+fn no_response(problem: &dyn std::fmt::Display) -> Failure {
+    Failure::NoResponse {
+        problem: problem.to_string(),
+        suspects_proxy: false,
+    }
+}
+
+/// Whether a response says that the HTTP proxy refuses our credentials. Sites send 401 and even 407, too, and tinyproxy
+/// answers a wrong password with 401. So we ask the proxy for a tunnel, where only the proxy can answer.
+async fn refuses_credentials(
+    usage: &Usage,
+    grant: &Grant,
+    to: &Destination,
+    status: StatusCode,
+    fields: &HeaderMap,
+) -> bool {
+    let is_challenge = status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
+    if !is_challenge && (status != StatusCode::UNAUTHORIZED || grant.credentials.is_none()) {
+        return false;
+    }
+    match dial_proxy(usage, grant, Some(to)).await {
+        Ok(_) => false,
+        Err(Failure::Dial(error)) if error.fault() == Fault::Credentials => true,
+        // squid refuses a tunnel to port 80 before it looks at the password. But it removes this header from what sites send.
+        Err(_) => is_challenge && fields.contains_key(header::PROXY_AUTHENTICATE),
+    }
+}
+
+/// Whether an HTTP proxy says that it has made this response itself: as RFC 9209 describes, or as squid or tinyproxy do.
+fn is_error_page(status: StatusCode, fields: &HeaderMap) -> bool {
+    let has = |name: &str, text: &str| {
+        let mut values = fields.get_all(name).iter();
+        values.any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
+    };
+    (status == StatusCode::FORBIDDEN || status.is_server_error())
+        && (has("proxy-status", "error=")
+            || has("x-squid-error", "ERR_")
+            || has("server", "tinyproxy"))
+}
+
+fn build_interim(status: StatusCode, fields: &HeaderMap) -> Vec<u8> {
+    let reason = status.canonical_reason().unwrap_or_default();
+    let mut head = format!("HTTP/1.1 {} {reason}\r\n", status.as_u16()).into_bytes();
+    for (name, value) in &headers::passed_on(fields, false) {
+        head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+    }
+    head.extend(b"\r\n");
+    head
+}
+
+impl Upstream {
+    async fn start(
+        usage: &Usage,
+        connection: Connection,
+        tunnel_to: Option<&Destination>,
+    ) -> Result<Self, Failure> {
+        // Browsers and curl read the headers of sloppy sites, so the forwarder must not be stricter.
+        let (sender, driver) = hyper::client::conn::http1::Builder::new()
+            .preserve_header_case(true)
+            .title_case_headers(true)
+            .max_headers(MAX_RESPONSE_HEADERS)
+            .allow_spaces_after_header_name_in_responses(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .handshake(TokioIo::new(connection))
+            .await
+            .map_err(|error| no_response(&chain(&error)))?;
+        let ended = usage.exit.ended();
+        // Errors of the connection reach the request or its body.
+        tokio::spawn(async move {
+            futures::future::select(pin!(driver.with_upgrades()), pin!(ended)).await;
+        });
+        Ok(Self {
+            sender,
+            exit: Arc::downgrade(&usage.exit),
+            tunnel_to: tunnel_to.map(|to| to.target.clone()),
+            is_new: true,
+        })
+    }
+}
+
+/// The body of a request. hyper tells the client to continue when it is first read, so it is not read before the site agrees.
+struct Upload {
+    body: Incoming,
+    go_ahead: Option<BoxFuture<'static, ()>>,
+    exchange: Arc<Exchange>,
+}
+
+impl Upload {
+    fn new(body: Incoming, go_ahead: Option<Arc<Notify>>, exchange: &Arc<Exchange>) -> Self {
+        let wait = |go_ahead: Arc<Notify>| async move {
+            timeout(CONTINUE_TIMEOUT, go_ahead.notified())
+                .await
+                .unwrap_or_default();
+        };
+        Self {
+            body,
+            go_ahead: go_ahead.map(|go_ahead| wait(go_ahead).boxed()),
+            exchange: Arc::clone(exchange),
+        }
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        if let Some(go_ahead) = &mut self.go_ahead {
+            ready!(go_ahead.poll_unpin(context));
+            self.go_ahead = None;
+        }
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if frame.is_none() || self.body.is_end_stream() {
+            self.exchange.end_upload();
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,32 @@
+//! What a plan can ask for.
+
+use super::lease::LeaseId;
+use super::request::{ConnectionId, Purpose, WaiterId};
+use super::route::{RequestId, RouteId};
+use crate::destination::Destination;
+use crate::refusal::Refusal;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Gives a waiting connection the best lease of its route.
+    Serve(RouteId, ConnectionId),
+    Refuse(RouteId, ConnectionId, Refusal),
+    /// Begins a request for a lease.
+    Ask(RouteId, Purpose, Destination),
+    /// Repeats the create of a request. If the flag is set, the lease gets the host of the request as its target.
+    AskAgain(RequestId, bool),
+    /// Creates a lease that waits in the queue of the server.
+    Queue(RequestId),
+    /// Asks the server why somebody is still waiting.
+    Check(WaiterId),
+    /// Ends a request, because its route uses these leases of other routes instead.
+    Borrow(RequestId, Vec<LeaseId>),
+    Cancel(RequestId),
+    Pause(LeaseId),
+    Resume(LeaseId),
+    /// Releases a lease, so that the waiter gets its slot.
+    GiveWay(LeaseId, WaiterId),
+    Retire(LeaseId),
+    Release(LeaseId),
+    Forget(RouteId),
+}

@@ -1,0 +1,129 @@
+//! Which lease is the best one for a connection, and whether a route should have more leases to choose from.
+
+use std::time::Duration;
+
+use super::lease::{Lease, LeaseId};
+use super::request::Purpose;
+use super::route::Route;
+use super::state::State;
+use crate::destination::Destination;
+
+/// A route asks for spare leases only this soon after a connection, and connections wait at most this long for one.
+const GROWTH_TIME: Duration = Duration::from_secs(1);
+
+/// How well a lease suits a connection, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fitness {
+    Good,
+    /// It is good, but belongs to another site, for which `maxLeasesPerTarget` counts it.
+    Borrowed,
+    /// It is about to give way to somebody who waits.
+    Paused,
+    /// Its proxy is unhealthy or being drained. This and the worse ones are *fallbacks*, which serve while no other is free.
+    Draining,
+    /// Its proxy has recently failed to reach this destination.
+    Avoided,
+    /// The last attempt to connect to its proxy has failed.
+    Failed,
+}
+
+impl Fitness {
+    pub(super) fn is_good(self) -> bool {
+        self <= Self::Borrowed
+    }
+}
+
+/// Returns `None` if the lease must not carry the connection at all.
+pub(super) fn compute_fitness(
+    route: &Route,
+    lease: &Lease,
+    to: &Destination,
+    now: Duration,
+) -> Option<Fitness> {
+    let is_excluded = lease.is_retired
+        || lease.only_site().is_some_and(|site| site != to.domain)
+        || lease.cooldown_end(Some(&to.domain), now).is_some()
+        || lease.cooldown_end(route.site.as_deref(), now).is_some()
+        || !(lease.status.allows)(&to.host);
+    if is_excluded {
+        None
+    } else if lease.has_failed {
+        Some(Fitness::Failed)
+    } else if route.avoids(&lease.exit.proxy.uid, Some(&to.target), now) {
+        Some(Fitness::Avoided)
+    } else if lease.status.is_draining {
+        Some(Fitness::Draining)
+    } else if lease.paused_at.is_some() {
+        Some(Fitness::Paused)
+    } else {
+        Some(Fitness::Good)
+    }
+}
+
+/// The best lease of a route for a connection.
+#[derive(Clone, Copy)]
+pub(super) struct Choice<'a> {
+    pub(super) id: LeaseId,
+    pub(super) lease: &'a Lease,
+    pub(super) fitness: Fitness,
+}
+
+/// A route that spreads its connections takes the least busy lease, and equal ones in turn. With rotation, only the turn
+/// counts. A session stays on its detour for a site, and other routes use their latest lease.
+pub(super) fn choose<'a>(
+    state: &'a State,
+    route: &'a Route,
+    to: &Destination,
+    now: Duration,
+) -> Option<Choice<'a>> {
+    let own = state.leases_in(&route.leases);
+    let borrowed = state.leases_in(&route.borrowed);
+    let candidates = own
+        .map(|lease| (lease, Fitness::Good))
+        .chain(borrowed.map(|lease| (lease, Fitness::Borrowed)));
+    let choices = candidates.filter_map(|((id, lease), at_best)| {
+        let fitness = compute_fitness(route, lease, to, now)?.max(at_best);
+        Some(Choice { id, lease, fitness })
+    });
+    let spreads = state.settings.spreads(&route.key);
+    choices.min_by_key(|Choice { id, lease, fitness }| {
+        if !spreads {
+            (*fitness, usize::from(!lease.is_detour), u64::MAX - id.0)
+        } else if state.settings.rotates {
+            (*fitness, 0, lease.last_turn)
+        } else {
+            (*fitness, lease.open_connections, lease.last_turn)
+        }
+    })
+}
+
+/// Whether a route should ask for a spare lease now. It gets one lease for each connection that it has had, up to the limit.
+pub(super) fn is_growth_due(state: &State, route: &Route, now: Duration) -> bool {
+    let wanted = route.total_connections.min(state.settings.leases_per_site);
+    let is_contested = || {
+        let mut pools = state.waiting_tenants.iter();
+        pools.any(|(pool, _)| route.key.selection.pool.as_ref() == Some(pool))
+    };
+    let working = || {
+        let own = state.leases_in(&route.leases);
+        own.filter(|(_, lease)| !lease.has_failed && !lease.status.is_draining)
+    };
+    state.settings.spreads(&route.key)
+        && route.requests.is_empty()
+        && route.next_growth.is_none_or(|next| next <= now)
+        && working().count() < wanted
+        && (working().any(|(_, lease)| lease.is_healthy()) || !route.borrowed.is_empty())
+        && (now < route.used_at + GROWTH_TIME || state.waiting_in(route.id).next().is_some())
+        && !is_contested()
+}
+
+/// Whether a spare lease will probably arrive in a moment. Without waiting for it, a burst would use only the first exit.
+pub(super) fn expects_spare_lease(state: &State, route: &Route, now: Duration) -> bool {
+    let is_on_its_way = || {
+        let mut requests = state.requests_of(route);
+        requests.any(|request| {
+            request.purpose == Purpose::Spare && now < request.wait.since + GROWTH_TIME
+        })
+    };
+    route.next_growth.is_none() && (is_on_its_way() || is_growth_due(state, route, now))
+}

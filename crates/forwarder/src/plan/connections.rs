@@ -1,0 +1,229 @@
+//! Decides about the connections that wait: each is served, is refused, goes on waiting, or causes a request for a lease.
+
+use std::time::Duration;
+
+use crawl_api::lease::denial::{LeaseDenial, Reason};
+
+use super::action::Action;
+use super::choice::{Choice, Fitness, choose, compute_fitness, expects_spare_lease};
+use super::lease::Lease;
+use super::request::{Purpose, Request, Retry, WaitingConnection};
+use super::route::Route;
+use super::state::State;
+use crate::destination::Destination;
+use crate::refusal::{Kind, Refusal};
+
+/// A connection waits at least this long for the first answer of the API, unless it has a fallback.
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection with a fallback waits for the first answer of the API, and how long a retry waits for another exit.
+pub(super) const SHORT_WAIT: Duration = Duration::from_secs(3);
+/// A route stops asking for leases when it holds this many that are of no use to a connection. It keeps them meanwhile,
+/// because the server then grants other exits.
+const MAX_USELESS_LEASES: usize = 3;
+
+enum Verdict {
+    Serve,
+    /// Serves it, and decides anew about the other connections of its route.
+    ServeAlone,
+    Wait,
+    Ask(Purpose),
+    Refuse(Refusal),
+}
+
+pub(super) fn plan_connections(state: &State, now: Duration) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut changed_route = None;
+    for (&(route_id, id), connection) in &state.waiting {
+        let route = state.routes.get(&route_id);
+        let Some(route) = route.filter(|_| changed_route != Some(route_id)) else {
+            continue;
+        };
+        match judge(state, route, connection, now) {
+            Verdict::Serve => actions.push(Action::Serve(route_id, id)),
+            Verdict::ServeAlone => {
+                actions.push(Action::Serve(route_id, id));
+                changed_route = Some(route_id);
+            },
+            Verdict::Wait => {},
+            Verdict::Ask(purpose) => {
+                actions.push(Action::Ask(route_id, purpose, connection.to.clone()));
+                changed_route = Some(route_id);
+            },
+            Verdict::Refuse(refusal) => actions.push(Action::Refuse(route_id, id, refusal)),
+        }
+    }
+    actions
+}
+
+fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Duration) -> Verdict {
+    let (to, settings) = (&connection.to, &state.settings);
+    let waited = now.saturating_sub(connection.since);
+    let best = choose(state, route, to, now);
+    match best {
+        Some(Choice { lease, fitness, .. }) if fitness.is_good() => {
+            return match (
+                expects_spare_lease(state, route, now),
+                lease.total_connections,
+            ) {
+                (false, _) => Verdict::Serve,
+                (true, 0) => Verdict::ServeAlone,
+                (true, _) => Verdict::Wait,
+            };
+        },
+        Some(choice) if choice.fitness == Fitness::Paused && waited < settings.wait => {
+            return Verdict::Wait;
+        },
+        Some(choice) if choice.fitness == Fitness::Paused || settings.requires_own_exit(route) => {
+            return Verdict::Serve;
+        },
+        Some(_) => {},
+        None => {
+            if let Some(refusal) = refuse_other_host(state, route, to, now) {
+                return Verdict::Refuse(refusal);
+            }
+        },
+    }
+    let mut requests = state.requests_of(route);
+    let Some(request) = requests.find(|request| is_for(state, route, request, to, now)) else {
+        return if count_useless_leases(state, route, to, now) < MAX_USELESS_LEASES {
+            Verdict::Ask(purpose_for(state, route, to, now))
+        } else if best.is_some() {
+            Verdict::Serve
+        } else {
+            Verdict::Refuse(Kind::NoProxyAvailable.because("each new lease has excluded this host"))
+        };
+    };
+    if best.is_some() {
+        return if prefers_to_wait(state, connection, request, now) {
+            Verdict::Wait
+        } else {
+            Verdict::Serve
+        };
+    }
+    // A short --wait must not refuse a connection for which a lease has just been released.
+    let extension = if request.wait.expects_slot(now) {
+        SHORT_WAIT
+    } else {
+        Duration::ZERO
+    };
+    match &request.refusal {
+        Some(refusal)
+            if request.is_hopeless(settings.wait) || waited >= settings.wait + extension =>
+        {
+            Verdict::Refuse(refusal.clone())
+        },
+        None if waited >= settings.wait.max(API_TIMEOUT) => {
+            Verdict::Refuse(Kind::LeaseAPIUnavailable.because("the lease API does not answer"))
+        },
+        Some(_) | None => Verdict::Wait,
+    }
+}
+
+/// Whether a connection that could use a fallback waits for a better lease instead.
+fn prefers_to_wait(
+    state: &State,
+    connection: &WaitingConnection,
+    request: &Request,
+    now: Duration,
+) -> bool {
+    let wait = state.settings.wait;
+    let asked_for = now.saturating_sub(request.wait.since);
+    if request.refusal.is_none() {
+        return asked_for < SHORT_WAIT;
+    }
+    let may_wait = !request.is_hopeless(wait) && now < connection.since + wait;
+    let other_proxy_works = || {
+        let mut leases = state.all_leases();
+        leases.any(|(_, route, lease)| {
+            route.key.selection.pool == request.spec.pool_ref
+                && lease.is_healthy()
+                && !state.failed_proxies.contains_key(&lease.exit.proxy.uid)
+        })
+    };
+    match connection.retry {
+        None => false,
+        Some(Retry::ProxyFailed) => may_wait && (asked_for < SHORT_WAIT || other_proxy_works()),
+        Some(Retry::ProxyUnsuitable) => may_wait && asked_for < SHORT_WAIT,
+    }
+}
+
+/// The healthy lease of a route that serves all its hosts, as far as cooldowns and target lists allow them.
+fn main_lease<'a>(state: &'a State, route: &'a Route, now: Duration) -> Option<&'a Lease> {
+    let mut leases = state.leases_in(&route.leases).map(|(_, lease)| lease);
+    leases.find(|lease| {
+        lease.is_healthy()
+            && !lease.is_detour
+            && lease.cooldown_end(route.site.as_deref(), now).is_none()
+    })
+}
+
+/// A page keeps its exit, so a route with a site refuses other hosts that its exit may not be used for.
+fn refuse_other_host(
+    state: &State,
+    route: &Route,
+    to: &Destination,
+    now: Duration,
+) -> Option<Refusal> {
+    route.key.selection.site.as_ref()?;
+    let lease = main_lease(state, route, now)?;
+    let (host, proxy) = (&to.host, &lease.exit.proxy.name);
+    let cooldown_end = lease.cooldown_end(Some(&to.domain), now);
+    let Some(end) = cooldown_end.filter(|_| (lease.status.allows)(host)) else {
+        let text =
+            format!("the target lists of proxy {proxy}, which this site uses, exclude {host}");
+        let denial = LeaseDenial::new([Reason::TargetNotAllowed], None);
+        return Some(Refusal::denied(denial, &text));
+    };
+    let seconds = end.saturating_sub(now).as_secs() + 1;
+    let text = format!(
+        "proxy {proxy}, which this site uses, is in cooldown for {host} for another {seconds} s"
+    );
+    let denial = LeaseDenial::new([Reason::InCooldown], Some(Duration::from_secs(seconds)));
+    Some(Refusal::denied(denial, &text))
+}
+
+/// The kind of lease that a route needs for a destination which none of its leases serves well.
+fn purpose_for(state: &State, route: &Route, to: &Destination, now: Duration) -> Purpose {
+    let had_detour = |(site, until): &(String, Duration)| *site == to.domain && now < *until;
+    let needs_detour = route.site.is_none()
+        && (main_lease(state, route, now).is_some() || route.detour_sites.iter().any(had_detour));
+    if needs_detour {
+        Purpose::Detour
+    } else {
+        Purpose::Needed
+    }
+}
+
+/// Whether a connection to this destination shares the outcome of a request.
+pub(super) fn is_for(
+    state: &State,
+    route: &Route,
+    request: &Request,
+    to: &Destination,
+    now: Duration,
+) -> bool {
+    let refusal = request.refusal.as_ref();
+    if route.key.selection.site.is_none() && refusal.is_some_and(Refusal::is_about_host) {
+        return request.to.host == to.host;
+    }
+    match request.purpose {
+        Purpose::Spare => false,
+        Purpose::Detour => request.to.domain == to.domain,
+        Purpose::Needed | Purpose::Replacement => {
+            purpose_for(state, route, to, now) == Purpose::Needed
+        },
+    }
+}
+
+fn count_useless_leases(state: &State, route: &Route, to: &Destination, now: Duration) -> usize {
+    let leases = state.leases_in(&route.leases).map(|(_, lease)| lease);
+    // Draining leases do not count, because the server grants no further one on their proxies.
+    leases
+        .filter(|lease| !lease.is_retired && !lease.status.is_draining)
+        .filter(|lease| lease.only_site().is_none_or(|site| site == to.domain))
+        .filter(|lease| match compute_fitness(route, lease, to, now) {
+            Some(fitness) => fitness > Fitness::Draining,
+            None => lease.site.as_deref() == Some(&to.domain) && !route.key.is_shared(),
+        })
+        .count()
+}

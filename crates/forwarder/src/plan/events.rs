@@ -1,0 +1,490 @@
+//! What happens outside the plan, and how it changes the state: connections begin and end, and the server answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::lease::denial::{LeaseDenial, Reason};
+use crawl_api::lease::{PoolRef, ProxyLeaseSpec};
+use crawl_api::target;
+
+use super::choice::{choose, expects_spare_lease, is_growth_due};
+use super::lease::{ExitIdentity, ExitStatus, Lease, LeaseId, SiteCooldown};
+use super::request::{
+    Connection, ConnectionId, OtherWaiter, Purpose, Request, Step, Wait, WaiterId,
+    WaitingConnection,
+};
+use super::route::{FailedPath, RequestId, Route, RouteId, RouteKey, Visit, VisitRecord};
+use super::state::State;
+use crate::destination::Destination;
+use crate::refusal::{Kind, Refusal};
+
+/// How many pairs of site and exit a route remembers for reports, and how many paths that have failed.
+const MAX_RECORDS: usize = 128;
+/// How long a failed proxy or path is avoided. By then the probes of a dead proxy have usually failed, too.
+const AVOID_FOR: Duration = Duration::from_mins(1);
+/// How long a route does not ask for spare leases after it has been denied one, or has had to give one up.
+pub(super) const GROWTH_PAUSE: Duration = Duration::from_secs(5);
+/// How long a request goes on without a connection, if the next connection will probably need it.
+pub(super) const LINGER: Duration = Duration::from_secs(5);
+
+/// A connection has got a lease. [`State::end_connection`] must follow.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    pub(crate) visit: Arc<Visit>,
+    /// The exit that the session had before, if this connection has another one.
+    pub(crate) moved_from: Option<Arc<ExitIdentity>>,
+    /// The exit has recently failed, so [`State::record_success`] should follow if it works now.
+    pub(crate) has_failed_before: bool,
+}
+
+pub(crate) enum Arrival {
+    /// `needs_plan` says that there is now something to decide.
+    Admitted {
+        admission: Admission,
+        needs_plan: bool,
+    },
+    /// The plan will serve or refuse the connection.
+    Waits(RouteId, ConnectionId),
+}
+
+/// What we know of the leases that wait for a pool in other namespaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Demand {
+    NobodyWaits,
+    TenantsWait,
+    /// We are not allowed to see it.
+    Hidden,
+}
+
+/// Connections.
+impl State {
+    /// Gives a connection a good lease of its route at once, or lets it wait for the plan.
+    pub(crate) fn add_connection(
+        &mut self,
+        key: &RouteKey,
+        connection: Connection<'_>,
+        now: Duration,
+    ) -> Result<Arrival, Refusal> {
+        let route_id = self.find_or_add_route(key, now)?;
+        if let Some(route) = self.routes.get_mut(&route_id) {
+            route.total_connections += usize::from(connection.retry.is_none());
+            route.used_at = now;
+        }
+        // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
+        let allowance = if self.settings.rotates { 1 } else { 2 };
+        let chosen = self.routes.get(&route_id).and_then(|route| {
+            let choice = choose(self, route, connection.to, now)?;
+            let waits_for_spare = choice.lease.total_connections >= allowance
+                && expects_spare_lease(self, route, now);
+            (choice.fitness.is_good() && !waits_for_spare)
+                .then(|| (choice.id, is_growth_due(self, route, now)))
+        });
+        if let Some((lease, needs_plan)) = chosen
+            && let Some(admission) = self.admit(route_id, lease, connection, now)
+        {
+            return Ok(Arrival::Admitted {
+                admission,
+                needs_plan,
+            });
+        }
+        let id = ConnectionId(self.next_number());
+        let waiting = WaitingConnection {
+            to: connection.to.clone(),
+            client_port: connection.client_port,
+            retry: connection.retry,
+            since: now,
+        };
+        self.waiting.insert((route_id, id), waiting);
+        Ok(Arrival::Waits(route_id, id))
+    }
+
+    fn find_or_add_route(&mut self, key: &RouteKey, now: Duration) -> Result<RouteId, Refusal> {
+        if let Some(id) = self.route_ids.get(key) {
+            return Ok(*id);
+        }
+        let max = self.settings.max_sessions;
+        if !key.is_shared() && self.sessions >= max {
+            return Err(Kind::TooManySessions.because(format!(
+                "{max} sessions are in use: wait until one is idle, or raise --max-sessions"
+            )));
+        }
+        self.sessions += usize::from(!key.is_shared());
+        let (id, key) = (RouteId(self.next_number()), Arc::new(key.clone()));
+        let mut route = Route::new(id, Arc::clone(&key), now);
+        route.session_exit = self.past_sessions.remove(&key).map(|(exit, _)| exit);
+        self.routes.insert(id, route);
+        self.route_ids.insert(key, id);
+        Ok(id)
+    }
+
+    /// Counts a connection on a lease, and remembers it for reports.
+    pub(super) fn admit(
+        &mut self,
+        route_id: RouteId,
+        lease_id: LeaseId,
+        connection: Connection<'_>,
+        now: Duration,
+    ) -> Option<Admission> {
+        let (turn, to) = (self.next_number(), connection.to);
+        let route = self.routes.get_mut(&route_id)?;
+        let (_, lease) = self.leases.get_mut(&lease_id)?;
+        lease.open_connections += 1;
+        lease.total_connections += 1;
+        lease.last_turn = turn;
+        let mut moved_from = None;
+        if route.has_session() {
+            let mut visits = route.visits.iter().map(|record| &record.visit);
+            let at_site = visits.find(|visit| visit.to.domain == to.domain);
+            let earlier = at_site
+                .map(|visit| &visit.exit)
+                .or(route.session_exit.as_ref());
+            moved_from = earlier
+                .filter(|exit| !exit.is_same_exit(&lease.exit))
+                .cloned();
+            if !lease.is_detour {
+                route.session_exit = Some(Arc::clone(&lease.exit));
+            }
+        }
+        let known = route.visits.iter().position(|record| {
+            record.visit.lease == lease_id && record.visit.to.domain == to.domain
+        });
+        let known = known.and_then(|index| route.visits.remove(index));
+        let mut record = known.unwrap_or_else(|| VisitRecord {
+            visit: Arc::new(Visit {
+                route: route_id,
+                key: Arc::clone(&route.key),
+                site: route.site.clone(),
+                lease: lease_id,
+                exit: Arc::clone(&lease.exit),
+                to: to.clone(),
+            }),
+            open_connections: 0,
+            began_at: now,
+            ended_at: now,
+        });
+        record.open_connections += 1;
+        record.began_at = now;
+        let visit = Arc::clone(&record.visit);
+        route.visits.truncate(MAX_RECORDS - 1);
+        route.visits.push_front(record);
+        self.client_ports
+            .insert(connection.client_port, Arc::clone(&visit));
+        Some(Admission {
+            has_failed_before: lease.has_failed
+                || route.avoids(&visit.exit.proxy.uid, Some(&to.target), now),
+            visit,
+            moved_from,
+        })
+    }
+
+    /// A client has hung up while it waited.
+    pub(crate) fn remove_waiting(&mut self, route: RouteId, id: ConnectionId) {
+        self.waiting.remove(&(route, id));
+    }
+
+    /// Returns whether there is now something to decide.
+    pub(crate) fn end_connection(&mut self, visit: &Arc<Visit>, now: Duration) -> bool {
+        let route = self.routes.get_mut(&visit.route);
+        let mut records = route.into_iter().flat_map(|route| &mut route.visits);
+        if let Some(record) = records.find(|record| Arc::ptr_eq(&record.visit, visit)) {
+            record.open_connections -= 1;
+            record.ended_at = now;
+        }
+        self.lease_mut(visit.lease).is_some_and(|lease| {
+            lease.open_connections -= 1;
+            lease.used_at = now;
+            lease.open_connections == 0 && (lease.is_retired || lease.paused_at.is_some())
+        })
+    }
+
+    /// New connections avoid a lease whose proxy has failed, and new leases avoid the proxy.
+    pub(crate) fn record_proxy_failure(&mut self, visit: &Visit, now: Duration) {
+        self.failed_proxies
+            .insert(visit.exit.proxy.uid.clone(), now + AVOID_FOR);
+        if let Some(lease) = self.lease_mut(visit.lease) {
+            lease.has_failed = true;
+        }
+    }
+
+    /// Returns whether the connection should try another exit. A dead site must move neither a session nor a page.
+    pub(crate) fn record_path_failure(
+        &mut self,
+        visit: &Visit,
+        to: &Destination,
+        now: Duration,
+    ) -> bool {
+        let route = self.routes.get_mut(&visit.route);
+        let may_move = |route: &&mut Route| {
+            !route.has_session()
+                && (self.settings.rotates || route.site.as_deref() == Some(&to.domain))
+        };
+        let Some(route) = route.filter(may_move) else {
+            return false;
+        };
+        route.failed_paths.retain(|path| now < path.until);
+        route.failed_paths.truncate(MAX_RECORDS - 1);
+        route.failed_paths.push_front(FailedPath {
+            proxy_uid: visit.exit.proxy.uid.clone(),
+            target: to.target.clone(),
+            until: now + AVOID_FOR,
+        });
+        true
+    }
+
+    /// A connection through a lease that had failed before has succeeded.
+    pub(crate) fn record_success(&mut self, visit: &Visit, to: &Destination) {
+        let uid = &visit.exit.proxy.uid;
+        self.failed_proxies.remove(uid);
+        if let Some(lease) = self.lease_mut(visit.lease) {
+            lease.has_failed = false;
+        }
+        if let Some(route) = self.routes.get_mut(&visit.route) {
+            let paths = &mut route.failed_paths;
+            paths.retain(|path| path.proxy_uid != *uid || path.target != to.target);
+        }
+    }
+}
+
+/// Answers of the server about our own leases.
+impl State {
+    /// Returns `None` if the request has been cancelled. The caller must then release the lease.
+    pub(crate) fn record_grant(
+        &mut self,
+        id: RequestId,
+        exit: Arc<ExitIdentity>,
+        status: ExitStatus,
+        now: Duration,
+    ) -> Option<LeaseId> {
+        let request = self.remove_request(id)?;
+        let lease_id = LeaseId(self.next_number());
+        let route = self.routes.get_mut(&request.route)?;
+        let site = request.spec.target.as_deref().map(target::domain_of);
+        let failed_until = self.failed_proxies.get(&exit.proxy.uid);
+        let lease = Lease {
+            has_failed: failed_until.is_some_and(|until| now < *until),
+            exit,
+            status,
+            site: site.map(str::to_owned),
+            is_detour: request.purpose == Purpose::Detour,
+            is_in_contact: true,
+            is_retired: false,
+            paused_at: None,
+            next_pause: now,
+            open_connections: 0,
+            total_connections: 0,
+            last_turn: 0,
+            granted_at: now,
+            used_at: now,
+        };
+        if request.purpose == Purpose::Spare {
+            route.next_growth = (!lease.is_healthy()).then_some(now + GROWTH_PAUSE);
+        }
+        route.leases.push(lease_id);
+        self.leases.insert(lease_id, (route.id, lease));
+        Some(lease_id)
+    }
+
+    /// A create was refused, or a lease has stopped waiting.
+    pub(crate) fn record_refusal(&mut self, id: RequestId, refusal: Refusal, now: Duration) {
+        let Some(request) = self.requests.get_mut(&id) else {
+            return;
+        };
+        if request.purpose == Purpose::Spare {
+            let route = request.route;
+            self.remove_request(id);
+            return self.pause_growth(route, now);
+        }
+        request.step = Step::Denied;
+        request.wait.denial.clone_from(&refusal.denial);
+        request.wait.answered_at = now;
+        request.refusal = Some(refusal);
+    }
+
+    /// A dry run has shown why somebody waits. `None` says that it would get a proxy now.
+    pub(crate) fn record_check(
+        &mut self,
+        waiter: &WaiterId,
+        refusal: Option<Refusal>,
+        now: Duration,
+    ) {
+        let Some(wait) = self.wait_mut(waiter) else {
+            return;
+        };
+        (wait.is_checking, wait.answered_at) = (false, now);
+        let denial = refusal.as_ref().and_then(|refusal| refusal.denial.clone());
+        if denial
+            .as_ref()
+            .is_some_and(|denial| denial.has(Reason::QuotaExceeded))
+        {
+            // The waiting lease has its place in the quota, but the dry run has none, so it has not looked at the proxies.
+            let known = &mut wait.denial.get_or_insert_default().reasons;
+            known.extend((!known.contains(&Reason::AtCapacity)).then_some(Reason::AtCapacity));
+            return;
+        }
+        wait.denial = Some(denial.unwrap_or_default());
+        if let (WaiterId::Own(id), Some(refusal)) = (waiter, refusal)
+            && let Some(request) = self.requests.get_mut(id)
+        {
+            request.refusal = Some(refusal);
+        }
+    }
+
+    pub(crate) fn update_status(&mut self, id: LeaseId, status: ExitStatus) {
+        if let Some(lease) = self.lease_mut(id) {
+            lease.status = status;
+        }
+    }
+
+    pub(crate) fn update_contact(&mut self, id: LeaseId, is_in_contact: bool) {
+        if let Some(lease) = self.lease_mut(id) {
+            lease.is_in_contact = is_in_contact;
+        }
+    }
+
+    /// A report has started a cooldown. The watch will show it, too, but the next connection may come first.
+    pub(crate) fn record_cooldown(&mut self, reported: &Visit, cooldown: &SiteCooldown) {
+        let exit = &reported.exit;
+        for (_, lease) in self.leases.values_mut() {
+            if lease.exit.is_same_exit(exit) {
+                lease.status.cooldowns.push(cooldown.clone());
+            }
+        }
+        // The sessions on this exit need a detour now, and should not first wait for their turn on the exit itself. The
+        // reporter needs none if a lease of it is replaced.
+        let reporter_returns = self.would_return_to(reported);
+        let others = self.routes.values_mut().filter(|route| {
+            let own = route.session_exit.as_ref();
+            (route.id != reported.route || reporter_returns)
+                && own.is_some_and(|own| own.is_same_exit(exit))
+        });
+        for route in others {
+            let site = cooldown.site.clone();
+            route
+                .detour_sites
+                .extend(site.map(|site| (site, cooldown.until)));
+        }
+    }
+
+    /// A lease has given up its exit, and waits for another one with this spec. Returns the request that stands for it, or
+    /// `None` if the lease was not ours any more.
+    pub(crate) fn record_replacement(
+        &mut self,
+        id: LeaseId,
+        mut spec: ProxyLeaseSpec,
+        now: Duration,
+    ) -> Option<RequestId> {
+        let (route_id, lease) = self.remove_lease(id)?;
+        let route = self.routes.get_mut(&route_id)?;
+        route.last_replaced = route.last_replaced.max(Some(id));
+        let mut visits = route.visits.iter().map(|record| &record.visit.to);
+        let to = visits.find(|to| lease.only_site().is_none_or(|site| site == to.domain))?;
+        // The server ignores this field after `Replace`, and so must our dry runs.
+        spec.session_waits = None;
+        let request = Request {
+            route: route_id,
+            purpose: if lease.is_detour {
+                Purpose::Detour
+            } else {
+                Purpose::Replacement
+            },
+            to: to.clone(),
+            spec,
+            step: Step::Queued,
+            refusal: None,
+            wanted_until: now + LINGER,
+            wait: Wait::new(now, None),
+        };
+        Some(self.add_request(request))
+    }
+
+    /// The lease has expired, or was deleted or revoked.
+    pub(crate) fn record_loss(&mut self, id: LeaseId) {
+        self.remove_lease(id);
+    }
+
+    pub(super) fn add_request(&mut self, request: Request) -> RequestId {
+        let id = RequestId(self.next_number());
+        if let Some(route) = self.routes.get_mut(&request.route) {
+            route.requests.push(id);
+        }
+        self.requests.insert(id, request);
+        id
+    }
+
+    pub(super) fn remove_request(&mut self, id: RequestId) -> Option<Request> {
+        let request = self.requests.remove(&id)?;
+        if let Some(route) = self.routes.get_mut(&request.route) {
+            route.requests.retain(|other| *other != id);
+        }
+        Some(request)
+    }
+
+    pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<(RouteId, Lease)> {
+        for route in self.routes.values_mut() {
+            route.leases.retain(|other| *other != id);
+            route.borrowed.retain(|other| *other != id);
+        }
+        self.leases.remove(&id)
+    }
+
+    pub(super) fn pause_growth(&mut self, route: RouteId, now: Duration) {
+        if let Some(route) = self.routes.get_mut(&route) {
+            route.next_growth = Some(now + GROWTH_PAUSE);
+        }
+    }
+}
+
+/// The leases of other clients.
+impl State {
+    /// A lease in our namespace waits for a proxy. We begin to act on it at the time `since`.
+    pub(crate) fn add_other_waiter(
+        &mut self,
+        name: String,
+        mut spec: ProxyLeaseSpec,
+        takes_turns: bool,
+        session_proxy: Option<String>,
+        since: Duration,
+    ) {
+        self.settings.normalize(&mut spec.pool_ref);
+        spec.target = spec.target.and_then(|text| target::host(&text).ok());
+        // What is left out has no effect on the choice of the proxy, and could make our dry run invalid.
+        spec.wait_seconds = 0;
+        spec.request_id = None;
+        spec.ttl_seconds = self.settings.lease.ttl_seconds;
+        self.other_waiters
+            .entry(name)
+            .or_insert_with(|| OtherWaiter {
+                spec,
+                takes_turns,
+                wait: Wait::new(since, session_proxy),
+            });
+    }
+
+    pub(crate) fn retain_other_waiters(&mut self, still_waits: impl Fn(&str) -> bool) {
+        self.other_waiters.retain(|name, _| still_waits(name));
+    }
+
+    /// The number of leases in our namespace that wait for this pool, including ours.
+    pub(crate) fn count_known_waiters(&self, pool: &PoolRef) -> usize {
+        let own = self.requests.values().map(|request| &request.spec);
+        let others = self.other_waiters.values().map(|other| &other.spec);
+        own.chain(others)
+            .filter(|spec| spec.pool_ref.as_ref() == Some(pool))
+            .count()
+    }
+
+    pub(crate) fn record_demand(&mut self, pool: &PoolRef, demand: Demand, now: Duration) {
+        self.hidden_pools.retain(|known| known != pool);
+        self.hidden_pools
+            .extend((demand == Demand::Hidden).then(|| pool.clone()));
+        if demand != Demand::TenantsWait {
+            self.waiting_tenants.retain(|(known, _)| known != pool);
+        } else if self.wait_mut(&WaiterId::Tenants(pool.clone())).is_none() {
+            let wait = Wait {
+                denial: Some(LeaseDenial::new([Reason::AtCapacity], None)),
+                ..Wait::new(now, None)
+            };
+            self.waiting_tenants.push((pool.clone(), wait));
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! A lease that the forwarder holds, as far as decisions depend on it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::lease::LeasedProxy;
+use crawl_api::lease_report::LeaseBinding;
+
+/// Identifies one grant of a proxy. A lease that gets another proxy also gets another ID, and later grants have greater ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct LeaseId(pub(super) u64);
+
+/// The facts about a grant that never change. Reports need them after the lease has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ExitIdentity {
+    /// Name of the `ProxyLease`.
+    pub(crate) lease: String,
+    pub(crate) binding: LeaseBinding,
+    pub(crate) proxy: LeasedProxy,
+    pub(crate) ip: Option<String>,
+}
+
+impl ExitIdentity {
+    /// The value of the header `Px-Exit`.
+    pub(crate) fn name(&self) -> String {
+        format!("{}.{}", self.lease, self.binding.token)
+    }
+
+    /// The exit IP, or the name of the proxy if that is unknown.
+    pub(crate) fn address(&self) -> &str {
+        self.ip.as_ref().unwrap_or(&self.proxy.name)
+    }
+
+    /// Whether sites see the same address for both, as far as we know.
+    pub(crate) fn is_same_exit(&self, other: &Self) -> bool {
+        match (&self.ip, &other.ip) {
+            (Some(ip), Some(other)) => ip == other,
+            _ => self.proxy.uid == other.proxy.uid,
+        }
+    }
+}
+
+/// An exit may not be used for a site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SiteCooldown {
+    /// The registrable domain, or `None` for all sites.
+    pub(crate) site: Option<String>,
+    /// A time of the monotonic clock.
+    pub(crate) until: Duration,
+}
+
+/// What the server says about the proxy of a lease.
+#[derive(Clone)]
+pub(crate) struct ExitStatus {
+    pub(crate) scheme: Scheme,
+    /// Whether the target lists of the proxy allow a host.
+    pub(crate) allows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+    /// The proxy is unhealthy or being drained.
+    pub(crate) is_draining: bool,
+    pub(crate) cooldowns: Vec<SiteCooldown>,
+}
+
+pub(super) struct Lease {
+    pub(super) exit: Arc<ExitIdentity>,
+    pub(super) status: ExitStatus,
+    /// The registrable domain of its target.
+    pub(super) site: Option<String>,
+    /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
+    pub(super) is_detour: bool,
+    /// Whether the last request to the API about this lease has succeeded.
+    pub(super) is_in_contact: bool,
+    /// The last attempt to connect to its proxy has failed.
+    pub(super) has_failed: bool,
+    /// It gets no new connections, and is released when its last one has ended.
+    pub(super) is_retired: bool,
+    /// Since when new connections avoid it, so that it can give way to somebody who waits.
+    pub(super) paused_at: Option<Duration>,
+    /// It is not paused again before this time.
+    pub(super) next_pause: Duration,
+    pub(super) open_connections: usize,
+    pub(super) total_connections: u64,
+    /// The number of its latest connection among all connections of the forwarder, so that equal leases are used in turn.
+    pub(super) last_turn: u64,
+    pub(super) granted_at: Duration,
+    /// When its last connection ended.
+    pub(super) used_at: Duration,
+}
+
+impl Lease {
+    /// Whether nothing is wrong with the lease or its proxy.
+    pub(super) fn is_healthy(&self) -> bool {
+        !(self.is_retired || self.has_failed || self.status.is_draining)
+    }
+
+    /// The site of a detour. Other leases serve all sites of their route.
+    pub(super) fn only_site(&self) -> Option<&str> {
+        self.site.as_deref().filter(|_| self.is_detour)
+    }
+
+    /// When the exit may be used for this site again, if it is in cooldown. With `None`, only cooldowns for all sites count.
+    pub(super) fn cooldown_end(&self, site: Option<&str>, now: Duration) -> Option<Duration> {
+        let cooldowns = self.status.cooldowns.iter();
+        cooldowns
+            .filter(|cooldown| cooldown.site.is_none() || cooldown.site.as_deref() == site)
+            .map(|cooldown| cooldown.until)
+            .filter(|until| now < *until)
+            .max()
+    }
+
+    /// For how long it has had no connection, or `None` if it has one.
+    pub(super) fn idle_for(&self, now: Duration) -> Option<Duration> {
+        (self.open_connections == 0).then(|| now.saturating_sub(self.used_at))
+    }
+}

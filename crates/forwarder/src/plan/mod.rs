@@ -1,0 +1,40 @@
+//! Decides which lease a connection gets, and which leases the forwarder takes and gives up. Nothing here does I/O or reads a
+//! clock: [`crate::fleet`] reports events to the [`State`], calls [`State::settle`], and carries out the [`Effect`]s.
+//!
+//! Each module uses only those above it in this table.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`lease`], [`route`], [`request`], [`state`] | the data |
+//! | [`choice`] | which lease is the best one for a connection |
+//! | [`action`] | what a plan can ask for |
+//! | [`connections`] | serves or refuses connections that wait, or asks for a lease |
+//! | [`room`] | which lease gives way to somebody who waits |
+//! | [`requests`] | the next step of a request for a lease |
+//! | [`upkeep`] | releases leases that are no longer needed |
+//! | [`events`], [`reports`] | what happens outside, and how it changes the state |
+//! | [`settle`] | `plan` itself, and how its actions change the state |
+
+mod action;
+mod choice;
+mod connections;
+mod events;
+mod lease;
+mod reports;
+mod request;
+mod requests;
+mod room;
+mod route;
+mod settle;
+#[cfg(test)]
+mod simulation;
+mod state;
+mod upkeep;
+
+pub(crate) use self::events::{Admission, Arrival, Demand};
+pub(crate) use self::lease::{ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
+pub(crate) use self::reports::ReportedConnection;
+pub(crate) use self::request::{Connection, ConnectionId, Retry};
+pub(crate) use self::route::{RequestId, RouteId, RouteKey, Visit};
+pub(crate) use self::settle::{Effect, LeaseOrder};
+pub(crate) use self::state::{Settings, State};

@@ -1,0 +1,163 @@
+//! Finds the connection that a report is about.
+//!
+//! By default that is the latest one to the site. So the reports of all requests that met one ban replace one exit, as long as
+//! they come before the next connection. A client that names its port or the exit is always safe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::lease::LeaseId;
+use super::route::{Route, RouteKey, Visit, VisitRecord};
+use super::state::State;
+use crate::refusal::{Kind, Refusal};
+use crate::user::Selection;
+
+/// The forwarder may see the end of a connection this much later than the beginning of the client's next one.
+const CLOSE_DELAY: Duration = Duration::from_millis(50);
+
+/// How a report describes its connection. Each field may be missing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReportedConnection<'a> {
+    /// The registrable domain of the site.
+    pub(crate) domain: Option<&'a str>,
+    /// The value of `Px-Exit` or `Px-Exit-IP`.
+    pub(crate) exit: Option<&'a str>,
+    pub(crate) client_port: Option<u16>,
+    /// The report asks for another exit for all sites, so it needs no site.
+    pub(crate) is_rotation: bool,
+}
+
+impl ReportedConnection<'_> {
+    fn has_exit_of(&self, visit: &Visit) -> bool {
+        self.exit
+            .is_none_or(|exit| visit.exit.ip.as_deref() == Some(exit) || visit.exit.name() == exit)
+    }
+}
+
+impl State {
+    /// Returns the visit that a report is about, and the registrable domain that it concerns.
+    pub(crate) fn find_reported(
+        &self,
+        selection: Selection,
+        reported: ReportedConnection<'_>,
+    ) -> Result<(Arc<Visit>, Option<String>), Refusal> {
+        if let Some(port) = reported.client_port {
+            let visit = self
+                .client_ports
+                .get(&port)
+                .filter(|visit| visit.key.selection == selection && reported.has_exit_of(visit));
+            let visit = visit.ok_or_else(|| {
+                Kind::UnknownExit.because(format!(
+                    "no connection with this user name has come from port {port}: port= is the local port of your \
+                     connection to the forwarder"
+                ))
+            })?;
+            let own = visit.site.as_deref().unwrap_or(&visit.to.domain);
+            let is_for_all_sites = reported.is_rotation && !visit.key.is_shared();
+            let domain = reported
+                .domain
+                .or_else(|| (!is_for_all_sites).then_some(own));
+            return Ok((Arc::clone(visit), domain.map(str::to_owned)));
+        }
+        let key = RouteKey::new(selection, reported.domain.unwrap_or_default());
+        if key.is_shared() && reported.domain.is_none() {
+            return Err(needs_target());
+        }
+        let route = self.route_ids.get(&key).and_then(|id| self.routes.get(id));
+        let route = route.ok_or_else(unknown_exit)?;
+        let domain = match reported.domain {
+            None if reported.is_rotation => None,
+            // Without a target, the cooldown would be for all sites.
+            None => Some(only_site(route).ok_or_else(needs_target)?),
+            named => named,
+        };
+        let records = || {
+            let records = route.visits.iter();
+            records.filter(|record| reported.has_exit_of(&record.visit))
+        };
+        // With a site in the user name, all hosts belong to it.
+        let is_to_site = |record: &&VisitRecord| {
+            domain == Some(&record.visit.to.domain) && domain != route.site.as_deref()
+        };
+        let latest = records().find(is_to_site).or_else(|| records().next());
+        let latest = latest.ok_or_else(unknown_exit)?;
+        if self.settings.spreads(&key) && reported.exit.is_none() {
+            self.refuse_if_ambiguous(route, latest)?;
+        }
+        Ok((Arc::clone(&latest.visit), domain.map(str::to_owned)))
+    }
+
+    /// If connections to the site ran on several exits at once, the latest need not be the one that was banned.
+    fn refuse_if_ambiguous(&self, route: &Route, latest: &VisitRecord) -> Result<(), Refusal> {
+        let overlaps = |record: &&VisitRecord| {
+            record.visit.lease != latest.visit.lease
+                && self.leases.contains_key(&record.visit.lease)
+                && (record.open_connections > 0 || record.ended_at > latest.began_at + CLOSE_DELAY)
+        };
+        let others = route.visits.iter().filter(overlaps);
+        let names: Vec<_> = others.map(|record| record.visit.exit.name()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(Kind::InvalidRequest.because(format!(
+            "this site has several exits: set port= to the local port of the connection, or exit= to the header Px-Exit, \
+             one of {}, {}",
+            latest.visit.exit.name(),
+            names.join(", ")
+        )))
+    }
+
+    /// The lease that has the exit of a visit now. If the lease of the visit has given way, its route may have a later one
+    /// on the same exit.
+    pub(crate) fn find_present_lease(&self, visit: &Visit) -> Option<LeaseId> {
+        if self.leases.contains_key(&visit.lease) {
+            return Some(visit.lease);
+        }
+        let route = self.routes.get(&visit.route)?;
+        // Two leases on a gateway have the same exit only if they have the same session.
+        let is_comparable = route.has_session() || visit.exit.ip.is_some();
+        let mut leases = self.leases_in(&route.leases);
+        let (id, _) = leases.find(|(_, lease)| lease.exit.is_same_exit(&visit.exit))?;
+        (is_comparable && route.last_replaced < Some(visit.lease)).then_some(id)
+    }
+
+    /// A lease counts as busy until [`Self::end_report`]. The cooldown of a report may be known before the answer to it, and
+    /// must not release the lease, to which the server has perhaps given its next exit already.
+    pub(crate) fn begin_report(&mut self, id: LeaseId) {
+        if let Some(lease) = self.lease_mut(id) {
+            lease.open_connections += 1;
+        }
+    }
+
+    pub(crate) fn end_report(&mut self, id: LeaseId) {
+        if let Some(lease) = self.lease_mut(id) {
+            lease.open_connections -= 1;
+        }
+    }
+
+    /// Whether the session of a visit has no lease now, and would get the same exit again.
+    pub(crate) fn would_return_to(&self, visit: &Visit) -> bool {
+        self.routes.get(&visit.route).is_some_and(|route| {
+            route.has_session()
+                && route.leases.is_empty()
+                && route.last_replaced < Some(visit.lease)
+        })
+    }
+}
+
+/// The site of the user name, or the only one that the session has visited.
+fn only_site(route: &Route) -> Option<&str> {
+    route.site.as_deref().or_else(|| {
+        let mut domains = route.visits.iter().map(|record| &*record.visit.to.domain);
+        let latest = domains.next()?;
+        domains.all(|domain| domain == latest).then_some(latest)
+    })
+}
+
+fn needs_target() -> Refusal {
+    Kind::InvalidRequest.because("name the site in target=, or the connection in port=")
+}
+
+fn unknown_exit() -> Refusal {
+    Kind::UnknownExit.because("no such exit has recently carried a connection with this user name")
+}

@@ -1,0 +1,149 @@
+//! Those who wait: connections, our requests for leases, and the leases of other clients.
+
+use std::time::Duration;
+
+use crawl_api::lease::ProxyLeaseSpec;
+use crawl_api::lease::denial::{EndedBy, LeaseDenial};
+
+use super::route::{RequestId, RouteId};
+use crate::destination::Destination;
+use crate::refusal::Refusal;
+
+/// Older connections have smaller IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ConnectionId(pub(super) u64);
+
+/// Why a connection asks for an exit once more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retry {
+    /// The proxy of its last attempt has failed.
+    ProxyFailed,
+    /// That proxy works, but could not reach the site or was drained meanwhile.
+    ProxyUnsuitable,
+}
+
+/// A tunnel or a request of plain HTTP that needs an exit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Connection<'a> {
+    pub(crate) to: &'a Destination,
+    /// The port on the client's side, by which it can name this connection in a report.
+    pub(crate) client_port: u16,
+    pub(crate) retry: Option<Retry>,
+}
+
+/// A [`Connection`] that has found no lease at once.
+pub(super) struct WaitingConnection {
+    pub(super) to: Destination,
+    pub(super) client_port: u16,
+    pub(super) retry: Option<Retry>,
+    pub(super) since: Duration,
+}
+
+/// Why a route asks for a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// It has no lease that can serve a connection.
+    Needed,
+    /// The exit of its session may not be used for one site.
+    Detour,
+    /// One of its leases has given up its exit, and waits in the server for another one.
+    Replacement,
+    /// It wants to spread its connections over more exits. Nobody waits for this lease, so it takes only a free slot.
+    Spare,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// A create that does not wait is on its way. It comes first, because only a refusal has the reasons.
+    Asking,
+    /// The last create was refused.
+    Denied,
+    /// A lease waits in the queue of the server.
+    Queued,
+}
+
+/// The attempt of a route to get a lease. All connections that need this lease share it.
+pub(super) struct Request {
+    pub(super) route: RouteId,
+    pub(super) purpose: Purpose,
+    /// The destination of the connection that has caused it.
+    pub(super) to: Destination,
+    pub(super) spec: ProxyLeaseSpec,
+    pub(super) step: Step,
+    /// What its connections are told if it takes too long.
+    pub(super) refusal: Option<Refusal>,
+    /// It goes on until this time, even if no connection waits for it.
+    pub(super) wanted_until: Duration,
+    pub(super) wait: Wait,
+}
+
+/// A lease of another client that waits for a proxy.
+pub(super) struct OtherWaiter {
+    pub(super) spec: ProxyLeaseSpec,
+    /// It belongs to a forwarder, which will give the slot back when we wait for it.
+    pub(super) takes_turns: bool,
+    pub(super) wait: Wait,
+}
+
+/// Somebody who waits for a proxy.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum WaiterId {
+    Own(RequestId),
+    /// A lease of another client in our namespace, by its name.
+    Other(String),
+    /// The leases of other namespaces that wait for this pool. We know only that there are some.
+    Tenants(crawl_api::lease::PoolRef),
+}
+
+/// Why somebody waits, and what the forwarder has done about it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Wait {
+    pub(super) since: Duration,
+    /// The uid of the proxy that its session had last.
+    pub(super) session_proxy: Option<String>,
+    /// The reasons in the latest answer of the server.
+    pub(super) denial: Option<LeaseDenial>,
+    pub(super) answered_at: Duration,
+    /// A dry run is on its way, which will bring newer reasons.
+    pub(super) is_checking: bool,
+    /// The uids of the proxies on which leases were released for it.
+    pub(super) freed_proxies: Vec<String>,
+    pub(super) freed_at: Option<Duration>,
+}
+
+impl Wait {
+    pub(super) fn new(now: Duration, session_proxy: Option<String>) -> Self {
+        Self {
+            since: now,
+            answered_at: now,
+            session_proxy,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_ended_by(&self, event: EndedBy) -> bool {
+        let denial = self.denial.as_ref();
+        denial.is_some_and(|denial| denial.is_ended_by(event))
+    }
+
+    /// Whether a quota is in the way. The server has no queue for that.
+    pub(super) fn is_for_quota(&self) -> bool {
+        self.is_ended_by(EndedBy::AnyRelease)
+    }
+
+    /// Whether a lease was released for it so recently that the server may not have passed the slot on yet.
+    pub(super) fn expects_slot(&self, now: Duration) -> bool {
+        self.freed_at
+            .is_some_and(|at| now < at + Duration::from_secs(1))
+    }
+}
+
+impl Request {
+    /// Whether it makes no sense to wait for this request for as long as `wait`.
+    pub(super) fn is_hopeless(&self, wait: Duration) -> bool {
+        match &self.wait.denial {
+            Some(denial) => !denial.may_end_within(wait),
+            None => self.step == Step::Denied,
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Decides the next step of each request for a lease, and when to ask the server why somebody is still waiting.
+
+use std::time::Duration;
+
+use crawl_api::lease::denial::{EndedBy, Reason};
+
+use super::action::Action;
+use super::choice::{Fitness, choose, compute_fitness, is_growth_due};
+use super::connections::{SHORT_WAIT, is_for};
+use super::lease::LeaseId;
+use super::request::{OtherWaiter, Purpose, Request, Step, Wait, WaiterId};
+use super::room::{has_idle_shared_lease, is_candidate};
+use super::route::{RequestId, Route};
+use super::state::State;
+use crate::refusal::Kind;
+
+/// For this long a final refusal also answers later connections, so that they cause no requests to the API.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
+/// The server needs about this long to process a release, or to bind a lease for which a proxy is free.
+const SERVER_DELAY: Duration = Duration::from_millis(200);
+/// The reasons for a wait change, so they are fetched again: at first after this time, later less often.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// A shared route waits this long for the slot of an idle lease before it borrows instead.
+const BORROW_AFTER: Duration = Duration::from_secs(1);
+
+pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut is_first_for_quota = true;
+    for (id, request) in &state.requests {
+        if let Some(route) = state.routes.get(&request.route) {
+            actions.extend(plan_step(
+                state,
+                route,
+                *id,
+                request,
+                is_first_for_quota,
+                now,
+            ));
+        }
+        is_first_for_quota &= !request.wait.is_for_quota();
+    }
+    let routes = state.routes.values();
+    let growing = routes.filter(|route| is_growth_due(state, route, now));
+    actions.extend(growing.filter_map(|route| {
+        let waiting = state.waiting_in(route.id).map(|waiting| &waiting.to);
+        let visited = route.visits.iter().map(|record| &record.visit.to);
+        let to = visited.chain(waiting).next()?;
+        Some(Action::Ask(route.id, Purpose::Spare, to.clone()))
+    }));
+    actions.extend(plan_other_check(state, now));
+    actions
+}
+
+fn plan_step(
+    state: &State,
+    route: &Route,
+    id: RequestId,
+    request: &Request,
+    is_first_for_quota: bool,
+    now: Duration,
+) -> Option<Action> {
+    if request.purpose == Purpose::Spare {
+        return None;
+    }
+    let wait = &request.wait;
+    let since_answer = now.saturating_sub(wait.answered_at);
+    let needs_target = request.spec.target.is_none()
+        && wait
+            .denial
+            .as_ref()
+            .is_some_and(|denial| denial.has(Reason::TargetNotAllowed));
+    if request.step == Step::Denied && needs_target {
+        // A proxy with allowedTargets takes no lease without a target.
+        return Some(Action::AskAgain(id, true));
+    }
+    if let Some(lenders) = find_lenders(state, route, id, request, now) {
+        return Some(Action::Borrow(id, lenders));
+    }
+    // With `--wait=0`, a lease enters the queue only for a slot that we have freed, or to replace a fallback.
+    let stays_out_of_queue = request.step == Step::Denied
+        && state.settings.wait.is_zero()
+        && !wait.expects_slot(now)
+        && route.leases.is_empty();
+    if request.is_hopeless(state.settings.wait) || stays_out_of_queue {
+        return (since_answer >= REFUSAL_LIFETIME).then_some(Action::Cancel(id));
+    }
+    match request.step {
+        Step::Asking => None,
+        Step::Denied | Step::Queued if !is_wanted(state, route, request, now) => {
+            Some(Action::Cancel(id))
+        },
+        Step::Denied if wait.is_for_quota() => {
+            // A lease that waits counts towards the quota, too. So the oldest request tries again, and the others follow it.
+            let has_room = wait
+                .freed_at
+                .is_some_and(|at| wait.answered_at < at + SERVER_DELAY && now >= at + SERVER_DELAY);
+            let is_due = is_first_for_quota && since_answer >= 2 * SERVER_DELAY;
+            (has_room || is_due).then_some(Action::AskAgain(id, false))
+        },
+        Step::Denied => Some(Action::Queue(id)),
+        Step::Queued => {
+            let due = check_time(wait, request.refusal.is_some())?;
+            (due <= now).then_some(Action::Check(WaiterId::Own(id)))
+        },
+    }
+}
+
+/// Whether the route still needs the lease that it has asked for.
+fn is_wanted(state: &State, route: &Route, request: &Request, now: Duration) -> bool {
+    let mut waiting = state.waiting_in(route.id);
+    if waiting.any(|connection| is_for(state, route, request, &connection.to, now)) {
+        return true;
+    }
+    match choose(state, route, &request.to, now).map(|choice| choice.fitness) {
+        // The server may have a proxy for a replacement at once. Only if it has none, the other leases are enough.
+        Some(Fitness::Good | Fitness::Borrowed | Fitness::Paused) => {
+            request.purpose == Purpose::Replacement
+                && request.refusal.is_none()
+                && now < request.wanted_until
+        },
+        Some(Fitness::Draining | Fitness::Failed) => true,
+        Some(Fitness::Avoided) | None => now < request.wanted_until,
+    }
+}
+
+/// A shared route that can get no lease uses those of other shared routes. Otherwise idle keep-alive connections to some
+/// sites would lock out all further sites.
+fn find_lenders(
+    state: &State,
+    route: &Route,
+    id: RequestId,
+    request: &Request,
+    now: Duration,
+) -> Option<Vec<LeaseId>> {
+    let wait = &request.wait;
+    let is_full = wait.is_ended_by(EndedBy::ReleaseInPool) || wait.is_for_quota();
+    let has_no_api = match &request.refusal {
+        Some(refusal) => refusal.kind == Kind::LeaseAPIUnavailable,
+        None => now >= wait.since + SHORT_WAIT,
+    };
+    if !route.key.is_shared() || !(is_full || has_no_api) {
+        return None;
+    }
+    if is_full
+        && now < wait.since + BORROW_AFTER
+        && (wait.expects_slot(now) || has_idle_shared_lease(state, id, request, now))
+    {
+        return None;
+    }
+    let mut lenders: Vec<_> = state
+        .all_leases()
+        .filter(|(_, owner, lease)| {
+            owner.id != route.id
+                && owner.key.selection == route.key.selection
+                && compute_fitness(route, lease, &request.to, now) == Some(Fitness::Good)
+        })
+        .collect();
+    lenders.sort_by_key(|(.., lease)| (lease.open_connections, lease.last_turn));
+    let lenders = lenders.into_iter().map(|(id, ..)| id);
+    let lenders: Vec<_> = lenders.take(state.settings.leases_per_site).collect();
+    (!lenders.is_empty()).then_some(lenders)
+}
+
+/// When to fetch the reasons for a wait again, or `None` while that is happening.
+fn check_time(wait: &Wait, has_answer: bool) -> Option<Duration> {
+    let interval = if has_answer {
+        let age = wait.answered_at.saturating_sub(wait.since);
+        (age / 8).clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
+    } else {
+        SERVER_DELAY
+    };
+    (!wait.is_checking).then_some(wait.answered_at + interval)
+}
+
+/// Of the other clients that wait in a pool where we hold leases, checks the one whose reasons are most overdue.
+fn plan_other_check(state: &State, now: Duration) -> Option<Action> {
+    if now < state.next_other_check {
+        return None;
+    }
+    let concerns_us = |other: &OtherWaiter| {
+        let (pool, mut leases) = (other.spec.pool_ref.as_ref(), state.all_leases());
+        leases.any(|(_, route, lease)| is_candidate(state, pool, route, lease))
+    };
+    let due = state.other_waiters.iter().filter_map(|(name, other)| {
+        let wait = &other.wait;
+        let due = check_time(wait, wait.answered_at > wait.since)?;
+        (due <= now && concerns_us(other)).then_some((due, name))
+    });
+    let (_, name) = due.min()?;
+    Some(Action::Check(WaiterId::Other(name.clone())))
+}

@@ -1,0 +1,337 @@
+//! Decides which of our leases gives way to somebody who waits for its slot: one of our own routes, or another client.
+//!
+//! A *spare* lease is one without which its route can still serve all connections. Spare leases give way to everybody. The
+//! others give way when they are idle, and take turns with the routes of this and other forwarders.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crawl_api::lease::denial::{EndedBy, Reason};
+use crawl_api::lease::{PoolRef, ProxyLeaseSpec};
+use crawl_api::target;
+
+use super::action::Action;
+use super::lease::{Lease, LeaseId};
+use super::request::{Request, Wait, WaiterId};
+use super::route::{RequestId, Route, RouteId};
+use super::state::State;
+
+/// A needed lease gives way to a forwarder after this time without connections.
+const MIN_IDLE: Duration = Duration::from_millis(200);
+/// The same for other clients, which may never give the slot back.
+const MIN_IDLE_FOR_OTHERS: Duration = Duration::from_secs(5);
+/// A lease that is in use takes turns only after it has been held for this long.
+const TURN: Duration = Duration::from_millis(500);
+/// With a shorter `--wait`, a route that gave up its lease would be refused before its next turn.
+const MIN_WAIT_FOR_TURNS: Duration = Duration::from_secs(5);
+/// A spare lease is released after this pause, even if connections are still open.
+const SPARE_PAUSE: Duration = Duration::from_secs(1);
+/// A needed lease is used again if its connections have not ended within this pause.
+pub(super) const NEEDED_PAUSE: Duration = Duration::from_secs(3);
+/// For this long we believe that a session waits for the proxy that it had last. Somebody else may have moved it, though.
+const TRUST_SESSION_PROXY: Duration = Duration::from_secs(8);
+
+/// Somebody who waits, in one form for all kinds.
+struct Waiter<'a> {
+    id: WaiterId,
+    pool: Option<&'a PoolRef>,
+    /// This is `None` for the leases of other namespaces, which we cannot see.
+    spec: Option<&'a ProxyLeaseSpec>,
+    /// The registrable domain of its target.
+    site: Option<&'a str>,
+    route: Option<RouteId>,
+    takes_turns: bool,
+    wait: &'a Wait,
+}
+
+/// What it costs us if a lease gives way, from the least to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Cost {
+    IdleSpare,
+    IdleShared,
+    BusySpare,
+    /// Its site has to use the leases of other sites afterwards.
+    BusyBorrower,
+    IdleNeeded,
+    BusyNeeded,
+}
+
+/// How a route could do without a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Alternative {
+    OwnLease,
+    BorrowedLease,
+}
+
+impl<'a> Waiter<'a> {
+    fn new(id: WaiterId, spec: &'a ProxyLeaseSpec, takes_turns: bool, wait: &'a Wait) -> Self {
+        Self {
+            id,
+            pool: spec.pool_ref.as_ref(),
+            spec: Some(spec),
+            site: spec.target.as_deref().map(target::domain_of),
+            route: None,
+            takes_turns,
+            wait,
+        }
+    }
+
+    fn of_request(id: RequestId, request: &'a Request) -> Self {
+        Self {
+            route: Some(request.route),
+            ..Self::new(WaiterId::Own(id), &request.spec, true, &request.wait)
+        }
+    }
+
+    fn needs_own_exit(&self) -> bool {
+        let denial = self.wait.denial.as_ref();
+        denial.is_some_and(|denial| denial.has(Reason::OtherExit))
+    }
+
+    /// Whether it waits for the exit of its session, and had another proxy than this lease has.
+    fn had_other_proxy(&self, lease: &Lease) -> bool {
+        let known = self.wait.session_proxy.as_ref();
+        self.needs_own_exit() && known.is_some_and(|uid| *uid != lease.exit.proxy.uid)
+    }
+
+    fn has_site_of(&self, lease: &Lease) -> bool {
+        self.site.is_some() && self.site == lease.site.as_deref()
+    }
+}
+
+/// Whether the release of some lease could end the wait.
+fn is_for_release(wait: &Wait) -> bool {
+    let mut reasons = wait.denial.iter().flat_map(|denial| &denial.reasons);
+    reasons.any(|reason| match reason.ended_by() {
+        EndedBy::ReleaseInPool | EndedBy::ReleaseForTarget | EndedBy::AnyRelease => true,
+        EndedBy::Time | EndedBy::Recovery | EndedBy::Repair | EndedBy::Nothing => false,
+    })
+}
+
+/// Everybody who waits for a release, the oldest first.
+fn list_waiters(state: &State) -> Vec<Waiter<'_>> {
+    let own = state.requests.iter();
+    let own = own.map(|(id, request)| Waiter::of_request(*id, request));
+    let others = state.other_waiters.iter().map(|(name, other)| {
+        let id = WaiterId::Other(name.clone());
+        Waiter::new(id, &other.spec, other.takes_turns, &other.wait)
+    });
+    let tenants = state.waiting_tenants.iter().map(|(pool, wait)| Waiter {
+        id: WaiterId::Tenants(pool.clone()),
+        pool: Some(pool),
+        spec: None,
+        site: None,
+        route: None,
+        takes_turns: false,
+        wait,
+    });
+    let all = own.chain(others).chain(tenants);
+    let mut waiters: Vec<_> = all.filter(|waiter| is_for_release(waiter.wait)).collect();
+    waiters.sort_by_key(|waiter| waiter.wait.since);
+    waiters
+}
+
+/// Finds one lease for each waiter, and releases or pauses it. Paused leases that nobody needs any more are used again.
+pub(super) fn plan_room(state: &State, now: Duration) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut claimed = BTreeSet::new();
+    for waiter in list_waiters(state) {
+        if waiter.wait.expects_slot(now) || claimed.len() == state.leases.len() {
+            continue;
+        }
+        let Some((id, lease, cost)) = find_cheapest(state, &waiter, &claimed, now) else {
+            continue;
+        };
+        claimed.insert(id);
+        let has_had_time = lease.paused_at.is_some_and(|at| now >= at + SPARE_PAUSE);
+        match cost {
+            Cost::IdleSpare | Cost::IdleShared | Cost::IdleNeeded => {
+                actions.push(Action::GiveWay(id, waiter.id));
+            },
+            Cost::BusySpare | Cost::BusyBorrower if has_had_time => {
+                actions.push(Action::GiveWay(id, waiter.id));
+            },
+            Cost::BusySpare | Cost::BusyBorrower | Cost::BusyNeeded => {
+                actions.extend(lease.paused_at.is_none().then_some(Action::Pause(id)));
+            },
+        }
+    }
+    let unclaimed = state
+        .all_leases()
+        .filter(|(id, _, lease)| lease.paused_at.is_some() && !claimed.contains(id));
+    actions.extend(unclaimed.map(|(id, ..)| Action::Resume(id)));
+    actions
+}
+
+/// Whether an idle lease of a shared route can give way to this request.
+pub(super) fn has_idle_shared_lease(
+    state: &State,
+    id: RequestId,
+    request: &Request,
+    now: Duration,
+) -> bool {
+    let waiter = Waiter::of_request(id, request);
+    let cheapest = find_cheapest(state, &waiter, &BTreeSet::new(), now);
+    cheapest.is_some_and(|(.., cost)| cost <= Cost::IdleShared)
+}
+
+/// Whether the route of a lease has another one that can carry its connections.
+pub(super) fn is_spare(state: &State, id: LeaseId, route: &Route, now: Duration) -> bool {
+    find_alternative(state, id, route, &BTreeSet::new(), now) == Some(Alternative::OwnLease)
+}
+
+/// Whether a lease is on a proxy that a lease for this pool could get. Without a pool, that is any proxy of our namespace.
+pub(super) fn is_candidate(
+    state: &State,
+    pool: Option<&PoolRef>,
+    route: &Route,
+    lease: &Lease,
+) -> bool {
+    if let (Some(wanted), Some(own)) = (pool, &route.key.selection.pool) {
+        return wanted == own;
+    }
+    let namespace = pool.and_then(|pool| pool.namespace.as_ref());
+    *namespace.unwrap_or(&state.settings.namespace) == lease.exit.proxy.namespace
+}
+
+fn find_cheapest<'a>(
+    state: &'a State,
+    waiter: &Waiter<'_>,
+    claimed: &BTreeSet<LeaseId>,
+    now: Duration,
+) -> Option<(LeaseId, &'a Lease, Cost)> {
+    let in_the_way = state.all_leases().filter(|(id, route, lease)| {
+        !claimed.contains(id) && is_in_the_way(state, waiter, route, lease, now)
+    });
+    let costs = in_the_way.filter_map(|(id, route, lease)| {
+        let alternative = find_alternative(state, id, route, claimed, now);
+        let cost = compute_cost(state, waiter, route, lease, alternative, now)?;
+        Some((id, lease, cost))
+    });
+    costs.min_by_key(|(_, lease, cost)| {
+        let freed = waiter.wait.freed_proxies.iter();
+        let attempts = freed.filter(|uid| **uid == lease.exit.proxy.uid).count();
+        // If we are not sure which exit a session waits for, we try one proxy after the other.
+        let search_order = if waiter.needs_own_exit() { attempts } else { 0 };
+        (
+            (search_order, waiter.had_other_proxy(lease)),
+            (*cost, attempts),
+            (lease.paused_at.is_none(), !waiter.has_site_of(lease)),
+            (lease.open_connections, lease.granted_at),
+        )
+    })
+}
+
+/// Whether the waiter may get a proxy if this lease ends.
+fn is_in_the_way(
+    state: &State,
+    waiter: &Waiter<'_>,
+    route: &Route,
+    lease: &Lease,
+    now: Duration,
+) -> bool {
+    let wait = waiter.wait;
+    let is_own = waiter.route == Some(route.id);
+    if !lease.is_in_contact {
+        return false;
+    }
+    if wait.is_for_quota() {
+        // The main lease of a session may make room for its detour.
+        return !is_own || (route.site.is_none() && lease.is_healthy());
+    }
+    let holds_the_limit = wait.is_ended_by(EndedBy::ReleaseInPool)
+        || (wait.is_ended_by(EndedBy::ReleaseForTarget) && waiter.has_site_of(lease));
+    let waiting_route = waiter.route.and_then(|id| state.routes.get(&id));
+    let fits_spec = |spec: &ProxyLeaseSpec| {
+        let host = spec.target.as_deref();
+        spec.schemes.contains(&lease.status.scheme)
+            && host.is_none_or(|host| (lease.status.allows)(host))
+    };
+    let is_known_elsewhere =
+        waiter.had_other_proxy(lease) && now < wait.since + TRUST_SESSION_PROXY;
+    let is_avoided = waiting_route.is_some_and(|waiting| {
+        lease.has_failed || waiting.avoids(&lease.exit.proxy.uid, None, now)
+    });
+    holds_the_limit
+        && !is_own
+        && !lease.status.is_draining
+        && is_candidate(state, waiter.pool, route, lease)
+        && !is_known_elsewhere
+        && !is_avoided
+        && lease.cooldown_end(waiter.site, now).is_none()
+        && waiter.spec.is_none_or(fits_spec)
+}
+
+fn find_alternative(
+    state: &State,
+    id: LeaseId,
+    route: &Route,
+    claimed: &BTreeSet<LeaseId>,
+    now: Duration,
+) -> Option<Alternative> {
+    if !state.settings.spreads(&route.key) {
+        return None;
+    }
+    let stays = |other_id: LeaseId, other: &Lease| {
+        other_id != id
+            && !claimed.contains(&other_id)
+            && other.is_healthy()
+            && other.cooldown_end(route.site.as_deref(), now).is_none()
+            && !route.avoids(&other.exit.proxy.uid, None, now)
+    };
+    let mut own = state.leases_in(&route.leases);
+    if own.any(|(id, other)| stays(id, other)) {
+        return Some(Alternative::OwnLease);
+    }
+    let can_borrow = route.key.is_shared()
+        && state.all_leases().any(|(id, owner, other)| {
+            owner.key.selection == route.key.selection && stays(id, other)
+        });
+    can_borrow.then_some(Alternative::BorrowedLease)
+}
+
+/// Returns `None` if the lease does not give way to this waiter now.
+fn compute_cost(
+    state: &State,
+    waiter: &Waiter<'_>,
+    route: &Route,
+    lease: &Lease,
+    alternative: Option<Alternative>,
+    now: Duration,
+) -> Option<Cost> {
+    // Borrowing would get around the limit of the site that the waiter is bound by.
+    let alternative =
+        alternative.filter(|found| *found == Alternative::OwnLease || !waiter.has_site_of(lease));
+    let is_paused = lease.paused_at.is_some();
+    if let Some(idle) = lease.idle_for(now) {
+        let min_idle = if waiter.takes_turns || alternative.is_some() {
+            MIN_IDLE
+        } else {
+            MIN_IDLE_FOR_OTHERS
+        };
+        if alternative == Some(Alternative::OwnLease) {
+            return Some(Cost::IdleSpare);
+        } else if idle >= min_idle || (is_paused && min_idle == MIN_IDLE) {
+            let is_shared = route.key.is_shared();
+            return Some(if is_shared {
+                Cost::IdleShared
+            } else {
+                Cost::IdleNeeded
+            });
+        }
+    }
+    match alternative {
+        // Open tunnels are not put at risk for a mere guess.
+        Some(_) if waiter.had_other_proxy(lease) => None,
+        Some(Alternative::OwnLease) => Some(Cost::BusySpare),
+        Some(Alternative::BorrowedLease) => Some(Cost::BusyBorrower),
+        None => {
+            let may_pause = match lease.paused_at {
+                Some(at) => now < at + NEEDED_PAUSE,
+                None => now >= (lease.granted_at + TURN).max(lease.next_pause),
+            };
+            let takes_turns = waiter.takes_turns && state.settings.wait >= MIN_WAIT_FOR_TURNS;
+            (takes_turns && may_pause && lease.is_healthy()).then_some(Cost::BusyNeeded)
+        },
+    }
+}

@@ -1,0 +1,139 @@
+//! A *route* is the set of leases that the connections of one user name use.
+//!
+//! | user name has | route | leases |
+//! |---|---|---|
+//! | a site | one for all hosts | one, for the site. Hosts that its exit may not be used for are refused |
+//! | only a session | one for all hosts | one without a target, and a detour for each site that its exit may not be used for |
+//! | neither | a *shared* one for each registrable domain | several. In a full pool it borrows those of other shared routes |
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::target;
+use proxy_dial::Target;
+
+use super::lease::{ExitIdentity, LeaseId};
+use crate::destination::Destination;
+use crate::user::Selection;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RouteId(pub(super) u64);
+
+/// Identifies a request for a lease. Older requests have smaller IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RequestId(pub(super) u64);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct RouteKey {
+    pub(crate) selection: Selection,
+    /// The registrable domain of a shared route.
+    domain: Option<String>,
+}
+
+impl RouteKey {
+    pub(crate) fn new(selection: Selection, domain: &str) -> Self {
+        let is_shared = selection.session.is_none() && selection.site.is_none();
+        let domain = is_shared.then(|| domain.to_owned());
+        Self { selection, domain }
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.domain.is_some()
+    }
+
+    /// The registrable domain that all its connections belong to. A session without a site has none.
+    pub(super) fn site(&self) -> Option<&str> {
+        let named = self.selection.site.as_deref().map(target::domain_of);
+        named.or(self.domain.as_deref())
+    }
+}
+
+/// A route has used an exit for a site. Connections share it, and it outlives the lease so that late reports find their exit.
+#[derive(Debug)]
+pub(crate) struct Visit {
+    pub(crate) route: RouteId,
+    pub(crate) key: Arc<RouteKey>,
+    /// [`RouteKey::site`], which is expensive to compute.
+    pub(crate) site: Option<Arc<str>>,
+    pub(crate) lease: LeaseId,
+    pub(crate) exit: Arc<ExitIdentity>,
+    /// The destination of its first connection. The others have the same registrable domain.
+    pub(crate) to: Destination,
+}
+
+pub(super) struct VisitRecord {
+    pub(super) visit: Arc<Visit>,
+    pub(super) open_connections: usize,
+    /// When its latest connection began.
+    pub(super) began_at: Duration,
+    /// When a connection of it last ended.
+    pub(super) ended_at: Duration,
+}
+
+/// A proxy could not reach a destination, so the route prefers other exits for it.
+pub(super) struct FailedPath {
+    pub(super) proxy_uid: String,
+    pub(super) target: Target,
+    pub(super) until: Duration,
+}
+
+pub(super) struct Route {
+    pub(super) id: RouteId,
+    pub(super) key: Arc<RouteKey>,
+    /// [`RouteKey::site`].
+    pub(super) site: Option<Arc<str>>,
+    /// Its own leases, the oldest first.
+    pub(super) leases: Vec<LeaseId>,
+    /// Leases of other shared routes, which it uses while it has no good one of its own.
+    pub(super) borrowed: Vec<LeaseId>,
+    pub(super) requests: Vec<RequestId>,
+    /// The latest first.
+    pub(super) visits: VecDeque<VisitRecord>,
+    pub(super) failed_paths: VecDeque<FailedPath>,
+    /// The sites for which its session has recently needed a detour, and until when that is assumed to be so.
+    pub(super) detour_sites: Vec<(String, Duration)>,
+    /// The exit that its session had last, without detours.
+    pub(super) session_exit: Option<Arc<ExitIdentity>>,
+    /// Its latest lease that has given up its exit.
+    pub(super) last_replaced: Option<LeaseId>,
+    pub(super) total_connections: usize,
+    /// When its latest connection arrived.
+    pub(super) used_at: Duration,
+    /// Set while the pool seems to have no spare lease for it. It asks again at this time.
+    pub(super) next_growth: Option<Duration>,
+}
+
+impl Route {
+    pub(super) fn new(id: RouteId, key: Arc<RouteKey>, now: Duration) -> Self {
+        Self {
+            id,
+            site: key.site().map(Arc::from),
+            key,
+            leases: Vec::new(),
+            borrowed: Vec::new(),
+            requests: Vec::new(),
+            visits: VecDeque::new(),
+            failed_paths: VecDeque::new(),
+            detour_sites: Vec::new(),
+            session_exit: None,
+            last_replaced: None,
+            total_connections: 0,
+            used_at: now,
+            next_growth: None,
+        }
+    }
+
+    pub(super) fn has_session(&self) -> bool {
+        self.key.selection.session.is_some()
+    }
+
+    /// Whether a proxy has recently failed to reach this target, or with `None` any target of the route.
+    pub(super) fn avoids(&self, proxy_uid: &str, target: Option<&Target>, now: Duration) -> bool {
+        self.failed_paths.iter().any(|path| {
+            now < path.until
+                && path.proxy_uid == proxy_uid
+                && target.is_none_or(|target| *target == path.target)
+        })
+    }
+}

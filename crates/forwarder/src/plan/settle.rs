@@ -1,0 +1,306 @@
+//! [`plan`] says what to do next, and [`State::settle`] applies its actions until there are none.
+
+use std::time::Duration;
+
+use crawl_api::lease::ProxyLeaseSpec;
+
+use super::action::Action;
+use super::choice::choose;
+use super::connections::plan_connections;
+use super::events::{Admission, LINGER};
+use super::lease::LeaseId;
+use super::request::{Connection, ConnectionId, Purpose, Request, Step, Wait, WaiterId};
+use super::requests::plan_requests;
+use super::room::{NEEDED_PAUSE, plan_room};
+use super::route::{RequestId, Route, RouteId};
+use super::state::State;
+use super::upkeep::plan_upkeep;
+use crate::destination::Destination;
+use crate::refusal::Refusal;
+
+/// [`State::settle`] stops after this many rounds, so that it does not hold up connections. Its next call goes on.
+const MAX_ROUNDS: usize = 64;
+/// A lease waits in the server for at least this long, so that a stream of connections can share it.
+const MIN_QUEUE_SECONDS: i32 = 60;
+/// The forwarder makes at most one dry run for the leases of other clients in this time.
+const OTHER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A lease whose pause was in vain is not paused again for this long.
+const PAUSE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a session asks for a detour at once, without trying its own exit first.
+const REMEMBER_DETOUR: Duration = Duration::from_mins(1);
+/// How many sessions without a route keep their last exit, so that a move can be announced.
+const MAX_PAST_SESSIONS: usize = 10_000;
+
+/// What the caller of [`State::settle`] has to do.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    Serve(ConnectionId, Admission),
+    Refuse(ConnectionId, Refusal),
+    /// Create a lease, and then call [`State::record_grant`] or [`State::record_refusal`].
+    Create(RequestId, Box<LeaseOrder>),
+    /// Make a dry run, and then call [`State::record_check`].
+    Check(WaiterId, Box<ProxyLeaseSpec>),
+    /// Stop the create of a request, and delete its lease.
+    Cancel(RequestId),
+    /// `gives_way` says that somebody waits for the slot.
+    Release {
+        lease: LeaseId,
+        gives_way: bool,
+    },
+}
+
+/// A lease to create.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaseOrder {
+    pub(crate) spec: ProxyLeaseSpec,
+    /// Nobody waits for this lease, so a denial must not count as demand and make the pool grow.
+    pub(crate) is_spare: bool,
+    /// The uid of the proxy that its session had last, so that other forwarders know which slot it waits for.
+    pub(crate) session_proxy: Option<String>,
+    /// The uids of proxies that the server would grant, although they have failed. The lease should ask for another one.
+    pub(crate) unwanted_proxies: Vec<String>,
+}
+
+/// Returns the most urgent actions. Those of later phases are left for the next round, which sees the effects of these.
+///
+/// Connections are refused only after everything else has been tried.
+pub(super) fn plan(state: &State, now: Duration) -> Vec<Action> {
+    let (refusals, mut actions): (Vec<_>, Vec<_>) = plan_connections(state, now)
+        .into_iter()
+        .partition(|action| matches!(action, Action::Refuse(..)));
+    if actions.is_empty() {
+        actions = plan_requests(state, now);
+    }
+    if actions.is_empty() {
+        actions = plan_room(state, now);
+    }
+    if actions.is_empty() {
+        actions = refusals;
+    }
+    if actions.is_empty() {
+        actions = plan_upkeep(state, now);
+    }
+    actions
+}
+
+impl State {
+    /// Applies the plan until nothing is left to do at this time.
+    pub(crate) fn settle(&mut self, now: Duration) -> Vec<Effect> {
+        self.failed_proxies.retain(|_, until| now < *until);
+        let mut effects = Vec::new();
+        for _ in 0..MAX_ROUNDS {
+            let actions = plan(self, now);
+            if actions.is_empty() {
+                break;
+            }
+            effects.extend(
+                actions
+                    .into_iter()
+                    .filter_map(|action| self.apply(action, now)),
+            );
+        }
+        effects
+    }
+
+    fn apply(&mut self, action: Action, now: Duration) -> Option<Effect> {
+        match action {
+            Action::Serve(route, id) => self.serve(route, id, now),
+            Action::Refuse(route, id, refusal) => {
+                self.remove_waiting(route, id);
+                Some(Effect::Refuse(id, refusal))
+            },
+            Action::Ask(route, purpose, to) => self.ask(route, purpose, to, now),
+            Action::AskAgain(id, adds_target) => {
+                let request = self.requests.get_mut(&id)?;
+                request.step = Step::Asking;
+                if adds_target {
+                    request.spec.target = Some(request.to.host.clone());
+                    (request.refusal, request.wait.denial) = (None, None);
+                }
+                self.order(id, 0)
+            },
+            Action::Queue(id) => {
+                self.requests.get_mut(&id)?.step = Step::Queued;
+                self.order(id, self.settings.lease.wait_seconds.max(MIN_QUEUE_SECONDS))
+            },
+            Action::Check(waiter) => self.check(waiter, now),
+            Action::Borrow(id, lenders) => {
+                let route = self.remove_request(id)?.route;
+                self.pause_growth(route, now);
+                self.routes.get_mut(&route)?.borrowed = lenders;
+                Some(Effect::Cancel(id))
+            },
+            Action::Cancel(id) => self.remove_request(id).map(|_| Effect::Cancel(id)),
+            Action::Pause(id) => {
+                self.lease_mut(id)?.paused_at = Some(now);
+                None
+            },
+            Action::Resume(id) => {
+                let lease = self.lease_mut(id)?;
+                if now >= lease.paused_at.take()? + NEEDED_PAUSE {
+                    lease.next_pause = now + PAUSE_INTERVAL;
+                }
+                None
+            },
+            Action::GiveWay(id, waiter) => {
+                let (route, lease) = self.remove_lease(id)?;
+                self.pause_growth(route, now);
+                if let Some(wait) = self.wait_mut(&waiter) {
+                    wait.freed_proxies.push(lease.exit.proxy.uid.clone());
+                    wait.freed_at = Some(now);
+                }
+                Some(Effect::Release {
+                    lease: id,
+                    gives_way: true,
+                })
+            },
+            Action::Retire(id) => {
+                self.lease_mut(id)?.is_retired = true;
+                None
+            },
+            Action::Release(id) => self.remove_lease(id).map(|_| Effect::Release {
+                lease: id,
+                gives_way: false,
+            }),
+            Action::Forget(id) => {
+                self.forget(id, now);
+                None
+            },
+        }
+    }
+
+    fn serve(&mut self, route: RouteId, id: ConnectionId, now: Duration) -> Option<Effect> {
+        let to = &self.waiting.get(&(route, id))?.to;
+        let lease = choose(self, self.routes.get(&route)?, to, now)?.id;
+        let waiting = self.waiting.remove(&(route, id))?;
+        let connection = Connection {
+            to: &waiting.to,
+            client_port: waiting.client_port,
+            retry: waiting.retry,
+        };
+        let admission = self.admit(route, lease, connection, now)?;
+        Some(Effect::Serve(id, admission))
+    }
+
+    fn ask(
+        &mut self,
+        route_id: RouteId,
+        purpose: Purpose,
+        to: Destination,
+        now: Duration,
+    ) -> Option<Effect> {
+        let route = self.routes.get(&route_id)?;
+        let session_exit = if purpose == Purpose::Detour {
+            let mut visits = route.visits.iter().map(|record| &record.visit);
+            let at_site = visits.find(|visit| visit.to.domain == to.domain);
+            at_site.map(|visit| &visit.exit)
+        } else {
+            route.session_exit.as_ref()
+        };
+        let has_fallback = choose(self, route, &to, now).is_some();
+        let request = Request {
+            route: route_id,
+            purpose,
+            spec: self.build_spec(route, purpose, &to),
+            to,
+            step: Step::Asking,
+            refusal: None,
+            wanted_until: if has_fallback { now + LINGER } else { now },
+            wait: Wait::new(now, session_exit.map(|exit| exit.proxy.uid.clone())),
+        };
+        if purpose == Purpose::Detour {
+            let sites = &mut self.routes.get_mut(&route_id)?.detour_sites;
+            sites.retain(|(site, until)| *site != request.to.domain && now < *until);
+            sites.push((request.to.domain.clone(), now + REMEMBER_DETOUR));
+        }
+        // The server has no queue for a quota, so a new request lines up behind our older ones.
+        let mut requests = self.requests.values();
+        if let Some(older) = requests.find(|older| older.wait.is_for_quota()) {
+            let refusal = older.refusal.clone()?;
+            let id = self.add_request(request);
+            self.record_refusal(id, refusal, now);
+            return None;
+        }
+        let id = self.add_request(request);
+        self.order(id, 0)
+    }
+
+    fn build_spec(&self, route: &Route, purpose: Purpose, to: &Destination) -> ProxyLeaseSpec {
+        let selection = route.key.selection.clone();
+        let mut spec = self.settings.lease.clone();
+        spec.wait_seconds = 0;
+        if selection.pool.is_some() {
+            (spec.pool_ref, spec.selector) = (selection.pool, None);
+        }
+        // The first host of a session says nothing about its site: a browser begins with its own services.
+        let has_target = route.key.is_shared() || purpose == Purpose::Detour;
+        spec.target = selection
+            .site
+            .or_else(|| has_target.then(|| to.host.clone()));
+        // The server gives a session its dead proxy again until the probes fail, and `Replace` would move the session for
+        // good. So the substitute for a proxy that has failed is a lease without the session.
+        let is_required = self.settings.requires_own_exit(route);
+        let mut leases = self.leases_in(&route.leases);
+        let needs_substitute = !is_required
+            && leases.any(|(_, lease)| {
+                lease.has_failed && !lease.is_retired && !lease.status.is_draining
+            });
+        spec.session = selection.session.filter(|_| !needs_substitute);
+        if spec.session.is_none() {
+            (spec.session_policy, spec.session_ttl_seconds) = (None, None);
+        }
+        spec.session_waits = (spec.session.is_some() && !is_required).then_some(true);
+        spec
+    }
+
+    fn order(&self, id: RequestId, wait_seconds: i32) -> Option<Effect> {
+        let request = self.requests.get(&id)?;
+        // The first lease of a route takes any proxy, because a failed one is better than none.
+        let has_lease = !self.routes.get(&request.route)?.leases.is_empty();
+        let is_choosy = has_lease && request.spec.session.is_none();
+        let unwanted = self.failed_proxies.keys().filter(|_| is_choosy);
+        let order = LeaseOrder {
+            spec: ProxyLeaseSpec {
+                wait_seconds,
+                ..request.spec.clone()
+            },
+            is_spare: request.purpose == Purpose::Spare,
+            session_proxy: request.wait.session_proxy.clone(),
+            unwanted_proxies: unwanted.cloned().collect(),
+        };
+        Some(Effect::Create(id, Box::new(order)))
+    }
+
+    fn check(&mut self, waiter: WaiterId, now: Duration) -> Option<Effect> {
+        self.wait_mut(&waiter)?.is_checking = true;
+        let spec = match &waiter {
+            WaiterId::Own(id) => &self.requests.get(id)?.spec,
+            WaiterId::Other(name) => {
+                self.next_other_check = now + OTHER_CHECK_INTERVAL;
+                &self.other_waiters.get(name)?.spec
+            },
+            WaiterId::Tenants(_) => return None,
+        };
+        let spec = ProxyLeaseSpec {
+            wait_seconds: 0,
+            ..spec.clone()
+        };
+        Some(Effect::Check(waiter, Box::new(spec)))
+    }
+
+    fn forget(&mut self, id: RouteId, now: Duration) {
+        let Some(route) = self.routes.remove(&id) else {
+            return;
+        };
+        self.route_ids.remove(&route.key);
+        self.sessions -= usize::from(!route.key.is_shared());
+        if let Some(exit) = route.session_exit {
+            if self.past_sessions.len() >= MAX_PAST_SESSIONS {
+                let times = self.past_sessions.values().map(|(_, at)| *at);
+                let oldest = times.min().unwrap_or(now);
+                self.past_sessions.retain(|_, (_, at)| *at > oldest);
+            }
+            self.past_sessions.insert(route.key, (exit, now));
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Runs the plan with many clients against a model of the server, on simulated time.
+//!
+//! [`World`] checks in every scenario that no connection is refused, that a session leaves only an exit which is drained or
+//! banned, that it is told so, and that no lease is left in the end. `FORWARDER_SEEDS` sets the number of seeds.
+
+mod server;
+mod world;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use crawl_api::lease::ProxyLeaseSpec;
+use crawl_api::lease::denial::Reason;
+use rand::RngExt;
+
+use self::server::{Lease, Server};
+use self::world::{Habit, World, pool, settings};
+use super::{Demand, Settings};
+
+const SHOP: &str = "shop.example";
+
+fn seeds() -> Range<u64> {
+    let given = std::env::var_os("FORWARDER_SEEDS");
+    0..given.map_or(10, |text| text.to_str().unwrap().parse().unwrap())
+}
+
+/// The sample pool has three exits with two slots each.
+fn sample_pool() -> Server {
+    Server::new(3, 2)
+}
+
+fn crawler(hosts: &[String]) -> Habit {
+    Habit {
+        session: None,
+        site: None,
+        hosts: hosts.to_vec(),
+        connection_time: 50..600,
+        pause: 0..100,
+    }
+}
+
+fn shop_crawler() -> Habit {
+    crawler(&[SHOP.to_owned()])
+}
+
+fn keep_alive(habit: Habit) -> Habit {
+    Habit {
+        connection_time: 40_000..60_000,
+        ..habit
+    }
+}
+
+fn account(number: usize) -> Habit {
+    Habit {
+        session: Some(format!("account-{number}")),
+        // Some accounts are never idle, and others most of the time.
+        pause: 0..[1, 300, 3000][number % 3],
+        ..shop_crawler()
+    }
+}
+
+fn other_sites(count: usize) -> Vec<String> {
+    (0..count)
+        .map(|number| format!("site-{number}.example"))
+        .collect()
+}
+
+fn count_exits(exits: &[usize]) -> usize {
+    exits.iter().collect::<BTreeSet<_>>().len()
+}
+
+/// Creates the waiting lease of a client that is no forwarder.
+fn add_stranger(world: &mut World, target: &str) -> u64 {
+    let spec = ProxyLeaseSpec {
+        pool_ref: Some(pool()),
+        target: Some(target.to_owned()),
+        wait_seconds: 60,
+        ..ProxyLeaseSpec::default()
+    };
+    let lease = Lease {
+        spec,
+        proxy: None,
+        holder: None,
+        session_proxy: None,
+    };
+    world.server.create(lease).unwrap()
+}
+
+#[test]
+fn eight_accounts_a_crawl_and_a_second_forwarder_share_six_slots_through_a_drain_and_a_ban() {
+    for seed in seeds() {
+        let mut world = World::new(seed, sample_pool(), &[settings(), settings()]);
+        for number in 0..8 {
+            let forwarder = usize::from(world.rng.random_bool(0.25));
+            world.add_client(forwarder, account(number));
+        }
+        let mut sites = other_sites(20);
+        sites.push(SHOP.to_owned());
+        for forwarder in [0, 0, 0, 0, 1, 1] {
+            world.add_client(forwarder, crawler(&sites));
+        }
+        world.run(30);
+        let drained = world.rng.random_range(0..3);
+        world.server.proxies[drained].closed = Some(Reason::Draining);
+        world.run(30);
+        let mut leases = world.server.leases.values();
+        assert!(
+            leases.all(|lease| lease.proxy != Some(drained)),
+            "seed {seed}: the drain hangs"
+        );
+        let banned = (drained + world.rng.random_range(1..3)) % 3;
+        world.server.proxies[banned].banned_by.push(SHOP.to_owned());
+        // The forwarders learn of the ban before the next connection.
+        world.show_changes();
+        world.run(60);
+        world.finish();
+    }
+}
+
+#[test]
+fn more_sessions_with_one_site_than_exits_take_turns_on_their_own_exits() {
+    for seed in seeds() {
+        let mut world = World::new(seed, sample_pool(), &[settings(), settings()]);
+        for number in 0..10 {
+            let site = Some(SHOP.to_owned());
+            world.add_client(
+                number % 2,
+                Habit {
+                    site,
+                    ..account(number)
+                },
+            );
+        }
+        world.add_client(0, shop_crawler());
+        world.run(60);
+        world.finish();
+    }
+}
+
+#[test]
+fn a_session_keeps_even_its_lease_beside_a_crawl_that_fills_the_pool() {
+    for seed in seeds() {
+        let mut world = World::new(seed, sample_pool(), &[settings()]);
+        for _ in 0..4 {
+            world.add_client(0, keep_alive(crawler(&other_sites(50))));
+            world.add_client(0, crawler(&other_sites(50)));
+        }
+        world.run(10);
+        world.add_client(0, account(2));
+        world.run(5);
+        let session_lease = |world: &World| {
+            let mut leases = world.server.leases.iter();
+            leases.find_map(|(number, lease)| lease.spec.session.as_ref().map(|_| *number))
+        };
+        let first = session_lease(&world).unwrap();
+        world.run(40);
+        assert_eq!(session_lease(&world), Some(first), "seed {seed}");
+        world.finish();
+    }
+}
+
+#[test]
+fn spare_leases_give_way_to_everybody_although_their_tunnels_stay_open() {
+    for seed in seeds() {
+        let mut world = World::new(seed, sample_pool(), &[settings(), settings()]);
+        for _ in 0..6 {
+            world.add_client(0, keep_alive(shop_crawler()));
+        }
+        world.run(3);
+        assert_eq!(world.server.leases.len(), 3, "seed {seed}");
+        let second = world.add_client(1, keep_alive(shop_crawler()));
+        let stranger = add_stranger(&mut world, SHOP);
+        world.run(5);
+        assert_eq!(world.clients[second].exits.len(), 1, "seed {seed}");
+        assert!(
+            world.server.leases[&stranger].proxy.is_some(),
+            "seed {seed}"
+        );
+
+        // The last lease of each forwarder is not spare.
+        let unlucky = add_stranger(&mut world, SHOP);
+        world.run(10);
+        assert_eq!(world.server.leases[&unlucky].proxy, None, "seed {seed}");
+        world.finish();
+    }
+}
+
+#[test]
+fn spare_leases_stay_if_their_release_would_not_help() {
+    let mut world = World::new(0, sample_pool(), &[settings()]);
+    for proxy in &mut world.server.proxies {
+        proxy.banned_by.push("other.example".to_owned());
+    }
+    world.add_client(0, shop_crawler());
+    world.run(5);
+    let held: Vec<_> = world.server.leases.keys().copied().collect();
+    add_stranger(&mut world, "other.example");
+    world.run(20);
+    assert_eq!(held.len(), 3);
+    assert!(
+        held.iter()
+            .all(|number| world.server.leases.contains_key(number))
+    );
+    world.finish();
+}
+
+#[test]
+fn spare_leases_give_way_to_other_namespaces_even_if_we_cannot_see_them_wait() {
+    for demand in [Demand::TenantsWait, Demand::Hidden] {
+        let mut world = World::new(0, sample_pool(), &[settings()]);
+        world.add_client(0, shop_crawler());
+        world.run(5);
+        let held: Vec<_> = world.server.leases.keys().copied().collect();
+        world.forwarders[0]
+            .state
+            .record_demand(&pool(), demand, world.now);
+        world.run(10);
+        let kept = held
+            .iter()
+            .filter(|number| world.server.leases.contains_key(number));
+        assert!(held.len() == 3 && kept.count() <= 1, "{demand:?}");
+        world.finish();
+    }
+}
+
+#[test]
+fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
+    for seed in seeds() {
+        for (clients, seconds) in [(20, 3), (1, 10)] {
+            let mut world = World::new(seed, Server::new(4, 2), &[settings()]);
+            let habit = if clients > 1 {
+                keep_alive(shop_crawler())
+            } else {
+                shop_crawler()
+            };
+            for _ in 0..clients {
+                world.add_client(0, habit.clone());
+            }
+            world.run(seconds);
+            let exits: Vec<_> = world
+                .clients
+                .iter()
+                .flat_map(|client| &client.exits)
+                .collect();
+            for proxy in 0..4 {
+                let share = exits.iter().filter(|exit| ***exit == proxy).count();
+                assert!(share * 6 >= exits.len(), "seed {seed}: {exits:?}");
+            }
+            world.finish();
+        }
+    }
+}
+
+#[test]
+fn with_rotation_each_connection_gets_the_next_exit() {
+    for seed in seeds() {
+        let rotating = Settings {
+            rotates: true,
+            ..settings()
+        };
+        let mut world = World::new(seed, sample_pool(), &[rotating]);
+        let site = Some(SHOP.to_owned());
+        world.add_client(
+            0,
+            Habit {
+                site,
+                ..shop_crawler()
+            },
+        );
+        world.run(20);
+        let exits = &world.clients[0].exits;
+        assert!(exits.len() > 20, "seed {seed}");
+        assert!(
+            exits.windows(3).all(|three| count_exits(three) == 3),
+            "seed {seed}: {exits:?}"
+        );
+        world.finish();
+    }
+}
+
+#[test]
+fn a_connection_finds_the_one_exit_that_reaches_its_site() {
+    for seed in seeds() {
+        for site in [None, Some(SHOP.to_owned())] {
+            let mut world = World::new(seed, sample_pool(), &[settings()]);
+            let working = world.rng.random_range(0..3);
+            for other in [1, 2] {
+                world.server.proxies[(working + other) % 3]
+                    .blocked
+                    .push(SHOP.to_owned());
+            }
+            for _ in 0..3 {
+                world.add_client(
+                    0,
+                    Habit {
+                        site: site.clone(),
+                        ..shop_crawler()
+                    },
+                );
+            }
+            world.run(90);
+            assert!(
+                world.clients.iter().all(|client| client.exits.len() > 100),
+                "seed {seed}"
+            );
+            world.finish();
+        }
+    }
+}
+
+#[test]
+fn sessions_that_were_denied_for_a_cordon_share_the_slot_afterwards() {
+    for seed in seeds() {
+        let mut world = World::new(seed, Server::new(1, 1), &[settings()]);
+        world.server.proxies[0].closed = Some(Reason::Cordoned);
+        for number in 0..2 {
+            world.add_client(0, account(number));
+        }
+        world.run(3);
+        world.server.proxies[0].closed = None;
+        world.run(30);
+        assert!(
+            world.clients.iter().all(|client| client.exits.len() > 1),
+            "seed {seed}"
+        );
+        world.finish();
+    }
+}
+
+#[test]
+fn more_sessions_than_the_quota_allows_take_turns() {
+    for seed in seeds() {
+        let mut world = World::new(seed, sample_pool(), &[settings()]);
+        world.server.quota = 3;
+        for number in 0..8 {
+            world.add_client(0, account(number));
+        }
+        world.add_client(0, crawler(&other_sites(10)));
+        world.run(60);
+        world.finish();
+    }
+}
+
+#[test]
+fn during_an_outage_new_sites_use_the_leases_that_there_are() {
+    for seed in seeds() {
+        let mut world = World::new(seed, Server::new(10, 2), &[settings()]);
+        world.add_client(0, shop_crawler());
+        world.add_client(0, account(0));
+        world.run(5);
+        world.is_api_down = true;
+        let newcomer = world.add_client(0, crawler(&other_sites(50)));
+        world.run(40);
+        assert!(world.clients[newcomer].exits.len() > 20, "seed {seed}");
+        world.is_api_down = false;
+        world.finish();
+    }
+}

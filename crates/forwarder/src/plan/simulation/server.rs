@@ -1,0 +1,170 @@
+//! A model of lease-apiserver with one pool. It follows docs/leasing.md, and `rules.rs` and `session_choice.rs` of the allocator.
+
+use std::collections::BTreeMap;
+
+use crawl_api::lease::ProxyLeaseSpec;
+use crawl_api::lease::denial::{LeaseDenial, Reason};
+use crawl_api::target;
+
+#[derive(Clone, Default)]
+pub(super) struct Proxy {
+    /// Why it accepts no leases.
+    pub(super) closed: Option<Reason>,
+    /// The registrable domains for which it is in cooldown.
+    pub(super) banned_by: Vec<String>,
+    /// The registrable domains that it cannot reach. The server does not know that.
+    pub(super) blocked: Vec<String>,
+}
+
+pub(super) struct Lease {
+    pub(super) spec: ProxyLeaseSpec,
+    /// It is `None` while the lease waits.
+    pub(super) proxy: Option<usize>,
+    /// The index of its forwarder, if it has one.
+    pub(super) holder: Option<usize>,
+    pub(super) session_proxy: Option<String>,
+}
+
+pub(super) struct Server {
+    pub(super) proxies: Vec<Proxy>,
+    pub(super) max_leases: usize,
+    pub(super) quota: usize,
+    /// By their number, so the oldest comes first.
+    pub(super) leases: BTreeMap<u64, Lease>,
+    /// The own proxy of each session, and its substitute.
+    sessions: BTreeMap<String, (usize, Option<usize>)>,
+    last_number: u64,
+}
+
+fn site_of(spec: &ProxyLeaseSpec) -> Option<&str> {
+    spec.target.as_deref().map(target::domain_of)
+}
+
+impl Server {
+    pub(super) fn new(proxies: usize, max_leases: usize) -> Self {
+        Self {
+            proxies: vec![Proxy::default(); proxies],
+            max_leases,
+            quota: usize::MAX,
+            leases: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            last_number: 0,
+        }
+    }
+
+    fn leases_on(&self, proxy: usize) -> impl Iterator<Item = &Lease> {
+        let leases = self.leases.values();
+        leases.filter(move |lease| lease.proxy == Some(proxy))
+    }
+
+    /// Why a proxy cannot serve a lease, whatever other leases do.
+    pub(super) fn unusable(&self, proxy: usize, site: Option<&str>) -> Option<Reason> {
+        let Proxy {
+            closed, banned_by, ..
+        } = &self.proxies[proxy];
+        let is_banned = banned_by.iter().any(|banned| Some(&**banned) == site);
+        closed.or_else(|| is_banned.then_some(Reason::InCooldown))
+    }
+
+    /// The proxies that a lease with `sessionWaits` waits for.
+    fn awaited(&self, spec: &ProxyLeaseSpec) -> Vec<usize> {
+        let session = spec
+            .session
+            .as_ref()
+            .and_then(|name| self.sessions.get(name));
+        let Some(&(own, substitute)) = session.filter(|_| spec.session_waits == Some(true)) else {
+            return Vec::new();
+        };
+        let is_usable = |proxy: &usize| self.unusable(*proxy, site_of(spec)).is_none();
+        let is_for_other_site = is_usable(&own) && !self.proxies[own].banned_by.is_empty();
+        let substitute = substitute.filter(|_| !is_for_other_site);
+        [own]
+            .into_iter()
+            .chain(substitute)
+            .filter(is_usable)
+            .collect()
+    }
+
+    /// The proxy that a lease would get now. `maxLeasesPerTarget` is 1.
+    fn choose(&self, spec: &ProxyLeaseSpec) -> Result<usize, LeaseDenial> {
+        let (awaited, site) = (self.awaited(spec), site_of(spec));
+        let check = |proxy: usize| {
+            let is_rival = |other: &Lease| {
+                site_of(&other.spec) == site
+                    && (spec.session.is_none() || other.spec.session != spec.session)
+            };
+            if !awaited.is_empty() && !awaited.contains(&proxy) {
+                Some(Reason::OtherExit)
+            } else if let Some(reason) = self.unusable(proxy, site) {
+                Some(reason)
+            } else if self.leases_on(proxy).count() >= self.max_leases {
+                Some(Reason::AtCapacity)
+            } else {
+                (site.is_some() && self.leases_on(proxy).any(is_rival))
+                    .then_some(Reason::AtTargetCapacity)
+            }
+        };
+        let all = || 0..self.proxies.len();
+        let own = spec
+            .session
+            .as_ref()
+            .and_then(|name| self.sessions.get(name));
+        let rank = |proxy: &usize| {
+            let is_own = own.is_some_and(|(own, _)| own == proxy);
+            (!is_own, self.leases_on(*proxy).count())
+        };
+        let best = all()
+            .filter(|proxy| check(*proxy).is_none())
+            .min_by_key(rank);
+        best.ok_or_else(|| LeaseDenial::new(all().filter_map(check), None))
+    }
+
+    pub(super) fn dry_run(&self, spec: &ProxyLeaseSpec) -> Result<(), LeaseDenial> {
+        if self.leases.len() >= self.quota {
+            return Err(LeaseDenial::new([Reason::QuotaExceeded], None));
+        }
+        self.choose(spec).map(drop)
+    }
+
+    /// Returns the number of the lease.
+    pub(super) fn create(&mut self, lease: Lease) -> Result<u64, LeaseDenial> {
+        match self.dry_run(&lease.spec) {
+            Err(denial) if lease.spec.wait_seconds == 0 || denial.has(Reason::QuotaExceeded) => {
+                return Err(denial);
+            },
+            Ok(()) | Err(_) => {},
+        }
+        self.last_number += 1;
+        self.leases.insert(self.last_number, lease);
+        self.serve_waiting();
+        Ok(self.last_number)
+    }
+
+    pub(super) fn delete(&mut self, number: u64) {
+        self.leases.remove(&number);
+        self.serve_waiting();
+    }
+
+    pub(super) fn serve_waiting(&mut self) {
+        let waiting = self
+            .leases
+            .iter()
+            .filter(|(_, lease)| lease.proxy.is_none());
+        let waiting: Vec<_> = waiting.map(|(number, _)| *number).collect();
+        for number in waiting {
+            let Ok(proxy) = self.choose(&self.leases[&number].spec) else {
+                continue;
+            };
+            let lease = self.leases.get_mut(&number).unwrap();
+            lease.proxy = Some(proxy);
+            if let Some(name) = &lease.spec.session {
+                let (own, substitute) = self.sessions.entry(name.clone()).or_insert((proxy, None));
+                if *own != proxy {
+                    *substitute = Some(proxy);
+                } else if self.proxies[proxy].banned_by.is_empty() {
+                    *substitute = None;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! Connects clients, the real plans of several forwarders and the model of the server, and checks the promises at each step.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::lease::denial::Reason;
+use crawl_api::lease::{LeasedProxy, PoolRef, ProxyLeaseSpec};
+use crawl_api::lease_report::LeaseBinding;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::server::{Lease, Server};
+use crate::destination::Destination;
+use crate::plan::settle::plan;
+use crate::plan::{
+    Admission, Arrival, Connection, ConnectionId, Effect, ExitIdentity, ExitStatus, LeaseId,
+    RequestId, Retry, RouteKey, Settings, SiteCooldown, State, Visit,
+};
+use crate::refusal::{Kind, Refusal};
+use crate::user::Selection;
+
+const STEP: Duration = Duration::from_millis(50);
+const NAMESPACE: &str = "crawlers";
+
+pub(super) fn pool() -> PoolRef {
+    PoolRef {
+        name: "eu".to_owned(),
+        namespace: None,
+    }
+}
+
+/// The defaults of the forwarder.
+pub(super) fn settings() -> Settings {
+    Settings {
+        namespace: NAMESPACE.to_owned(),
+        lease: ProxyLeaseSpec::default(),
+        wait: Duration::from_secs(20),
+        release_after: Duration::from_secs(30),
+        leases_per_site: 4,
+        max_sessions: 1000,
+        rotates: false,
+    }
+}
+
+/// How a client behaves. The times are in milliseconds.
+#[derive(Clone)]
+pub(super) struct Habit {
+    pub(super) session: Option<String>,
+    pub(super) site: Option<String>,
+    pub(super) hosts: Vec<String>,
+    pub(super) connection_time: Range<u64>,
+    pub(super) pause: Range<u64>,
+}
+
+enum Activity {
+    Pausing(Duration),
+    Waiting(ConnectionId),
+    Connected(Arc<Visit>, Duration),
+}
+
+pub(super) struct Client {
+    forwarder: usize,
+    habit: Habit,
+    activity: Activity,
+    to: Destination,
+    attempts: usize,
+    /// The proxy of each connection that has worked.
+    pub(super) exits: Vec<usize>,
+}
+
+pub(super) struct Forwarder {
+    pub(super) state: State,
+    /// Calls of the API that are on their way, and when they arrive.
+    calls: VecDeque<(Duration, Effect)>,
+    /// The numbers that the server has for the leases of requests, and for those that have a proxy.
+    requested: BTreeMap<RequestId, u64>,
+    held: BTreeMap<LeaseId, u64>,
+}
+
+pub(super) struct World {
+    seed: u64,
+    pub(super) rng: StdRng,
+    pub(super) now: Duration,
+    pub(super) server: Server,
+    pub(super) is_api_down: bool,
+    latency: Duration,
+    pub(super) forwarders: Vec<Forwarder>,
+    pub(super) clients: Vec<Client>,
+    is_stopping: bool,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, server: Server, forwarders: &[Settings]) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let forwarders = forwarders.iter().map(|settings| Forwarder {
+            state: State::new(settings.clone()),
+            calls: VecDeque::new(),
+            requested: BTreeMap::new(),
+            held: BTreeMap::new(),
+        });
+        Self {
+            seed,
+            latency: Duration::from_millis(rng.random_range(0..150)),
+            rng,
+            now: Duration::ZERO,
+            server,
+            is_api_down: false,
+            forwarders: forwarders.collect(),
+            clients: Vec::new(),
+            is_stopping: false,
+        }
+    }
+
+    /// Returns the index of the client.
+    pub(super) fn add_client(&mut self, forwarder: usize, habit: Habit) -> usize {
+        self.clients.push(Client {
+            forwarder,
+            to: Destination::new(&habit.hosts[0], 443).unwrap(),
+            habit,
+            activity: Activity::Pausing(self.now),
+            attempts: 0,
+            exits: Vec::new(),
+        });
+        self.clients.len() - 1
+    }
+
+    pub(super) fn run(&mut self, seconds: u64) {
+        let end = self.now + Duration::from_secs(seconds);
+        while self.now < end {
+            self.now += STEP;
+            for client in 0..self.clients.len() {
+                self.step_client(client);
+            }
+            for forwarder in 0..self.forwarders.len() {
+                self.step_forwarder(forwarder);
+            }
+        }
+    }
+
+    /// Lets all forwarders see the present state of the server, without any time passing.
+    pub(super) fn show_changes(&mut self) {
+        for forwarder in 0..self.forwarders.len() {
+            self.watch(forwarder);
+        }
+    }
+
+    /// Lets the clients finish, and checks that no lease and no route outlives the need for it.
+    pub(super) fn finish(mut self) {
+        self.is_stopping = true;
+        let is_pausing = |client: &Client| matches!(client.activity, Activity::Pausing(_));
+        while !self.clients.iter().all(is_pausing) {
+            self.run(1);
+        }
+        self.run(settings().release_after.as_secs() + 2);
+        let seed = self.seed;
+        let mut leases = self.server.leases.values();
+        assert!(
+            leases.all(|lease| lease.holder.is_none()),
+            "seed {seed}: a lease is left"
+        );
+        for Forwarder { state, .. } in &self.forwarders {
+            assert!(state.routes.is_empty(), "seed {seed}: a route is left");
+            assert_eq!(
+                (state.sessions, state.requests.len(), state.leases.len()),
+                (0, 0, 0)
+            );
+        }
+    }
+
+    fn step_client(&mut self, index: usize) {
+        let client = &mut self.clients[index];
+        match &client.activity {
+            Activity::Connected(visit, until) if *until <= self.now => {
+                let state = &mut self.forwarders[client.forwarder].state;
+                state.end_connection(visit, self.now);
+                let pause =
+                    Duration::from_millis(self.rng.random_range(client.habit.pause.clone()));
+                client.activity = Activity::Pausing(self.now + pause);
+            },
+            Activity::Pausing(until) if *until <= self.now && !self.is_stopping => {
+                let hosts = &client.habit.hosts;
+                let host = &hosts[self.rng.random_range(0..hosts.len())];
+                (client.to, client.attempts) = (Destination::new(host, 443).unwrap(), 0);
+                self.connect(index, None);
+            },
+            Activity::Connected(..) | Activity::Pausing(_) | Activity::Waiting(_) => {},
+        }
+    }
+
+    fn connect(&mut self, index: usize, retry: Option<Retry>) {
+        let client = &mut self.clients[index];
+        let selection = Selection {
+            pool: Some(pool()),
+            session: client.habit.session.clone(),
+            site: client.habit.site.clone(),
+        };
+        let connection = Connection {
+            to: &client.to,
+            client_port: index.try_into().unwrap(),
+            retry,
+        };
+        let key = RouteKey::new(selection, &client.to.domain);
+        let state = &mut self.forwarders[client.forwarder].state;
+        match state.add_connection(&key, connection, self.now).unwrap() {
+            Arrival::Admitted { admission, .. } => self.admit(index, admission),
+            Arrival::Waits(_, id) => client.activity = Activity::Waiting(id),
+        }
+    }
+
+    fn admit(&mut self, index: usize, admission: Admission) {
+        let (seed, now, visit) = (self.seed, self.now, admission.visit);
+        let client = &mut self.clients[index];
+        let proxy: usize = visit.exit.proxy.uid.parse().unwrap();
+        let domain = &client.to.domain;
+        if self.server.proxies[proxy].blocked.contains(domain) {
+            client.attempts += 1;
+            let state = &mut self.forwarders[client.forwarder].state;
+            let retries = state.record_path_failure(&visit, &client.to, now);
+            state.end_connection(&visit, now);
+            assert!(
+                retries && client.attempts < 3,
+                "seed {seed}: no exit reaches {domain}"
+            );
+            return self.connect(index, Some(Retry::ProxyUnsuitable));
+        }
+        let is_banned = self.server.proxies[proxy].banned_by.contains(domain);
+        assert!(
+            !is_banned,
+            "seed {seed}: proxy {proxy} is used for {domain} in its cooldown"
+        );
+        if let (Some(session), Some(&earlier)) = (&client.habit.session, client.exits.last())
+            && earlier != proxy
+        {
+            let is_lost = self.server.unusable(earlier, Some(domain)).is_some();
+            assert!(
+                is_lost,
+                "seed {seed}, {now:?}: {session} has left proxy {earlier} for {proxy}"
+            );
+            let announced = admission.moved_from.map(|from| from.proxy.uid.clone());
+            assert_eq!(
+                announced,
+                Some(earlier.to_string()),
+                "seed {seed}: a silent move"
+            );
+        }
+        client.exits.push(proxy);
+        let time = self.rng.random_range(client.habit.connection_time.clone());
+        client.activity = Activity::Connected(visit, now + Duration::from_millis(time));
+    }
+
+    fn step_forwarder(&mut self, index: usize) {
+        self.make_calls(index);
+        if !self.is_api_down {
+            self.watch(index);
+        }
+        let (seed, now) = (self.seed, self.now);
+        let forwarder = &mut self.forwarders[index];
+        for id in forwarder.held.keys() {
+            forwarder.state.update_contact(*id, !self.is_api_down);
+        }
+        let effects = forwarder.state.settle(now);
+        assert_eq!(
+            plan(&forwarder.state, now),
+            [],
+            "seed {seed}: the plan does not settle"
+        );
+        for effect in effects {
+            match effect {
+                Effect::Serve(id, admission) => self.admit(self.find_client(index, id), admission),
+                Effect::Refuse(id, refusal) => {
+                    let client = self.find_client(index, id);
+                    panic!("seed {seed}, {now:?}: client {client} is refused: {refusal}");
+                },
+                call @ (Effect::Create(..)
+                | Effect::Check(..)
+                | Effect::Cancel(_)
+                | Effect::Release { .. }) => {
+                    self.forwarders[index]
+                        .calls
+                        .push_back((now + self.latency, call));
+                },
+            }
+        }
+    }
+
+    fn find_client(&self, forwarder: usize, id: ConnectionId) -> usize {
+        let is_it = |client: &Client| {
+            client.forwarder == forwarder
+                && matches!(client.activity, Activity::Waiting(own) if own == id)
+        };
+        self.clients.iter().position(is_it).unwrap()
+    }
+
+    /// During an outage creates fail, and lease-client repeats the other calls until the API is back.
+    fn make_calls(&mut self, index: usize) {
+        let (forwarder, server, now) = (&mut self.forwarders[index], &mut self.server, self.now);
+        let denied = |denial| Refusal::denied(denial, "no proxy can be leased");
+        for (at, call) in std::mem::take(&mut forwarder.calls) {
+            let is_repeated = self.is_api_down && !matches!(call, Effect::Create(..));
+            if at > now || is_repeated {
+                forwarder.calls.push_back((at, call));
+                continue;
+            }
+            match call {
+                Effect::Create(id, _) if self.is_api_down => {
+                    let refusal = Kind::LeaseAPIUnavailable.because("the API is down");
+                    forwarder.state.record_refusal(id, refusal, now);
+                },
+                Effect::Create(id, order) => {
+                    let lease = Lease {
+                        spec: order.spec,
+                        proxy: None,
+                        holder: Some(index),
+                        session_proxy: order.session_proxy,
+                    };
+                    match server.create(lease) {
+                        Ok(number) => assert_eq!(forwarder.requested.insert(id, number), None),
+                        Err(denial) => forwarder.state.record_refusal(id, denied(denial), now),
+                    }
+                },
+                Effect::Check(waiter, spec) => {
+                    let refusal = server.dry_run(&spec).err().map(denied);
+                    forwarder.state.record_check(&waiter, refusal, now);
+                },
+                Effect::Cancel(id) => {
+                    if let Some(number) = forwarder.requested.remove(&id) {
+                        server.delete(number);
+                    }
+                },
+                Effect::Release { lease, .. } => {
+                    server.delete(forwarder.held.remove(&lease).unwrap());
+                },
+                Effect::Serve(..) | Effect::Refuse(..) => panic!("this is no call of the API"),
+            }
+        }
+    }
+
+    /// Tells a forwarder what its watches would show.
+    fn watch(&mut self, index: usize) {
+        let (forwarder, server, now) = (&mut self.forwarders[index], &mut self.server, self.now);
+        server.serve_waiting();
+        for (id, number) in forwarder.requested.clone() {
+            let Some(proxy) = server.leases[&number].proxy else {
+                continue;
+            };
+            let (exit, status) = (build_identity(number, proxy), build_status(server, proxy));
+            if let Some(lease) = forwarder.state.record_grant(id, exit, status, now) {
+                forwarder.requested.remove(&id);
+                forwarder.held.insert(lease, number);
+            }
+        }
+        for (id, number) in &forwarder.held {
+            let proxy = server.leases[number].proxy.unwrap();
+            forwarder
+                .state
+                .update_status(*id, build_status(server, proxy));
+        }
+        let mut waiting = BTreeSet::new();
+        for (number, lease) in &server.leases {
+            if lease.proxy.is_none() && lease.holder != Some(index) {
+                waiting.insert(number.to_string());
+                forwarder.state.add_other_waiter(
+                    number.to_string(),
+                    lease.spec.clone(),
+                    lease.holder.is_some(),
+                    lease.session_proxy.clone(),
+                    now + Duration::from_millis(self.rng.random_range(0..400)),
+                );
+            }
+        }
+        forwarder
+            .state
+            .retain_other_waiters(|name| waiting.contains(name));
+    }
+}
+
+fn build_identity(number: u64, proxy: usize) -> Arc<ExitIdentity> {
+    Arc::new(ExitIdentity {
+        lease: number.to_string(),
+        binding: LeaseBinding::default(),
+        proxy: LeasedProxy {
+            namespace: NAMESPACE.to_owned(),
+            name: format!("eu-{proxy}"),
+            uid: proxy.to_string(),
+        },
+        ip: Some(format!("203.0.113.{proxy}")),
+    })
+}
+
+fn build_status(server: &Server, proxy: usize) -> ExitStatus {
+    let proxy = &server.proxies[proxy];
+    let cooldowns = proxy.banned_by.iter().map(|site| SiteCooldown {
+        site: Some(site.clone()),
+        until: Duration::from_hours(1),
+    });
+    ExitStatus {
+        scheme: Scheme::Http,
+        allows: Arc::new(|_| true),
+        is_draining: proxy.closed == Some(Reason::Draining),
+        cooldowns: cooldowns.collect(),
+    }
+}

@@ -1,0 +1,172 @@
+//! Everything that the forwarder's decisions depend on, except the time.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::lease::{PoolRef, ProxyLeaseSpec, SessionPolicy};
+
+use super::lease::{ExitIdentity, Lease, LeaseId};
+use super::request::{ConnectionId, OtherWaiter, Request, Wait, WaiterId, WaitingConnection};
+use super::route::{RequestId, Route, RouteId, RouteKey, Visit};
+
+/// The part of the configuration that decisions depend on.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// The namespace of the leases.
+    pub(crate) namespace: String,
+    /// What leases ask for, before a user name has changed pool, session and target.
+    pub(crate) lease: ProxyLeaseSpec,
+    pub(crate) wait: Duration,
+    pub(crate) release_after: Duration,
+    pub(crate) leases_per_site: usize,
+    pub(crate) max_sessions: usize,
+    pub(crate) rotates: bool,
+}
+
+impl Settings {
+    /// Whether a route has several equal leases, and spreads its connections over them.
+    pub(super) fn spreads(&self, key: &RouteKey) -> bool {
+        key.is_shared() || (self.rotates && key.selection.session.is_none())
+    }
+
+    /// Whether the session of a route accepts no other exit than its own.
+    pub(super) fn requires_own_exit(&self, route: &Route) -> bool {
+        route.has_session() && self.lease.session_policy == Some(SessionPolicy::Required)
+    }
+
+    /// Leaves out our own namespace, so that both spellings of a pool are equal.
+    pub(crate) fn normalize(&self, pool: &mut Option<PoolRef>) {
+        if let Some(pool) = pool {
+            pool.namespace.take_if(|name| *name == self.namespace);
+        }
+    }
+}
+
+/// The maps that decisions iterate over are sorted, so that equal states lead to equal plans.
+pub(crate) struct State {
+    pub(super) settings: Settings,
+    pub(super) routes: BTreeMap<RouteId, Route>,
+    pub(super) route_ids: HashMap<Arc<RouteKey>, RouteId>,
+    /// The number of routes with a session or a site.
+    pub(super) sessions: usize,
+    /// Each lease, with the route that has asked for it.
+    pub(super) leases: BTreeMap<LeaseId, (RouteId, Lease)>,
+    pub(super) requests: BTreeMap<RequestId, Request>,
+    pub(super) waiting: BTreeMap<(RouteId, ConnectionId), WaitingConnection>,
+    /// By the name of the lease.
+    pub(super) other_waiters: BTreeMap<String, OtherWaiter>,
+    /// The next dry run for one of `other_waiters` may begin at this time.
+    pub(super) next_other_check: Duration,
+    /// The pools for which leases of other namespaces wait.
+    pub(super) waiting_tenants: Vec<(PoolRef, Wait)>,
+    /// The pools in which we are not allowed to see who waits.
+    pub(super) hidden_pools: Vec<PoolRef>,
+    /// The uids of proxies that have failed, and until when new leases avoid them.
+    pub(super) failed_proxies: BTreeMap<String, Duration>,
+    /// The last exits of sessions whose routes were forgotten, and when that happened.
+    pub(super) past_sessions: HashMap<Arc<RouteKey>, (Arc<ExitIdentity>, Duration)>,
+    /// The latest visit of each client port.
+    pub(super) client_ports: HashMap<u16, Arc<Visit>>,
+    last_number: u64,
+}
+
+impl State {
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self {
+            settings,
+            routes: BTreeMap::new(),
+            route_ids: HashMap::new(),
+            sessions: 0,
+            leases: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            other_waiters: BTreeMap::new(),
+            next_other_check: Duration::ZERO,
+            waiting_tenants: Vec::new(),
+            hidden_pools: Vec::new(),
+            failed_proxies: BTreeMap::new(),
+            past_sessions: HashMap::new(),
+            client_ports: HashMap::new(),
+            last_number: 0,
+        }
+    }
+
+    /// Returns a number that is greater than all earlier ones, for IDs and turns.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub(super) fn lease_mut(&mut self, id: LeaseId) -> Option<&mut Lease> {
+        self.leases.get_mut(&id).map(|(_, lease)| lease)
+    }
+
+    /// Those of these leases that still exist.
+    pub(super) fn leases_in<'a>(
+        &'a self,
+        ids: &'a [LeaseId],
+    ) -> impl Iterator<Item = (LeaseId, &'a Lease)> {
+        ids.iter()
+            .filter_map(|id| Some((*id, &self.leases.get(id)?.1)))
+    }
+
+    /// All leases, each with the route that has asked for it.
+    pub(super) fn all_leases(&self) -> impl Iterator<Item = (LeaseId, &Route, &Lease)> {
+        let leases = self.leases.iter();
+        leases.filter_map(|(id, (route, lease))| Some((*id, self.routes.get(route)?, lease)))
+    }
+
+    pub(super) fn requests_of<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = &'a Request> {
+        route.requests.iter().filter_map(|id| self.requests.get(id))
+    }
+
+    pub(super) fn waiting_in(&self, route: RouteId) -> impl Iterator<Item = &WaitingConnection> {
+        let all = (route, ConnectionId(0))..=(route, ConnectionId(u64::MAX));
+        self.waiting.range(all).map(|(_, connection)| connection)
+    }
+
+    pub(super) fn wait_mut(&mut self, waiter: &WaiterId) -> Option<&mut Wait> {
+        match waiter {
+            WaiterId::Own(id) => Some(&mut self.requests.get_mut(id)?.wait),
+            WaiterId::Other(name) => Some(&mut self.other_waiters.get_mut(name)?.wait),
+            WaiterId::Tenants(pool) => {
+                let mut pools = self.waiting_tenants.iter_mut();
+                pools.find(|(known, _)| known == pool).map(|(_, wait)| wait)
+            },
+        }
+    }
+
+    /// Whether the next decision may be due soon, because somebody waits.
+    pub(crate) fn has_waiters(&self) -> bool {
+        !(self.requests.is_empty() && self.waiting.is_empty() && self.other_waiters.is_empty())
+    }
+
+    pub(crate) fn held_leases(&self) -> usize {
+        self.leases.len()
+    }
+
+    pub(crate) fn waiting_connections(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// The pools whose demand matters, because we hold several leases there or have recently given some up.
+    pub(crate) fn pools_to_observe(&self) -> Vec<PoolRef> {
+        let mut pools: Vec<(&PoolRef, usize)> = Vec::new();
+        let routes = self.routes.values();
+        for route in routes.filter(|route| self.settings.spreads(&route.key)) {
+            let Some(pool) = &route.key.selection.pool else {
+                continue;
+            };
+            match pools.iter_mut().find(|(known, _)| *known == pool) {
+                Some((_, leases)) => *leases += route.leases.len(),
+                None => pools.push((pool, route.leases.len())),
+            }
+        }
+        let contested = |pool: &PoolRef| self.waiting_tenants.iter().any(|(own, _)| own == pool);
+        pools.retain(|(pool, leases)| *leases > 1 && !contested(pool));
+        let contested = self.waiting_tenants.iter().map(|(pool, _)| pool);
+        let pools = pools.into_iter().map(|(pool, _)| pool);
+        pools.chain(contested).cloned().collect()
+    }
+}

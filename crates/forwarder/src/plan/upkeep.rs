@@ -1,0 +1,75 @@
+//! Gives up the leases and routes that are no longer needed.
+
+use std::time::Duration;
+
+use super::action::Action;
+use super::lease::{Lease, LeaseId};
+use super::room::is_spare;
+use super::route::Route;
+use super::state::State;
+
+/// A lease on a draining or failed proxy is released after this time without connections, so that a drain can end.
+const RELEASE_FALLBACK_AFTER: Duration = Duration::from_secs(1);
+/// If we cannot see who waits for a pool, a spare lease ends at this age. The server then serves the waiters before our
+/// next create.
+const HIDDEN_POOL_SPARE_AGE: Duration = Duration::from_secs(10);
+
+pub(super) fn plan_upkeep(state: &State, now: Duration) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for route in state.routes.values() {
+        let is_awaited = state.waiting_in(route.id).next().is_some();
+        // The release of one lease may make the next one necessary, so each round changes only one lease of a route.
+        let mut leases = state.leases_in(&route.leases);
+        let change = leases.find_map(|(id, lease)| {
+            if should_release(state, lease, is_awaited, now) {
+                return Some(Action::Release(id));
+            }
+            let retires = !lease.is_retired && should_retire(state, route, id, lease, now);
+            retires.then_some(Action::Retire(id))
+        });
+        actions.extend(change);
+        if !is_awaited && is_unused(state, route, now) {
+            actions.push(Action::Forget(route.id));
+        }
+    }
+    actions
+}
+
+fn should_release(state: &State, lease: &Lease, is_awaited: bool, now: Duration) -> bool {
+    let Some(idle) = lease.idle_for(now) else {
+        return false;
+    };
+    let is_idle_enough = if lease.is_healthy() {
+        idle >= state.settings.release_after
+    } else {
+        idle >= RELEASE_FALLBACK_AFTER && !is_awaited
+    };
+    // During an outage of the API there would be no other lease.
+    lease.is_retired || (is_idle_enough && lease.is_in_contact)
+}
+
+fn should_retire(state: &State, route: &Route, id: LeaseId, lease: &Lease, now: Duration) -> bool {
+    let site = lease.only_site().or(route.site.as_deref());
+    if lease.cooldown_end(site, now).is_some() {
+        return true;
+    }
+    if !lease.is_healthy() {
+        let mut others = state.leases_in(&route.leases);
+        return others
+            .any(|(_, other)| other.is_healthy() && other.only_site() == lease.only_site());
+    }
+    let pool = route.key.selection.pool.as_ref();
+    pool.is_some_and(|pool| state.hidden_pools.contains(pool))
+        && now >= lease.granted_at + HIDDEN_POOL_SPARE_AGE
+        && is_spare(state, id, route, now)
+}
+
+/// A route outlives its last connection by `--release-after`, because a report may follow.
+fn is_unused(state: &State, route: &Route, now: Duration) -> bool {
+    route.leases.is_empty()
+        && route.requests.is_empty()
+        && route.visits.iter().all(|record| {
+            let used_at = record.began_at.max(record.ended_at);
+            record.open_connections == 0 && now >= used_at + state.settings.release_after
+        })
+}

@@ -1,0 +1,136 @@
+//! More clients than the sample pool has slots, while a proxy is drained and a site bans an exit.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crawl_api::pool::ProxyPool;
+use futures::future::join_all;
+use kube::ResourceExt;
+use parking_lot::Mutex;
+
+use super::setup::{Fleet, Forwarder, site};
+use crate::support::wait_for;
+
+/// A program that sends one request after the other.
+struct Client<'a> {
+    forwarder: &'a Forwarder,
+    user: String,
+    sites: Vec<SocketAddr>,
+    /// The exit of each request, and the earlier exit if the forwarder has announced a move.
+    exits: Mutex<Vec<(String, Option<String>)>>,
+}
+
+impl<'a> Client<'a> {
+    fn new(forwarder: &'a Forwarder, user: &str, sites: &[SocketAddr]) -> Self {
+        Self {
+            forwarder,
+            user: user.to_owned(),
+            sites: sites.to_vec(),
+            exits: Mutex::default(),
+        }
+    }
+
+    /// Each refusal fails the test.
+    async fn crawl(&self, is_done: &AtomicBool) {
+        for site in self.sites.iter().cycle() {
+            if is_done.load(Ordering::Relaxed) {
+                return;
+            }
+            let opened = self.forwarder.try_open(&self.user, *site).await;
+            // The report of a ban closes the tunnels on that exit, also one that has only just been opened.
+            if opened
+                .as_ref()
+                .is_err_and(|problem| !problem.starts_with("HTTP/"))
+            {
+                continue;
+            }
+            let tunnel = opened.unwrap_or_else(|head| panic!("{}: {head}", self.user));
+            // The request takes some time, so that leases are busy when others want them.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            self.exits.lock().push((tunnel.exit, tunnel.moved_from));
+        }
+    }
+
+    fn last_exit(&self) -> String {
+        self.exits.lock().last().unwrap().0.clone()
+    }
+}
+
+/// Waits until each client has completed two further requests, the last one on none of these exits.
+async fn wait_for_all(clients: &[Client<'_>], left: &[&str]) {
+    let before: Vec<_> = clients
+        .iter()
+        .map(|client| client.exits.lock().len())
+        .collect();
+    wait_for("further requests of each client", async || {
+        let has_gone_on = |(client, before): (&Client<'_>, &usize)| {
+            let requests = client.exits.lock().len();
+            requests >= before + 2 && !left.contains(&client.last_exit().as_str())
+        };
+        clients.iter().zip(&before).all(has_gone_on).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a_drain_and_a_ban() {
+    let sample = include_str!("../../../config/samples/proxypool.yaml");
+    let sample = serde_saphyr::from_str::<ProxyPool>(sample).unwrap().spec;
+    let fleet = Fleet::start("forwarder-full-pool", |pool| {
+        pool.replicas = sample.replicas;
+        pool.max_leases_per_target = sample.max_leases_per_target;
+        pool.template.spec.max_leases = sample.template.spec.max_leases;
+    })
+    .await;
+    let (first, second) = (fleet.forwarder(&[]).await, fleet.forwarder(&[]).await);
+    let sites = join_all((1..=6).map(site)).await;
+    let (shop, others) = (&sites[..1], &sites[1..]);
+    let accounts = (0..8).map(|number| Client::new(&first, &format!("account-{number}"), shop));
+    let crawls = [&first, &first, &second].map(|forwarder| Client::new(forwarder, "-", others));
+    let clients: Vec<_> = accounts.chain(crawls).collect();
+    let accounts = &clients[..8];
+
+    let is_done = AtomicBool::new(false);
+    let disturb = async {
+        wait_for_all(&clients, &[]).await;
+        let drained = accounts[0].last_exit();
+        let proxy = fleet.proxy_with(&drained).await.name_any();
+        fleet.px(&["drain", &proxy]).await;
+        wait_for_all(&clients, &[&drained]).await;
+
+        let banned = accounts[0].last_exit();
+        first.post(&accounts[0].user, "/report").await.unwrap();
+        wait_for_all(accounts, &[&drained, &banned]).await;
+        wait_for_all(&clients, &[&drained]).await;
+        is_done.store(true, Ordering::Relaxed);
+        [drained, banned]
+    };
+    let crawling = join_all(clients.iter().map(|client| client.crawl(&is_done)));
+    let (_, lost) = tokio::join!(crawling, disturb);
+
+    for account in accounts {
+        let exits = account.exits.lock();
+        let mut left = Vec::new();
+        for ((earlier, _), (exit, announced)) in exits.iter().zip(&exits[1..]) {
+            if earlier != exit {
+                assert!(
+                    lost.contains(earlier),
+                    "{} has left {earlier}",
+                    account.user
+                );
+                assert_eq!(announced.as_ref(), Some(earlier), "{}", account.user);
+                left.push(earlier);
+            }
+            assert!(
+                !left.contains(&exit),
+                "{} has returned to {exit}",
+                account.user
+            );
+        }
+    }
+    for forwarder in [&first, &second] {
+        assert!(forwarder.process.terminate().await.unwrap().success());
+    }
+    assert!(fleet.leases().await.is_empty());
+}
