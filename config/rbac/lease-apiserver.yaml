@@ -158,7 +158,7 @@ rules:
   resources: [proxyleases/renew, proxyleases/report, proxyleases/credentials]
   verbs: [create]
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxyendpoints, proxycooldowns]
+  resources: [proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
   resources: [leasedemands, proxymetrics]
@@ -177,7 +177,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxyleases, proxyendpoints, proxycooldowns]
+  resources: [proxyleases, proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
   resources: [leaseadmissions, leasedemands, proxymetrics]
@@ -199,5 +199,5 @@ rules:
   resources: [proxyleases/renew, proxyleases/report, proxyleases/credentials]
   verbs: [create]
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxycooldowns]
+  resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]

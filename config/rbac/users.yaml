@@ -48,5 +48,5 @@ rules:
   resources: [leasedemands, proxymetrics]
   verbs: [get, list]
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxycooldowns]
+  resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::endpoint::Scheme;
 use crate::lease_report::{LeaseBinding, Traffic};
 use crate::names::ANNOTATION_RANDOM_ID;
+use crate::pace::Pace;
 
 pub mod denial;
 
@@ -210,6 +211,11 @@ pub struct ProxyLeaseSpec {
     /// in cooldown or gone. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_waits: Option<bool>,
+
+    /// If true, the holder announces that it keeps the rate of status.pace and sends the reports for it. This needs a
+    /// target. Our clients set it. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeps_pace: Option<bool>,
 }
 
 /// What a lease gets if the exit of its session cannot be used.
@@ -236,6 +242,7 @@ impl Default for ProxyLeaseSpec {
             session_ttl_seconds: None,
             session_policy: None,
             session_waits: None,
+            keeps_pace: None,
         }
     }
 }
@@ -307,6 +314,10 @@ pub struct ProxyLeaseStatus {
     /// grant or the last renewal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub denied_targets: Vec<String>,
+    /// How fast the holder may send requests, as of the grant or the last renewal. Responses to reports have later values.
+    /// It is missing if the site has no limit, or if the lease does not have `spec.keepsPace`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pace: Option<Pace>,
     /// When the slot was taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acquired_at: Option<Time>,
@@ -405,6 +416,9 @@ pub struct LeaseRenewalStatus {
     /// The proxy that the lease has now. If this has changed, the holder must read the lease and its credentials again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<LeaseBinding>,
+    /// The pace of the lease, if its site has a limit. A holder that has a pace already ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pace: Option<Pace>,
 }
 
 impl ProxyLease {

@@ -126,13 +126,17 @@ pub struct LeaseDemandStatus {
     /// Leases that wait or were denied, and whose target, schemes or session fit no proxy of the pool. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fit_no_proxy: Option<i32>,
+    /// Leases that wait or were denied for a site whose crawlers have reached its ceiling, or its limit for all addresses
+    /// together. Missing if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_site_limit: Option<i32>,
     /// The numbers from which an autoscaler should compute the size of the pool. Servers before version 0.3.0 do not send them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_scaling: Option<ScalingDemand>,
 }
 
 /// The leases without a proxy that a larger pool would help. A lease counts in the same way whether it waits or was denied,
-/// and those of `needOwnExit` and `fitNoProxy` do not count.
+/// and those of `needOwnExit`, `fitNoProxy` and `atSiteLimit` do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::{LEASE_GROUP, LEASE_VERSION, LeasePhase};
+use crate::pace::{Pace, PaceReport};
 
 /// Requests through the leased proxy since the last renewal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -70,6 +71,10 @@ pub struct LeaseReportSpec {
     /// report then counts for the right exit, and `then` does nothing. Default: the present proxy of the lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<LeaseBinding>,
+    /// What a holder with `spec.keepsPace` has done since its last report. With it, the result RateLimited pauses the
+    /// exit and lowers the rate of the site. Without it, that result starts a cooldown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pace: Option<PaceReport>,
 }
 
 /// The result of a request.
@@ -125,6 +130,9 @@ pub struct LeaseReportStatus {
     /// Until when the exit is not leased for the site, if it rests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest_until: Option<Time>,
+    /// The new pace of the lease, if the report had `spec.pace` and the site has a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pace: Option<Pace>,
 }
 
 impl LeaseReport {

@@ -17,6 +17,7 @@ class EndedBy(Enum):
 
 
 ENDED_BY = {
+    "SiteBlocked": EndedBy.NOTHING,
     "SessionExitGone": EndedBy.NOTHING,
     "OtherExit": EndedBy.NOTHING,
     "RotatingExit": EndedBy.NOTHING,

@@ -9,6 +9,7 @@ use crawl_api::lease_report::LeaseReport;
 use crawl_api::lease_review::LeaseReview;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
+use crawl_api::site::ProxySite;
 use kube::CustomResourceExt;
 use kube::core::schema::StructuralSchemaRewriter;
 use schemars::generate::SchemaSettings;
@@ -29,6 +30,7 @@ fn main() -> Result<(), serde_json::Error> {
     resources.extend([
         ProxyLease::crd(),
         ProxyCooldown::crd(),
+        ProxySite::crd(),
         ProxyEndpoint::crd(),
         ProxyMetrics::crd(),
         LeaseDemand::crd(),

@@ -1,0 +1,143 @@
+//! Pacing: the server tells each lease how fast it may send requests to its site, and the holder keeps time.
+//!
+//! A holder announces with `spec.keepsPace` that it follows this protocol. It then gets a [`Pace`] if the site has a limit,
+//! and sends a [`PaceReport`] in the subresource `report`. docs/other-clients.md describes what a holder has to do.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The longest time for which an exit pauses. If a site asks for more, or goes on refusing, the exit gets a cooldown.
+pub const MAX_PAUSE: Duration = Duration::from_mins(2);
+
+/// How long an exit pauses after a refusal for rate. `in_a_row` counts the refusals since its last success, from 1.
+///
+/// The pause begins at one second and doubles each time, unless the site's `Retry-After` asks for more.
+pub fn pause_after(in_a_row: u32, retry_after: Option<Duration>) -> Duration {
+    let doubled = Duration::from_secs(1 << in_a_row.saturating_sub(1).min(6));
+    doubled.max(retry_after.unwrap_or_default())
+}
+
+/// A number of requests a second, which need not be whole.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, PartialOrd, Deserialize, Serialize, JsonSchema,
+)]
+#[serde(transparent)]
+#[schemars(inline)]
+pub struct Rate(pub f64);
+
+// JSON has no NaN, so a rate of the API is always equal to itself.
+impl Eq for Rate {}
+
+impl Rate {
+    /// The time from the start of one request to the start of the next. It is `None` if no request may be sent.
+    pub fn interval(self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.0.recip()).ok()
+    }
+}
+
+/// How fast the holder of a lease may send requests to the site of the lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Pace {
+    /// Identifies this pace. The next report repeats it, to confirm that the holder keeps the rate.
+    pub serial: i64,
+    /// How many requests the holder may start in a second, evenly spaced. With 0 it must wait for a later pace. It is
+    /// missing if the site has no known limit yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: Option<Rate>,
+    /// Which limit has set the rate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<RateLimit>,
+    /// Whether the site has a ceiling for the whole fleet. The first request of the lease then waits for one interval,
+    /// and a process spaces the requests of all its leases for the site evenly.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub under_ceiling: bool,
+    /// The holder must start no request for this long.
+    #[serde(default)]
+    pub pause_milliseconds: u32,
+    /// The holder should send its next report after this time.
+    pub report_after_milliseconds: u32,
+}
+
+/// The limits that can set the rate of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum RateLimit {
+    /// The site limits each address, and the server has learned this limit.
+    SitePerExit,
+    /// The site limits all addresses together, and the server has learned this limit.
+    SiteTotal,
+    /// `spec.maxRequestsPerSecondPerExit` of the `ProxySite`.
+    CeilingPerExit,
+    /// `spec.maxRequestsPerSecond` of the `ProxySite`.
+    Ceiling,
+}
+
+impl RateLimit {
+    /// Whether a crawl that has reached this limit gets faster with more exits.
+    pub fn yields_to_more_exits(self) -> bool {
+        match self {
+            Self::SitePerExit | Self::CeilingPerExit => true,
+            Self::SiteTotal | Self::Ceiling => false,
+        }
+    }
+
+    /// Names the limit in a phrase that can follow "is held back by".
+    pub fn meaning(self) -> &'static str {
+        match self {
+            Self::SitePerExit => "the site's limit for each address",
+            Self::SiteTotal => "the site's limit for all addresses together",
+            Self::CeilingPerExit => "the ceiling for each exit in the ProxySite",
+            Self::Ceiling => "the ceiling for the whole fleet in the ProxySite",
+        }
+    }
+}
+
+/// What a holder that keeps pace has done since its last report of this kind. With the result `RateLimited`, the exit
+/// then pauses instead of getting a cooldown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PaceReport {
+    /// `serial` of the pace that the holder keeps. It is missing if the holder has no pace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serial: Option<i64>,
+    /// `requestsPerSecond` of that pace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub requests_per_second: Option<Rate>,
+    /// Responses of the site that were no refusals.
+    #[serde(default)]
+    #[schemars(range(max = 1_000_000_000))]
+    pub successes: u32,
+    /// The time in which these came: since the last report, or since the first request if there was no report before.
+    #[serde(default)]
+    pub milliseconds: u64,
+    /// Whether a request had to wait for the pace in that time, or waits now.
+    #[serde(default)]
+    pub held_back: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_doubles_unless_the_site_asks_for_more() {
+        let seconds = |in_a_row, asked: Option<u64>| {
+            pause_after(in_a_row, asked.map(Duration::from_secs)).as_secs()
+        };
+        let doubled = [1, 2, 3, 7, 99].map(|in_a_row| seconds(in_a_row, None));
+        assert_eq!(doubled, [1, 2, 4, 64, 64]);
+        assert_eq!((seconds(1, Some(30)), seconds(3, Some(0))), (30, 4));
+    }
+
+    #[test]
+    fn a_rate_of_zero_has_no_interval() {
+        assert_eq!(Rate(4.0).interval(), Some(Duration::from_millis(250)));
+        assert_eq!(Rate(0.0).interval(), None);
+    }
+}
