@@ -70,7 +70,7 @@ class LeaseManager:
         self.update_soon()
         return await waiter.future
 
-    async def put_back(self, use: Use, result: str | None = None, *, ends_retries: bool = False) -> None:
+    async def put_back(self, use: Use, result: str | None = None, *, ends_retries: bool = False, bytes: int = 0) -> None:
         """The request has ended. `result` says whether a response came through the proxy, if that is known."""
         if result is not None:
             counting = _background.keep_running(use.member.holding.count(result, use.exit))
@@ -80,6 +80,12 @@ class LeaseManager:
         if ends_retries:
             use.leases.drop_surplus()
         self.update_soon()
+
+    async def pause(self, use: Use, status: int | None, retry_after: int | None, *, counts: bool) -> None:
+        """The site has refused the request for its rate. Without `counts`, the page is probably to blame."""
+
+    async def wait_turn(self, use: Use) -> None:
+        """Waits until a lease that is in use may start one more request."""
 
     async def replace(self, use: Use, report: Mapping[str, Any]) -> None:
         if reporting := use.member.holding.start_replace(use.exit, report):

@@ -63,6 +63,8 @@ class Use:
     member: Member
     exit: Exit
     history: ExitHistory
+    #: Whether a refusal for rate pauses this exit. Otherwise it is reported, and the exit is replaced.
+    keeps_pace: bool = False
 
     @property
     def route(self) -> str:

@@ -21,6 +21,8 @@ class Wanted:
     wait: int
     name: str | None
     session: str | None = None
+    #: Whether requests wait for their turn, so that the server may set their rate.
+    pace: bool = False
 
     def spec(self) -> dict[str, Any]:
         spec: dict[str, Any] = {
