@@ -46,8 +46,8 @@ SAFE_METHODS = ("GET", "HEAD")
 MAX_PAGE_PAUSE = 60
 
 
-def wanted_for(pool: str | None, site: str, session: str | None, ttl: int) -> Wanted:
-    return Wanted(pool, f"[{site}]" if ":" in site else site, None, ("http", "https"), ttl, 60, None, session)
+def wanted_for(pool: str | None, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
+    return Wanted(pool, f"[{site}]" if ":" in site else site, None, ("http", "https"), ttl, 60, None, session, pace)
 
 
 def at_least(minimum: int, name: str, value: int) -> int:
@@ -187,7 +187,7 @@ class Page(Generic[R]):
         self._control = self._crawl.most_similar(self._host, self.url) if needs_control(evidence) else None
         return evidence, self._control.request if self._control else None
 
-    def decide(self, use: Use, evidence: Evidence, control: Outcome | None) -> bool:
+    def decide(self, use: Use, evidence: Evidence, control: Outcome | None, bytes: int = 0) -> bool:
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
         if is_ban_by_redirect(evidence, control):
             log.warning(
@@ -219,7 +219,8 @@ class Page(Generic[R]):
         counted = (
             "Error" if outcome.is_proxy_failure or is_unexplained else "OK" if outcome.result == Result.OK else None
         )
-        _background.submit(self._crawl.leases.put_back(use, counted, ends_retries=self.retries > 0 and not tries_again))
+        ends_retries = self.retries > 0 and not tries_again
+        _background.submit(self._crawl.leases.put_back(use, counted, ends_retries=ends_retries, bytes=bytes))
         self.retries += tries_again
         return tries_again
 
