@@ -6,14 +6,14 @@ cd "$(dirname "$0")/.."
 
 step=./hack/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit
 
 targets=() in_rust=() in_python=() of_image=()
 for bench; do
     case $bench in
         creates) targets+=(--bin lease-apiserver --bin proxy-operator) ;;
         autoscale) targets+=(--bin proxy-operator) ;;
-        broad-crawl | hostile-site)
+        broad-crawl | hostile-site | rate-limit)
             in_python+=("$bench")
             continue
             ;;
@@ -23,7 +23,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl and hostile-site" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site and rate-limit" >&2
             exit 2
             ;;
     esac
@@ -32,7 +32,12 @@ for bench; do
 done
 
 for bench in "${in_python[@]}"; do
-    "$step" "Benchmark $bench" ./hack/with-local-system.sh -m crawling.bench "$bench" "${ROUNDS:-3}"
+    module=(crawling.bench "$bench" "${ROUNDS:-3}")
+    if [ "$bench" = rate-limit ]; then
+        ./hack/proxy-servers.sh nginx
+        module=(crawling.bench_rate_limit)
+    fi
+    "$step" "Benchmark $bench" ./hack/with-local-system.sh -m "${module[@]}"
 done
 
 # These measure the programs of the image, or those in the folder BENCH_PROGRAMS. Their own code does little work, so it is

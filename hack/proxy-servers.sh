@@ -1,17 +1,40 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that some tests need: proxy servers, Prometheus, a browser, libnss-wrapper, which gives dante its
-# users, and iproute2 for pods. Does not start them.
+# Installs the Debian packages that some tests need: proxy servers, nginx, Prometheus, a browser, libnss-wrapper, which gives dante
+# its users, and iproute2 for pods. Leaves none of them running: proxy-servers.sh [--optional] [PACKAGE ...]
 #
 # With --optional outside CI, it uses no sudo, and succeeds even if it cannot install them. The tests then report what they lack.
 set -euo pipefail
 
-packages=(curl dante-server iproute2 jq libnss-wrapper microsocks openssl prometheus squid tinyproxy)
+is_optional=false
+if [ "${1:-}" = --optional ]; then
+    shift
+    [ "${CI:-}" = true ] || is_optional=true
+fi
+packages=(curl dante-server iproute2 jq libnss-wrapper microsocks nginx openssl prometheus squid tinyproxy)
 # Ubuntu has Chromium only as a snap.
 grep -qsx ID=ubuntu /etc/os-release || packages+=(chromium)
+[ "$#" -eq 0 ] || packages=("$@")
 
+# Prints those services of the packages that systemd knows.
+services() {
+    [ -d /run/systemd/system ] || return 0
+    for service in danted nginx prometheus squid tinyproxy; do
+        ! systemctl cat "$service" >/dev/null 2>&1 || echo "$service"
+    done
+}
+
+earlier_services=$(services)
 install=$(dirname "$0")/debian-packages.sh
-if [ "${1:-}" != --optional ] || [ "${CI:-}" = true ]; then
-    exec "$install" "${packages[@]}"
+if "$is_optional"; then
+    SUDO=false "$install" "${packages[@]}" ||
+        echo "Some tests need these packages. hack/proxy-servers.sh installs them with sudo and apt-get." >&2
+else
+    "$install" "${packages[@]}"
 fi
-SUDO=false "$install" "${packages[@]}" ||
-    echo "Some tests need these packages. hack/proxy-servers.sh installs them with sudo and apt-get." >&2
+
+# Under systemd, a new package enables and starts its service at any run level.
+for service in $(comm -13 <(echo "$earlier_services") <(services)); do
+    command=(systemctl disable --now "$service")
+    [ "$(id -u)" -eq 0 ] || command=("${SUDO:-sudo}" "${command[@]}")
+    "${command[@]}"
+done

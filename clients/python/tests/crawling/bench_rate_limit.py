@@ -1,0 +1,342 @@
+"""The benchmark `rate-limit` of docs/benchmarks.md: python -m crawling.bench_rate_limit"""
+
+import json
+import os
+import re
+import sys
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from subprocess import CalledProcessError
+
+from .bench import RESULTS
+from .endless import Crawler
+from .limits import BanningBucket, Bucket, Hit, Limit, Lottery, Nginx, Window, most_within
+from .proxy_sites import apply_site, site_status
+from .run import MIDDLEWARE
+from .system import cooldowns, killed, pools, wait_for
+from .web import Site, Web
+
+EXITS = [f"127.0.1.{number}" for number in range(101, 111)]
+POOL = "ten"
+PAGE_SECONDS = 0.1
+CEILING = 20
+#: Without a selection, the peers crawl only three sites, so that the run takes less than ten minutes.
+DEFAULT_CASES = r"/(scrapy|requests|mixed)$|^(bans|nginx)/|^unlimited/peer$"
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A kind of site."""
+
+    title: str
+    limit: Callable[[], Limit]
+    #: The pages a second that it allows for each exit, or None if it allows any rate.
+    rate: float | None
+    #: The length of a crawl, as a multiple of RATE_LIMIT_BENCH_SECONDS. Slow sites need longer to show their limit.
+    length: float = 1
+    #: The rate during the second half of the crawl.
+    later_rate: float | None = None
+    #: The goals: the least share of the allowed pages, and the greatest share of refused requests.
+    goals: tuple[float, float] = (0.9, 0.02)
+
+    @property
+    def allowed(self) -> float | None:
+        return self.rate and len(EXITS) * (self.rate + (self.later_rate or self.rate)) / 2
+
+
+HARD = (0.7, 0.05)
+KINDS = {
+    "bans": Kind("5 a second, bans those who go on", partial(BanningBucket, 5, 5), 5),
+    "nginx": Kind("nginx, 3 a second", partial(Nginx, 3, 5), 3),
+    "burst": Kind("1 a second, burst of 20", partial(Bucket, 1, 20), 1, 3),
+    "silent": Kind("2 a second, no `Retry-After`", partial(Bucket, 2, 2, retry_after=None), 2, 1.5),
+    "window": Kind("60 in any minute", partial(Window, 60, 60), 1, 3),
+    "silent-window": Kind("the same, no `Retry-After`", partial(Window, 60, 60, says_when=False), 1, 3),
+    "falls": Kind("5 a second falls to 2", partial(Bucket, 5, 5), 5, 1.5, later_rate=2),
+    "rises": Kind("2 a second rises to 6", partial(Bucket, 2, 5), 2, 1.5, later_rate=6),
+    "penalty": Kind("*hard:* 30 in 10 s, then a minute's ban", partial(Window, 30, 10, penalty=60), 3, 3, goals=HARD),
+    "total": Kind("*hard:* 20 a second for all exits", partial(Bucket, 20, 20, shared=True), 2, 1.5, goals=HARD),
+    "random": Kind("*hard:* 429 at random, 1 %", partial(Lottery, 0.01), None, 0.5, goals=HARD),
+    "unlimited": Kind("no limit", Limit, None, 0.25),
+}
+OURS = {"scrapy": "our Scrapy middleware", "requests": "our requests adapter"}
+PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal": "peer, ideal delay"}
+
+
+@dataclass
+class Result:
+    #: The requests that arrived during the measurement.
+    hits: list[Hit]
+    seconds: float
+    lost: int
+    processor_seconds: float
+    cooldowns: int | None = None
+    learned: float | None = None
+    learned_for_all: bool = False
+    #: Further figures: their names, values and upper limits.
+    extras: list[tuple[str, float, float | None]] = field(default_factory=list)
+
+    @property
+    def refused(self) -> int:
+        return sum(hit.was_refused for hit in self.hits)
+
+    @property
+    def rate(self) -> float:
+        return (len(self.hits) - self.refused) / self.seconds
+
+
+@dataclass(frozen=True)
+class Case:
+    site: str
+    client: str
+    kind: Kind
+    measure: Callable[["Bench", "Case"], Result]
+    #: An estimate of the share of one core that the crawlers, the proxies and the site need.
+    load: float
+
+    @property
+    def name(self) -> str:
+        return f"{self.site}/{self.client}"
+
+    def disturbs(self, other: "Case") -> bool:
+        restarts_server = self.site == "second" and other.client not in PEERS
+        return restarts_server or self.site == "unlimited"
+
+
+class Bench(Web):
+    """Ten exits, and the ways in which a case is measured."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+
+    def __enter__(self) -> "Bench":
+        super().__enter__()
+        self.proxies = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]
+        return self
+
+    def one_crawl(self, case: Case) -> Result:
+        with self._site(case.kind) as (site, limit, url), self._crawler(case.client, case.kind, url) as crawler:
+            result = self._watch(case.kind, limit, [crawler])
+            return result if case.client in PEERS else _with_status(result, site)
+
+    def second_crawl(self, case: Case) -> Result:
+        with self._site(case.kind) as (site, limit, url):
+            with self._crawler(case.client, case.kind, f"{url}/first") as crawler:
+                self._watch(case.kind, limit, [crawler])
+            with killed("lease-apiserver"):
+                pass
+            known = len(EXITS) * site_status(site)["learnedRequestsPerSecond"]
+            with self._crawler(case.client, case.kind, f"{url}/second") as crawler:
+                result = _with_status(self._watch(case.kind, limit, [crawler]), site)
+        times, count = [hit.at for hit in result.hits if not hit.was_refused], round(0.9 * known)
+        ends = (end for start, end in zip(times, times[count - 1 :], strict=False) if end - start <= 1)
+        reached = next(ends, times[0] + result.seconds) - times[0]
+        result.extras = [("seconds until it is at the learned rate", reached, 5)]
+        return result
+
+    def under_ceiling(self, case: Case) -> Result:
+        with self._site(case.kind) as (site, limit, url), ExitStack() as stack:
+            apply_site(site, maxRequestsPerSecond=CEILING)
+            clients = enumerate([*OURS, *OURS])
+            crawlers = [stack.enter_context(self._crawler(name, case.kind, f"{url}/{n}")) for n, name in clients]
+            result = _with_status(self._watch(case.kind, limit, crawlers), site)
+        pages = Counter(hit.path.split("/")[1] for hit in result.hits)
+        result.extras = [
+            ("most requests in any 10 s", most_within(10, limit.hits), 1.05 * CEILING * 10 + len(crawlers)),
+            ("pages of the slowest process", min(pages[str(number)] for number in range(len(crawlers))), None),
+        ]
+        return result
+
+    @contextmanager
+    def _site(self, kind: Kind) -> Iterator[tuple[Site, Limit, str]]:
+        site, limit = self.site(), kind.limit()
+        site.delay = PAGE_SECONDS
+        with limit.guarding(site) as url:
+            yield site, limit, url
+
+    def _crawler(self, client: str, kind: Kind, url: str) -> Crawler:
+        if client == "requests":
+            return Crawler("requests", url, pool=POOL)
+        if client == "scrapy":
+            return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL=POOL)
+        middlewares = {
+            "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
+            "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
+        }
+        settings: dict[str, object] = {"AUTOTHROTTLE_ENABLED": client == "peer-autothrottle"}
+        if client == "peer-ideal" and kind.rate:
+            # The peer chooses exits at random, so it needs many requests in their queues to keep all of them busy.
+            delay = 1 / min(kind.rate, kind.later_rate or kind.rate)
+            settings |= {"DOWNLOAD_DELAY": delay, "DOWNLOAD_DELAY_JITTER": 0, "CONCURRENT_REQUESTS": 100}
+        return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=middlewares, ROTATING_PROXY_LIST=self.proxies, **settings)
+
+    def _watch(self, kind: Kind, limit: Limit, crawlers: list[Crawler]) -> Result:
+        """Measures from the next request that the site sees."""
+
+        def processor_seconds() -> float:
+            for crawler in crawlers:
+                crawler.check()
+            return sum(crawler.processor_seconds for crawler in crawlers)
+
+        seconds, earlier = self._seconds * kind.length, len(limit.hits)
+        start = wait_for("the first request", lambda: limit.hits[earlier:])[0].at
+        used = processor_seconds()
+        time.sleep(max(0, start + seconds / 2 - time.time()))
+        if kind.later_rate:
+            limit.rate = kind.later_rate
+        time.sleep(max(0, start + seconds - time.time()))
+        used, lost = processor_seconds() - used, sum(len(crawler.lost) for crawler in crawlers)
+        # nginx logs a request when it has answered it.
+        time.sleep(2 * PAGE_SECONDS)
+        return Result([hit for hit in limit.hits if start <= hit.at < start + seconds], seconds, lost, used)
+
+
+def _with_status(result: Result, site: Site) -> Result:
+    result.cooldowns = len(cooldowns(site))
+    # An earlier release of the server has no ProxySites.
+    with suppress(CalledProcessError):
+        status = site_status(site)
+        result.learned = status.get("learnedRequestsPerSecond")
+        result.learned_for_all = status.get("learnedFor") == "AllExits"
+    return result
+
+
+def all_cases() -> Iterator[Case]:
+    for site, kind in KINDS.items():
+        for client in OURS | PEERS:
+            # With its defaults, the peer does not slow down when it is refused.
+            rate = kind.allowed if kind.allowed and client != "peer" else 100
+            yield Case(site, client, kind, Bench.one_crawl, 0.02 + rate * (0.004 if client == "requests" else 0.009))
+    second = Kind("5 a second, second crawl after a restart", KINDS["bans"].limit, 5, 0.5, goals=(0.9, 0.005))
+    yield Case("second", "scrapy", second, Bench.second_crawl, 0.5)
+    ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / len(EXITS), goals=(0.85, 0))
+    yield Case("ceiling", "mixed", ceiling, Bench.under_ceiling, 0.3)
+
+
+def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tuple[Case, Future[Result]]]:
+    """Runs as many cases at once as fit on the cores, and yields each when it has ended."""
+
+    def fits(case: Case) -> bool:
+        others = running.values()
+        is_disturbed = any(case.disturbs(other) or other.disturbs(case) for other in others)
+        return not others or (not is_disturbed and case.load + sum(other.load for other in others) <= cores)
+
+    waiting = sorted(cases, key=lambda case: (case.site != "unlimited", case.site != "second", -case.kind.length))
+    running: dict[Future[Result], Case] = {}
+    with ThreadPoolExecutor(len(cases)) as threads:
+        while waiting or running:
+            if case := next(filter(fits, waiting), None):
+                waiting.remove(case)
+                running[threads.submit(case.measure, bench, case)] = case
+            # The start of Python is expensive, so cases start one after the other.
+            for future in wait(running, 1, FIRST_COMPLETED).done:
+                yield running.pop(future), future
+
+
+class Report:
+    HEADER = (
+        "| site | client | pages a second | of the allowed | refused | pages lost | exits in cooldown | learned rate "
+        "| processor time for a page |\n" + "|---" * 9 + "|"
+    )
+
+    def __init__(self, cases: list[Case]) -> None:
+        self._cases = cases
+        self._results: dict[str, Result] = {}
+
+    def add(self, case: Case, result: Result) -> None:
+        self._results[case.name] = result
+        print(self._row(case), *self._notes(case), sep="\n", flush=True)
+        RESULTS.mkdir(parents=True, exist_ok=True)
+        (RESULTS / "rate-limit.md").write_text(self.markdown())
+        comparisons = [row for case in self._finished() for row in self._comparisons(case)]
+        (RESULTS / "rate-limit.json").write_text(json.dumps(comparisons, indent=2))
+
+    def markdown(self) -> str:
+        notes = [note for case in self._finished() for note in self._notes(case)]
+        return "\n".join([self.HEADER, *map(self._row, self._finished()), "", *notes, ""])
+
+    def _finished(self) -> list[Case]:
+        return [case for case in self._cases if case.name in self._results]
+
+    def _allowed(self, case: Case) -> float | None:
+        """A site that allows any rate is compared with the site without a limit, and that one with the peer."""
+        reference = self._results.get(f"unlimited/{'peer' if case.site == 'unlimited' else case.client}")
+        return case.kind.allowed or (reference and reference.rate)
+
+    def _row(self, case: Case) -> str:
+        result, allowed = self._results[case.name], self._allowed(case)
+        cells = [
+            case.kind.title,
+            (OURS | PEERS).get(case.client, "four processes"),
+            f"{result.rate:.1f}",
+            f"{100 * result.rate / allowed:.0f} %" if allowed and case.site != "unlimited" else "",
+            f"{100 * result.refused / len(result.hits):.1f} %",
+            f"{result.lost:,}",
+            "" if result.cooldowns is None else str(result.cooldowns),
+            f"{result.learned:.2f}{' for all' * result.learned_for_all}" if result.learned else "",
+            f"{1000 * result.processor_seconds / max(1, len(result.hits) - result.refused):.1f} ms",
+        ]
+        return f"| {' | '.join(cells)} |"
+
+    def _notes(self, case: Case) -> list[str]:
+        notes = [f"- {case.name}: {name}: {value:.4g}" for name, value, _ in self._results[case.name].extras]
+        missed = (row for row in self._comparisons(case) if row["met"] is False)
+        return notes + [f"- {row['name']}: the goal ({row['goal']}) is not met" for row in missed]
+
+    def _comparisons(self, case: Case) -> Iterator[dict[str, object]]:
+        """The rows that every benchmark saves."""
+
+        def row(name: str, ours: float, peer: float | None, peer_name: str, sign: str, goal: float) -> dict:
+            ratio = ours / peer if peer else None
+            is_met = None if ratio is None else ratio >= goal if sign == ">=" else ratio <= goal
+            names = {"name": f"{case.name}: {name}", "unit": name, "peerName": peer_name}
+            text = f"{sign} {goal}" if goal else "none"
+            return names | {"ours": ours, "peer": peer, "ratio": ratio, "goal": text, "met": is_met}
+
+        if case.client in PEERS:
+            return
+        result, (least, most) = self._results[case.name], case.kind.goals
+        reference, least = ("peer", 1) if case.site == "unlimited" else ("allowed", least)
+        yield row("pages a second", result.rate, self._allowed(case), reference, ">=", least)
+        yield row("refused requests", result.refused, len(result.hits), "all requests", "<=", most)
+        yield row("pages lost", result.lost, len(result.hits), "all requests", "<=", 0)
+        yield from (row(name, value, limit, "upper limit", "<=", 1) for name, value, limit in result.extras if limit)
+
+
+def _positive(variable: str, default: float) -> float:
+    with suppress(ValueError):
+        if (number := float(os.environ.get(variable, default))) > 0:
+            return number
+    sys.exit(f"error: {variable} must be a number above 0")
+
+
+def main() -> None:
+    pattern = os.environ.get("RATE_LIMIT_BENCH_CASES") or DEFAULT_CASES
+    if not (cases := [case for case in all_cases() if re.search(pattern, case.name)]):
+        names = ", ".join(case.name for case in all_cases())
+        sys.exit(f"error: RATE_LIMIT_BENCH_CASES matches none of these cases: {names}")
+    seconds = _positive("RATE_LIMIT_BENCH_SECONDS", 60)
+    # The proxies and sites share one thread, so more cores would not help.
+    cores = _positive("RATE_LIMIT_BENCH_CORES", min(2, 0.7 * (os.cpu_count() or 1)))
+    report, has_failed = Report(cases), False
+    with Bench(seconds) as bench, pools(bench, {POOL: (bench.proxies, {"maxLeases": 100})}):
+        print(Report.HEADER, flush=True)
+        for case, future in side_by_side(bench, cases, cores):
+            if error := future.exception():
+                print(f"error: {case.name} has failed", file=sys.stderr)
+                traceback.print_exception(error)
+                has_failed = True
+            else:
+                report.add(case, future.result())
+    print(f"\n{report.markdown()}\nThe proxies and sites used {time.process_time():.0f} s of processor time.")
+    sys.exit(has_failed)
+
+
+if __name__ == "__main__":
+    main()

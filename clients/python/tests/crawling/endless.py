@@ -1,0 +1,120 @@
+"""Crawlers that fetch new pages of a site until they are stopped. Each has a process of its own.
+
+They know nothing about limits. For each page that they give up, they print a line.
+"""
+
+import itertools
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Self
+
+THREADS = 20
+#: The spider always has so many pages to fetch.
+BACKLOG = 200
+
+
+class Crawler:
+    def __init__(self, library: str, url: str, **options: object) -> None:
+        """`library` is `scrapy` or `requests`. `options` are Scrapy's settings, or the arguments of `LeaseSession`."""
+        self._folder = tempfile.TemporaryDirectory()
+        self._lost, self._log = Path(self._folder.name, "lost"), Path(self._folder.name, "log")
+        tests = Path(__file__).resolve().parents[1]
+        command = [sys.executable, "-u", "-m", __name__, library, url, json.dumps(options)]
+        environment = {**os.environ, "PYTHONPATH": f"{tests.parent / 'src'}:{tests}"}
+        with self._lost.open("w") as lost, self._log.open("w") as log:
+            self.process = subprocess.Popen(command, env=environment, stdout=lost, stderr=log)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+        self._folder.cleanup()
+
+    def stop(self) -> None:
+        """Gives the crawler time to release its leases."""
+        self.process.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            self.process.wait(20)
+        self.process.kill()
+        self.process.wait()
+
+    def check(self) -> None:
+        assert self.process.poll() is None, f"the crawler has ended: {self.log[-3000:]}"
+
+    @property
+    def lost(self) -> list[str]:
+        """The error of each page that the crawler has given up."""
+        return self._lost.read_text().splitlines()
+
+    @property
+    def log(self) -> str:
+        return self._log.read_text()
+
+    @property
+    def processor_seconds(self) -> float:
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
+    from scrapy import Request, Spider
+    from scrapy.crawler import AsyncCrawlerProcess
+
+    numbers = itertools.count()
+
+    class EndlessSpider(Spider):
+        name = "endless"
+
+        def next_page(self) -> Request:
+            # Older pages come first. Otherwise a retry with a lower priority would wait for ever, and never be lost.
+            number = next(numbers)
+            return Request(f"{url}/{number}", errback=self.failed, priority=-(number // BACKLOG))
+
+        async def start(self):
+            for _ in range(BACKLOG):
+                yield self.next_page()
+
+        def parse(self, response):
+            yield self.next_page()
+
+        def failed(self, failure):
+            print(repr(failure.value))
+            yield self.next_page()
+
+    quiet = {"LOG_LEVEL": "INFO", "TELNETCONSOLE_ENABLED": False, "REMOTE_CONTROL_ENABLED": False}
+    process = AsyncCrawlerProcess(quiet | settings)
+    process.crawl(EndlessSpider)
+    process.start()
+
+
+def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
+    from crawl_leases.requests import LeaseSession
+
+    numbers, stopped = itertools.count(), threading.Event()
+
+    def work() -> None:
+        while not stopped.is_set():
+            try:
+                session.get(f"{url}/{next(numbers)}").raise_for_status()
+            except Exception as error:
+                sys.stdout.write(f"{error!r}\n")
+
+    signals = {signal.SIGINT, signal.SIGTERM}
+    signal.pthread_sigmask(signal.SIG_BLOCK, signals)
+    with LeaseSession(**options) as session:
+        for _ in range(THREADS):
+            threading.Thread(target=work, daemon=True).start()
+        signal.sigwait(signals)
+        stopped.set()
+
+
+if __name__ == "__main__":
+    {"scrapy": _crawl_with_scrapy, "requests": _crawl_with_requests}[sys.argv[1]](sys.argv[2], json.loads(sys.argv[3]))

@@ -1,0 +1,192 @@
+"""Rate limits for the sites of web.py. Each has the requests that the site has seen in `hits`."""
+
+import math
+import random
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from .system import wait_for
+from .web import FORBIDDEN, Site, Visit
+
+Response = tuple[int, dict[str, str], str]
+
+
+class Hit(NamedTuple):
+    #: When the request arrived, in seconds since 1970.
+    at: float
+    path: str
+    was_refused: bool
+
+
+def most_within(seconds: float, hits: list[Hit]) -> int:
+    """The greatest number of requests in any period of this length."""
+    times = sorted(hit.at for hit in hits)
+    return max(bisect_left(times, start + seconds) - number for number, start in enumerate(times))
+
+
+def _too_many(retry_after: float | None) -> Response:
+    return 429, {} if retry_after is None else {"Retry-After": str(math.ceil(retry_after))}, "Slow down"
+
+
+class Limit:
+    """Refuses nothing. It is the base of the other limits."""
+
+    def __init__(self) -> None:
+        self._hits: list[Hit] = []
+
+    @property
+    def hits(self) -> list[Hit]:
+        return self._hits.copy()
+
+    @contextmanager
+    def guarding(self, site: Site) -> Iterator[str]:
+        """Applies the limit to the site, and yields the URL for crawlers."""
+
+        def policy(visit: Visit) -> Response | None:
+            now = time.time()
+            refusal = self.refusal(visit.address, now)
+            self._hits.append(Hit(now, visit.path, refusal is not None))
+            return refusal
+
+        site.policy = policy
+        yield site.http
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        return None
+
+
+class Bucket(Limit):
+    """A token bucket for each address, or with `shared` one for all of them. `rate` may be changed."""
+
+    def __init__(self, rate: float, burst: int, *, retry_after: int | None = 1, shared: bool = False) -> None:
+        super().__init__()
+        self.rate, self._burst, self._retry_after, self._shared = rate, burst, retry_after, shared
+        self._buckets: dict[str, tuple[float, float]] = {}
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        key = "" if self._shared else address
+        tokens, then = self._buckets.get(key, (self._burst, now))
+        tokens = min(self._burst, tokens + (now - then) * self.rate)
+        self._buckets[key] = (tokens - 1 if tokens >= 1 else tokens), now
+        return None if tokens >= 1 else _too_many(self._retry_after)
+
+
+class BanningBucket(Bucket):
+    """Bans an address for good after its 20th refusal within 10 seconds."""
+
+    def __init__(self, rate: float, burst: int) -> None:
+        super().__init__(rate, burst)
+        self._refusals: dict[str, deque[float]] = defaultdict(lambda: deque(maxlen=20))
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        times = self._refusals[address]
+        if len(times) == times.maxlen and times[-1] - times[0] < 10:
+            return FORBIDDEN
+        if refusal := super().refusal(address, now):
+            times.append(now)
+        return refusal
+
+
+class Window(Limit):
+    """Accepts `count` requests of an address in any `seconds`. One more starts a `penalty` of so many seconds."""
+
+    def __init__(self, count: int, seconds: float, *, penalty: float = 0, says_when: bool = True) -> None:
+        super().__init__()
+        self._seconds, self._penalty, self._says_when = seconds, penalty, says_when
+        self._accepted: dict[str, deque[float]] = defaultdict(lambda: deque(maxlen=count))
+        self._closed_until: dict[str, float] = defaultdict(float)
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        times = self._accepted[address]
+        if now >= self._closed_until[address]:
+            if len(times) != times.maxlen or times[0] + self._seconds <= now:
+                times.append(now)
+                return None
+            self._closed_until[address] = max(times[0] + self._seconds, now + self._penalty)
+        return _too_many(self._closed_until[address] - now if self._says_when else None)
+
+
+class Lottery(Limit):
+    """Refuses a share of all requests at random."""
+
+    def __init__(self, share: float) -> None:
+        super().__init__()
+        self._share, self._random = share, random.Random(1)
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        return _too_many(None) if self._random.random() < self._share else None
+
+
+_NGINX_CONFIG = """
+daemon off;
+master_process off;
+pid nginx.pid;
+error_log stderr crit;
+events {{}}
+http {{
+    client_body_temp_path temp;
+    proxy_temp_path temp;
+    fastcgi_temp_path temp;
+    uwsgi_temp_path temp;
+    scgi_temp_path temp;
+    log_format hits '$msec $request_time $uri $status';
+    access_log access.log hits;
+    limit_req_zone $binary_remote_addr zone=exits:1m rate={rate}r/s;
+    server {{
+        listen {host}:{port};
+        location / {{
+            limit_req zone=exits burst={burst} nodelay;
+            limit_req_status 429;
+            proxy_pass {site};
+        }}
+    }}
+}}
+"""
+
+
+class Nginx(Limit):
+    """Starts nginx with `limit_req` in front of the site. It sends no Retry-After."""
+
+    def __init__(self, rate: int, burst: int) -> None:
+        super().__init__()
+        self._settings = {"rate": rate, "burst": burst}
+
+    @property
+    def hits(self) -> list[Hit]:
+        for line in self._log:
+            end, duration, path, status = line.split()
+            self._hits.append(Hit(float(end) - float(duration), path, status == "429"))
+        return sorted(self._hits)
+
+    @contextmanager
+    def guarding(self, site: Site) -> Iterator[str]:
+        program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
+        assert program, "nginx is not installed (see hack/proxy-servers.sh)"
+        with socket.create_server((site.host, 0)) as free:
+            port = free.getsockname()[1]
+
+        def listens() -> bool:
+            assert process.poll() is None, "nginx has ended"
+            with suppress(OSError), socket.create_connection((site.host, port)):
+                return True
+            return False
+
+        with tempfile.TemporaryDirectory() as folder:
+            config, log = Path(folder, "nginx.conf"), Path(folder, "access.log")
+            config.write_text(_NGINX_CONFIG.format(host=site.host, port=port, site=site.http, **self._settings))
+            log.touch()
+            with log.open() as self._log, subprocess.Popen([program, "-p", folder, "-c", config]) as process:
+                try:
+                    wait_for("the start of nginx", listens)
+                    yield f"http://{site.host}:{port}"
+                finally:
+                    process.kill()
