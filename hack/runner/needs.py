@@ -54,6 +54,7 @@ NEEDS: list[tuple[str, Callable[[], str | None]]] = [
     (r"^(cloud_init|proxy_servers)::.*dante", partial(program, "danted")),
     (r"^(cloud_init|proxy_servers)::.*dante", partial(library, "nss_wrapper")),
     (r"^proxy_servers::microsocks", partial(program, "microsocks")),
+    (r"^paced_crawls::", partial(program, "nginx")),
     (r"::real_prometheus::", partial(program, "prometheus")),
     (r"^monitoring::real_prometheus::", partial(program, "jq")),
     (r"::promtool_", partial(program, "promtool")),

@@ -9,6 +9,7 @@ pub(crate) mod isolated_network;
 pub(crate) mod maxmind;
 mod objects;
 pub(crate) mod proxy_server;
+pub(crate) mod pytest;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,149 @@
+"""Crawls of sites with rate limits, ceilings and blocks. Lower bounds on speed belong to the benchmark `rate-limit`.
+
+tests/integration/paced_crawls.rs runs this file on a cluster of its own.
+"""
+
+import itertools
+from contextlib import ExitStack
+
+import pytest
+from crawling.endless import Crawler
+from crawling.limits import Bucket, Limit, Nginx, most_within
+from crawling.proxy_sites import apply_site, site_status
+from crawling.run import MIDDLEWARE, Run, crawl, pages
+from crawling.system import cooldowns, killed, kubectl, objects, pools, wait_for
+
+from crawl_leases import ApiError, lease
+from crawl_leases.requests import LeaseSession
+
+_numbers = itertools.count()
+
+
+@pytest.fixture
+def two_exits(web):
+    """The name of a new pool. No earlier test counts in its demand."""
+    name = f"paced-{next(_numbers)}"
+    with pools(web, {name: (web.static[:2], {"maxLeases": 2})}):
+        yield name
+
+
+def wait_for_pages(limit, count, start="/"):
+    """Waits until the site has served so many more pages whose paths begin with `start`."""
+
+    def served():
+        return sum(hit.path.startswith(start) and not hit.was_refused for hit in limit.hits)
+
+    wanted = served() + count
+    wait_for(f"{count} more pages under {start}", lambda: served() >= wanted)
+
+
+def test_an_unchanged_spider_crawls_a_site_behind_nginx_and_kubectl_shows_its_rate(shop, two_exits, tmp_path):
+    def shown_rate():
+        lines = kubectl("get", "proxysites").splitlines()
+        row = next((line for line in lines if line.startswith(f"{shop.host} ")), None)
+        return row and float(row[lines[0].index("LEARNED") :].split()[0])
+
+    nginx = Nginx(rate=2, burst=2)
+    with nginx.guarding(shop) as url:
+        urls = pages(url, 80)
+        defaults = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": False}
+        run = crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, **defaults)
+        refused = sum(hit.was_refused for hit in nginx.hits)
+    assert run.parsed == set(urls)
+    assert cooldowns(shop) == set()
+    # Pauses without a learned rate would get about 25 refusals.
+    assert 0 < refused <= 15
+    wait_for("a learned rate of about 2", lambda: 1 <= (shown_rate() or 0) <= 3, timeout=30)
+
+
+def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_restarts(shop):
+    ceiling, exits, limit = 10, 6, Limit()
+    apply_site(shop, maxRequestsPerSecond=ceiling)
+    with limit.guarding(shop) as url, ExitStack() as stack:
+
+        def start_session(name):
+            options = {"pool": "six", "ttl": 6, "max_leases": 2, "requests_per_proxy": 1}
+            return stack.enter_context(Crawler("requests", f"{url}/{name}", **options))
+
+        def start_spider(name):
+            options = {"POOL": "six", "TTL": 6, "MAX": 2, "REQUESTS_PER_PROXY": 1}
+            settings = {f"CRAWL_LEASES_{key}": value for key, value in options.items()}
+            return stack.enter_context(
+                Crawler("scrapy", f"{url}/{name}", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, **settings)
+            )
+
+        first = start_session("first")
+        wait_for_pages(limit, 20, "/first/")
+        spider, third = start_spider("spider"), start_session("third")
+        wait_for_pages(limit, 10, "/spider/")
+        wait_for_pages(limit, 5, "/third/")
+        first.process.kill()
+        fourth = start_session("fourth")
+        wait_for_pages(limit, 10, "/fourth/")
+        with killed("lease-apiserver"):
+            # After its start, the server cannot know that this crawler's share is unused.
+            third.process.kill()
+            fifth = start_session("fifth")
+        wait_for_pages(limit, 10, "/fifth/")
+        wait_for_pages(limit, 40)
+        assert spider.lost + fourth.lost + fifth.lost == []
+    # Three processes run at a time. A stall of the machine can also delay one request of each exit into the period.
+    assert most_within(10, limit.hits) <= 1.05 * ceiling * 10 + 3 + exits
+
+
+def test_a_block_stops_running_crawls_and_covers_later_exits(web, shop, two_exits, tmp_path):
+    def denial(pool):
+        with pytest.raises(ApiError) as raised, lease(pool, target=shop.host, wait=30):
+            pass
+        return list(raised.value.causes)
+
+    def session_error():
+        try:
+            session.get(shop.http)
+        except ApiError as error:
+            return error
+
+    shop.delay, urls = 1, pages(shop.http, 300)
+    with LeaseSession(two_exits, max_leases=1) as session:
+        assert session.get(shop.http).status_code == 200
+        # The holders learn of the block when they renew their leases, at the latest.
+        with Run(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, CRAWL_LEASES_TTL=6) as run:
+            wait_for("a page", lambda: run.parsed)
+            apply_site(shop, blocked=True)
+        assert "SiteBlocked" in wait_for("the end of the session's lease", session_error).causes
+    visits = len(shop.visits)
+    assert visits < len(urls)
+    assert any("blocked" in line and shop.host in line for line in run.log.splitlines())
+
+    assert denial(two_exits) == ["SiteBlocked"]
+    with pools(web, {"later": (web.static[2:3], {"maxLeases": 1})}):
+        assert denial("later") == ["SiteBlocked"]
+        with lease("later", target=web.site().host):
+            pass
+    assert len(shop.visits) == visits
+
+
+def missing_leases(pool):
+    """The leases for which an autoscaler would add exits."""
+    (demand,) = (item["status"] for item in objects("leasedemands") if item["metadata"]["name"] == pool)
+    return demand["forScaling"]["waiting"] + demand["forScaling"]["denied"]
+
+
+def test_a_crawler_with_more_work_than_its_exits_may_do_asks_for_more_exits(shop, two_exits):
+    limit = Bucket(rate=2, burst=2)
+    with limit.guarding(shop) as url, Crawler("requests", url, pool=two_exits):
+        wait_for("the site's limit", lambda: site_status(shop).get("limitedBy") == "SitePerExit")
+        wait_for_pages(limit, 8)
+        wait_for("the demand", lambda: missing_leases(two_exits) > 0)
+        assert cooldowns(shop) == set()
+
+
+def test_a_crawler_at_the_ceiling_asks_for_no_more_exits(shop, two_exits):
+    limit = Limit()
+    apply_site(shop, maxRequestsPerSecond=2)
+    with limit.guarding(shop) as url, Crawler("requests", url, pool=two_exits):
+        wait_for("the ceiling", lambda: site_status(shop).get("limitedBy") == "Ceiling")
+        wait_for("the end of the demand", lambda: missing_leases(two_exits) == 0)
+        for _ in range(6):
+            wait_for_pages(limit, 1)
+            assert missing_leases(two_exits) == 0
