@@ -153,7 +153,9 @@ class Web:
 
     def _proxy(self, exit_for, host="127.0.0.1"):
         async def serve(reader, writer):
-            exits = {}
+            # A connection to a site is kept as long as that of the client, because a new one costs more than a request.
+            exits, kept = {}, {}
+            asyncio.current_task().add_done_callback(lambda _: [to_site.close() for _, to_site in kept.values()])
             while True:
                 method, target, headers, body = await _read(reader)
                 user, _, password = b64decode(headers.pop("proxy-authorization", "")[6:]).decode().partition(":")
@@ -175,15 +177,21 @@ class Web:
                     _respond(writer, status, {}, "The proxy is broken")
                     continue
                 address = site.host if site else url.hostname
-                from_site, to_site = await asyncio.open_connection(address, url.port, local_addr=(exit, 0))
+                route = exit, address, url.port
+                from_site, to_site = kept.pop(route, None) or await asyncio.open_connection(
+                    address, url.port, local_addr=(exit, 0)
+                )
                 if method == "CONNECT":
                     writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
                     await asyncio.gather(_copy(reader, to_site), _copy(from_site, writer))
                     return
                 _write(to_site, f"{method} {url.path} HTTP/1.1", headers, body)
-                _, status, *response = await _read(from_site)
-                to_site.close()
-                _write(writer, f"HTTP/1.1 {status} Status", *response)
+                _, status, fields, body = await _read(from_site)
+                if site and fields.get("connection") == "keep-alive":
+                    kept[route] = from_site, to_site
+                else:
+                    to_site.close()
+                _write(writer, f"HTTP/1.1 {status} Status", fields, body)
 
         return f"http://me:{PASSWORD}@{host}:{self._listen(serve, host)}"
 
