@@ -9,12 +9,13 @@ import weakref
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Coroutine, Mapping
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar
 from urllib.parse import urlsplit
 
-from . import _background
+from . import _background, _versions
 from ._classifier import REFUSALS, Outcome, Result, StatusCodes
 from ._crawl import Crawl, Page, at_least, wanted_for
 from ._exit import hide_password
@@ -22,7 +23,7 @@ from ._holding import MIN_REPLACE_SECONDS
 from ._lease import Client
 from ._lease_manager import LeaseManager
 from ._lease_set import Use
-from ._wanted import session_name, whole_seconds
+from ._wanted import session_name, switch, whole_seconds
 from .errors import NoProxyAvailable, PageRefused
 
 T = TypeVar("T")
@@ -34,6 +35,8 @@ Transport = TypeVar("Transport")
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 #: The connections of so many exits stay open.
 MAX_ROUTES = 32
+#: A longer Content-Length is not believed. The server would refuse a renewal with an absurd number of bytes.
+MAX_LENGTH_DIGITS = 11
 
 
 class Options(TypedDict, total=False):
@@ -45,7 +48,8 @@ class Options(TypedDict, total=False):
     rate_limited_status: Collection[int]
     retries: int
     max_leases: int
-    requests_per_proxy: int
+    requests_per_proxy: int | None
+    pace: bool
     wait: float | None
     ttl: float
     client: Client | None
@@ -54,6 +58,8 @@ class Options(TypedDict, total=False):
 class Library(ABC, Generic[Request, Response, Transport]):
     """What the loop needs of an HTTP library. A transport has the connections through one exit."""
 
+    #: The name of the library's extra in pyproject.toml.
+    extra: ClassVar[str]
     #: Whether the methods block instead of suspending.
     blocks: ClassVar[bool] = False
     #: No response came.
@@ -78,6 +84,10 @@ class Library(ABC, Generic[Request, Response, Transport]):
     @abstractmethod
     def was_not_sent(self, error: Exception) -> bool:
         """Whether the site cannot have got the request."""
+
+    def length_of_body(self, response: Response) -> int:
+        """Returns 0 unless the body has been read."""
+        return 0
 
     def was_redirected(self, response: Response, url: str) -> bool:
         """Whether `send` has followed a redirect from this URL."""
@@ -107,11 +117,13 @@ class Adapter(Generic[Request, Response, Transport]):
         rate_limited_status: Collection[int] = (429,),
         retries: int = 5,
         max_leases: int = 16,
-        requests_per_proxy: int = 1,
+        requests_per_proxy: int | None = None,
+        pace: bool = True,
         wait: float | None = None,
         ttl: float = 300,
         client: Client | None = None,
     ) -> None:
+        _versions.require(library.extra)
         self._library = library
         self._pool = pool
         self._session = session_name(session)
@@ -121,7 +133,10 @@ class Adapter(Generic[Request, Response, Transport]):
             {at_least(100, "each rate_limited_status", code) for code in rate_limited_status},
         )
         self._retries = at_least(0, "retries", retries)
-        self._limits = at_least(1, "max_leases", max_leases), at_least(1, "requests_per_proxy", requests_per_proxy)
+        if requests_per_proxy is not None:
+            at_least(1, "requests_per_proxy", requests_per_proxy)
+        self._limits = at_least(1, "max_leases", max_leases), requests_per_proxy
+        self._pace = switch("pace", pace)
         self._wait = math.inf if wait is None else whole_seconds("wait", wait)
         self._ttl = whole_seconds("ttl", ttl)
         self._client = client or Client()
@@ -142,26 +157,29 @@ class Adapter(Generic[Request, Response, Transport]):
     ) -> Response:
         """`can_resend`: the body of the request is in memory. `is_stream`: no rule can read that of the response."""
         crawl = self._crawl()
-        page = Page(crawl, wanted_for(self._pool, urlsplit(url).hostname or "", self._session, self._ttl), url)
+        wanted = wanted_for(self._pool, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
+        page = Page(crawl, wanted, url)
         while True:
             use = await self._take(crawl, page)
             response: Response | Exception | None = None
             try:
                 response, outcome = await self._send(use, request, url, has_body=not is_stream)
+                size = 0 if method == "HEAD" else self._size(response)
                 if can_resend and not is_stream:
                     page.remember(method, outcome, lambda: request)
                 is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
                 may_retry = page.retries < self._retries and is_safe and can_resend
                 evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry)
                 control = None
-                if control_request is not None:
+                if control_request is not None and await self._result(_background.submit(crawl.leases.wait_turn(use))):
                     control_response, control = await self._send(use, control_request, url)
+                    size += self._size(control_response)
                     await self._discard(control_response)
             except BaseException:
                 page.abandon(use)
                 await self._discard(response)
                 raise
-            if page.decide(use, evidence, control):
+            if page.decide(use, evidence, control, size):
                 await self._discard(response)
                 continue
             if outcome.result != Result.OK:
@@ -199,10 +217,19 @@ class Adapter(Generic[Request, Response, Transport]):
 
     async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:
         # A free proxy takes a moment, too.
-        deadline = monotonic() + max(self._wait, MIN_REPLACE_SECONDS)
-        taken = page.take(lambda: monotonic() > deadline)
+        patience = max(self._wait, MIN_REPLACE_SECONDS)
+        deadline = monotonic() + patience
+
+        def gives_up() -> bool:
+            nonlocal deadline
+            # A request that waits for the pace has a proxy.
+            if patience < math.inf and (page.is_held_back or crawl.leases.is_held_back(page.wanted)):
+                deadline = monotonic() + patience
+            return monotonic() > deadline
+
+        taken = page.take(gives_up)
         try:
-            use = taken.result() if self._library.blocks else await asyncio.wrap_future(taken)
+            use = await self._result(taken)
         except BaseException:
             page.cancel(taken)
             raise
@@ -211,6 +238,20 @@ class Adapter(Generic[Request, Response, Transport]):
             raise crawl.leases.obstacle(page.wanted) or NoProxyAvailable(message, {}, retry_after=1)
         return use
 
+    async def _result(self, future: "Future[T]") -> T:
+        """If the wait is interrupted, the future is cancelled."""
+        return _background.wait(future) if self._library.blocks else await asyncio.wrap_future(future)
+
+    def _size(self, response: Response | Exception) -> int:
+        """The bytes of the body, as far as they are known without reading it."""
+        if isinstance(response, Exception):
+            return 0
+        status, headers = self._library.head(response)
+        length = headers.get("content-length") or ""
+        if status != 304 and length.isascii() and length.isdigit() and len(length) <= MAX_LENGTH_DIGITS:
+            return int(length)
+        return self._library.length_of_body(response)
+
     async def _send(
         self, use: Use, request: Request, url: str, *, has_body: bool = True
     ) -> tuple[Response | Exception, Outcome]:
@@ -218,6 +259,7 @@ class Adapter(Generic[Request, Response, Transport]):
         try:
             for transport in unused:
                 await self._library.close(transport)
+            use.mark_sent()
             response = await self._library.send(route.transport, request)
             with self._lock:
                 route.responses.add(response)

@@ -28,6 +28,8 @@ FIRST_DELAY, MAX_DELAY = 0.1, 3.0
 #: Status codes of an API server that may answer soon.
 TEMPORARY = frozenset({429, 500, 502, 503, 504})
 DEFAULT_RETRY_AFTER = 5
+#: The status codes that a report may have. Some sites answer with others, such as 999.
+HTTP_STATUS = range(100, 600)
 #: For so many seconds after an outage, kube-apiserver may not know its roles and aggregated APIs yet.
 STARTUP_SECONDS = 120
 
@@ -40,11 +42,14 @@ class Lease:
     resource_version: str
     phase: str
     status: Mapping[str, Any] = field(repr=False)
+    #: False if the client has not announced it, or if the server is too old to set a pace.
+    keeps_pace: bool = False
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> "Lease":
         metadata, status = document["metadata"], document.get("status") or {}
-        return cls(metadata["name"], metadata.get("resourceVersion", ""), status.get("phase", "Pending"), status)
+        phase, keeps_pace = status.get("phase", "Pending"), bool((document.get("spec") or {}).get("keepsPace"))
+        return cls(metadata["name"], metadata.get("resourceVersion", ""), phase, status, keeps_pace)
 
     def condition(self, kind: str) -> Mapping[str, Any]:
         found = (item for item in self.status.get("conditions") or [] if item.get("type") == kind)

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import threading
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
@@ -17,6 +17,11 @@ _tasks: set[asyncio.Task[Any]] = set()
 def submit(coroutine: Coroutine[Any, Any, T]) -> "Future[T]":
     """Runs a coroutine in the background loop. To cancel the future cancels the coroutine."""
     return asyncio.run_coroutine_threadsafe(coroutine, loop())
+
+
+def call(function: Callable[..., object], *arguments: object) -> None:
+    """Calls a function in the background loop. It costs much less than `submit`, and has no result."""
+    loop().call_soon_threadsafe(function, *arguments)
 
 
 def wait(future: "Future[T]") -> T:

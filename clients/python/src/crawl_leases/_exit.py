@@ -28,11 +28,16 @@ class Exit:
     token: int
     #: A late report must go to the lease that had this exit.
     lease_name: str = field(default="", repr=False, compare=False)
+    #: The patterns of the proxy for the hosts that it may and may not be used for, as of the grant.
+    allowed_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    denied_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     @classmethod
     def of(cls, lease: Lease, url: str) -> "Exit":
         status = lease.status
-        return cls(url, status.get("exitIP"), status["proxy"]["uid"], int(status.get("lastToken", 0)), lease.name)
+        token = int(status.get("lastToken", 0))
+        allowed, denied = (tuple(status.get(name) or ()) for name in ("allowedTargets", "deniedTargets"))
+        return cls(url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied)
 
     @property
     def binding(self) -> dict[str, Any]:

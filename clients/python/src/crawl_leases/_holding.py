@@ -18,8 +18,10 @@ from time import monotonic
 from typing import Any
 
 from . import _background, _request_ids
-from ._api import PATIENCE, Api, Lease, exceeds_quota, is_outage
+from ._api import HTTP_STATUS, PATIENCE, Api, Lease, exceeds_quota, is_outage
 from ._exit import Exit
+from ._pace import Pace
+from ._pacer import Pacer
 from ._wanted import Wanted
 from .errors import ApiError, ApiUnreachable, LeaseError, NoProxyAvailable
 
@@ -33,8 +35,6 @@ RETRY_SECONDS = 5.0
 MIN_REPLACE_SECONDS = 5
 #: After so many errors in a row, the lease gets another exit.
 MAX_ERRORS = 3
-#: The status codes that a report may have. Some sites answer with others, such as 999.
-HTTP_STATUS = range(100, 600)
 #: Seconds that a caller waits for a release. It then continues in the background.
 RELEASE_PATIENCE = 5.0
 #: The server accepts reports for so many seconds after the end of a lease.
@@ -63,6 +63,8 @@ class Bound:
     exit: Exit
     #: When the server ends the lease, unless it is renewed.
     expires: float
+    #: None if the requests keep no pace, or if the server sets none.
+    pacer: Pacer | None = None
     last_result: str = ""
     #: Errors since the last response.
     errors: int = 0
@@ -107,6 +109,8 @@ class Holding:
         self._task: asyncio.Task[Any] | None = None
         #: The name of the last lease that had a proxy.
         self._name = ""
+        #: Whether that lease has announced a pace to a server that knows it.
+        self._keeps_pace = False
         self._created: Create | None = None
         #: The last report or delete. Each waits for the one before it.
         self._outbox: asyncio.Task[Any] | None = None
@@ -124,8 +128,11 @@ class Holding:
 
     def start_release(self) -> asyncio.Task[Any] | None:
         """Returns a task that ends when the server has all reports, and has deleted the lease."""
-        if isinstance(self.state, Bound) and (counts := self.state.counts):
-            self._send("the last counts", lambda _: self._api.renew(self._name, counts, 0), logging.DEBUG)
+        if isinstance(bound := self.state, Bound):
+            if (pacer := bound.pacer) and pacer.has_last_report:
+                self._send("the last report on the pace", lambda _: pacer.send_last_report(), logging.DEBUG)
+            if bound.counts:
+                self._send_counts(bound)
         self._delete_lease()
         self._enter(Unheld(LeaseError("the lease was released")))
         return self._outbox
@@ -144,6 +151,14 @@ class Holding:
         return isinstance(self.state, Changing) and self.state.is_pending
 
     @property
+    def pacer(self) -> Pacer | None:
+        return state.pacer if isinstance(state := self.state, Bound) else None
+
+    def pacer_of(self, used: Exit) -> Pacer | None:
+        bound = self._bound_to(used)
+        return bound.pacer if bound else None
+
+    @property
     def exit(self) -> Exit:
         """Raises an exception while there is none."""
         match self.state:
@@ -159,12 +174,21 @@ class Holding:
             await asyncio.wait([self._task])
         return self.exit
 
+    async def next_turn(self) -> Exit:
+        """Like `next_exit`, but also waits until a request may start."""
+        while True:
+            await self.next_exit()
+            if (pacer := self.pacer) is None or await pacer.wait_turn():
+                return self.exit
+
     def start_replace(self, used: Exit, report: Mapping[str, Any]) -> asyncio.Task[Any] | None:
         """Reports on `used`, and replaces it unless that has happened. Returns the task that sends the report."""
         name, spec = used.lease_name, {**report, "binding": used.binding}
         if spec.get("httpStatus", 200) not in HTTP_STATUS:
             del spec["httpStatus"]
-        if self._bound_to(used):
+        if bound := self._bound_to(used):
+            if bound.counts["bytes"]:
+                self._send_counts(bound)
             spec["then"] = "Replace"
             self._change(lambda: self._follow_lease(used), previous=used)
         elif self._reported == (used, spec["result"]) and "retryAfterSeconds" not in spec:
@@ -178,25 +202,47 @@ class Holding:
             await asyncio.wait([reporting], timeout=RELEASE_PATIENCE)
         return await self.next_exit()
 
-    async def count(self, result: str, used: Exit) -> None:
-        """Reports a result at once if it differs from the last one. The others are sent with the next renewal."""
+    async def slow_down(self, used: Exit, started: float, status: int | None, retry_after: int | None) -> Exit:
+        """The site has refused a request for its rate. Returns after the pause, or else with another exit."""
+        if (pacer := self.pacer_of(used)) and pacer.can_pause:
+            pacer.refuse(started, status, retry_after)
+            await pacer.wait_while_paused()
+        elif not self._keeps_pace or used.exit_ip is None:
+            report = {"result": "RateLimited", "httpStatus": status, "retryAfterSeconds": retry_after}
+            return await self.replace(used, {key: value for key, value in report.items() if value is not None})
+        # An exit that the lease has left gets no report, which would start a cooldown instead of a pause.
+        return await self.next_exit()
+
+    def count(self, result: str | None, used: Exit, started: float, size: int = 0) -> asyncio.Task[Any] | None:
+        """Counts a request for the next renewal. If its result differs from the last one, a task reports it at once."""
         if not (bound := self._bound_to(used)):
-            return
+            return None
+        if size:
+            bound.counts["bytes"] += size
+        if result is None:
+            return None
+        if result == "OK" and bound.pacer is not None:
+            bound.pacer.keeper.succeed(started, monotonic())
         bound.errors = bound.errors + 1 if result == "Error" else 0
+        if bound.errors == MAX_ERRORS:
+            bound.errors, bound.last_result = 0, ""
+            # A session keeps its exit, unless a site bans it. But its password may have changed.
+            if self._wanted.session is None:
+                return _background.keep_running(self._report_result(bound, used, result, replaces=True))
+        if result == bound.last_result:
+            bound.counts["ok" if result == "OK" else "errors"] += 1
+            return None
+        bound.last_result = result
+        return _background.keep_running(self._report_result(bound, used, result))
+
+    async def _report_result(self, bound: Bound, used: Exit, result: str, *, replaces: bool = False) -> None:
         try:
-            if bound.errors == MAX_ERRORS:
-                bound.errors, bound.last_result = 0, ""
-                # A session keeps its exit, unless a site bans it. But its password may have changed.
-                if self._wanted.session is None:
-                    # If the API server does not answer, it is better to keep the exit.
-                    await self._api.get(self._name)
-                    log.info("lease %s gets another exit after %d errors", self._name, MAX_ERRORS)
-                    self.start_replace(used, {"result": result})
-                    return
-            if result == bound.last_result:
-                bound.counts["ok" if result == "OK" else "errors"] += 1
+            if replaces:
+                # If the API server does not answer, it is better to keep the exit.
+                await self._api.get(self._name)
+                log.info("lease %s gets another exit after %d errors", self._name, MAX_ERRORS)
+                self.start_replace(used, {"result": result})
                 return
-            bound.last_result = result
             await self._api.report(self._name, {"result": result, "binding": used.binding})
             if result == "Error" and self.state is bound:
                 # The password may have changed.
@@ -207,21 +253,38 @@ class Holding:
             bound.renew_now.set()
 
     def _bound_to(self, used: Exit) -> Bound | None:
-        return self.state if isinstance(self.state, Bound) and self.state.exit == used else None
+        state = self.state
+        return state if isinstance(state, Bound) and (state.exit is used or state.exit == used) else None
 
     def _enter(self, state: State, work: Coroutine[Any, Any, None] | None = None) -> None:
         if self._task is not None and self._task is not asyncio.current_task():
             self._task.cancel()
+        if pacer := self.pacer:
+            pacer.stop()
         self.state = state
         self._task = _background.keep_running(work) if work else None
         self._on_change()
 
+    # --- For the pacer -------------------------------------------------------------------------
+
+    def pace_changed(self) -> None:
+        self._on_change()
+
+    def check_lease(self, used: Exit) -> None:
+        if bound := self._bound_to(used):
+            bound.renew_now.set()
+
+    def lose(self, used: Exit) -> None:
+        if self._bound_to(used):
+            log.info("lease %s has lost its proxy", self._name)
+            self._change(lambda: self._follow_lease(used))
+
     # --- Changing and Lost ---------------------------------------------------------------------
 
-    def _change(self, get_exit: Callable[[], Coroutine[Any, Any, Exit]], previous: Exit | None = None) -> None:
+    def _change(self, get_exit: Callable[[], Coroutine[Any, Any, Bound]], previous: Exit | None = None) -> None:
         async def change() -> None:
             try:
-                bound = Bound(await get_exit(), monotonic() + self._wanted.ttl)
+                bound = await get_exit()
             except Exception as error:
                 self._delete_lease()
                 failure = _as_lease_error(error)
@@ -237,7 +300,7 @@ class Holding:
         log.warning("lease %s has no proxy, and tries again: %s", self._name, failure)
         self._change(self._create_lease)
 
-    async def _create_lease(self) -> Exit:
+    async def _create_lease(self) -> Bound:
         # The earlier lease may have the same name, or an exit whose ban the server does not know yet.
         self._delete_lease()
         await self._flush()
@@ -267,7 +330,7 @@ class Holding:
         created: Lease = task.result()
         return created
 
-    async def _follow_lease(self, used: Exit) -> Exit:
+    async def _follow_lease(self, used: Exit) -> Bound:
         """Waits until the lease has another proxy. Creates another lease if it has ended."""
         await self._flush()
         try:
@@ -304,11 +367,16 @@ class Holding:
         message = lease.condition("Bound").get("message", f"lease {lease.name} is {lease.phase}")
         return await self._api.denial(self._wanted.spec()) or NoProxyAvailable(message, {}, retry_after=1)
 
-    def _adopt(self, lease: Lease, url: str) -> Exit:
+    def _adopt(self, lease: Lease, url: str) -> Bound:
         self._name = lease.name
         if moved := lease.condition("SessionMoved"):
             log.warning("SessionMoved: %s", moved["message"])
-        return Exit.of(lease, url)
+        bound = Bound(Exit.of(lease, url), monotonic() + self._wanted.ttl)
+        self._keeps_pace = self._wanted.pace and lease.keeps_pace
+        if self._keeps_pace:
+            site = lease.status.get("target") or str(self._wanted.target)
+            bound.pacer = Pacer(self._api, self, bound.exit, site, Pace.of(lease.status))
+        return bound
 
     # --- Bound ---------------------------------------------------------------------------------
 
@@ -356,6 +424,8 @@ class Holding:
         elif renewal.get("drainDeadline"):
             log.info("the proxy of lease %s is being drained", self._name)
             self.start_replace(used, {"result": "OK"})
+        elif bound.pacer is not None:
+            bound.pacer.offer(Pace.of(renewal))
 
     # --- Reports and deletes -------------------------------------------------------------------
 
@@ -374,6 +444,10 @@ class Holding:
 
         self._outbox = _background.keep_running(send(self._outbox))
         return self._outbox
+
+    def _send_counts(self, bound: Bound) -> None:
+        name = self._name
+        self._send("the last counts", lambda _: self._api.renew(name, bound.counts, 0), logging.DEBUG)
 
     def _delete_lease(self) -> None:
         if (created := self._created) is None:

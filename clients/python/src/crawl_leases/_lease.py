@@ -1,13 +1,16 @@
 """`lease` and `alease`: what crawlers use."""
 
 import asyncio
+import math
 import os
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import dataclass, field
+from time import monotonic
 from types import TracebackType
-from typing import Any
+from typing import Any, ClassVar
 from weakref import WeakKeyDictionary
 
 from . import _background, _cluster
@@ -15,8 +18,13 @@ from ._api import Api
 from ._classifier import retry_after_seconds
 from ._exit import Exit
 from ._holding import Holding
-from ._wanted import Wanted, session_name, whole_seconds
-from .errors import LeaseError
+from ._wanted import Wanted, session_name, switch, whole_seconds
+from .errors import ConfigurationError, LeaseError
+
+#: Properties that a thread reads within so many seconds are for the same request.
+SAME_REQUEST_SECONDS = 0.005
+#: If a thread reports a request for which it has not read the proxy, the request took at most so many seconds.
+UNSEEN_REQUEST_SECONDS = 5.0
 
 
 class Client:
@@ -47,6 +55,31 @@ class Client:
 _default_client = Client()
 
 
+@dataclass
+class _Caller:
+    """What one thread or task has done with a lease."""
+
+    #: The exit that it has read last. Its reports are about this one.
+    exit: Exit | None = None
+    #: When it took the turn for its present request. It is None after the report on that request.
+    turn: float | None = None
+    #: The properties that it has read in this turn.
+    reads: list[str] = field(default_factory=list)
+    #: When its last report returned.
+    reported: float = -math.inf
+
+    def is_same_request(self, name: str, now: float) -> bool:
+        # A dictionary of proxies has the URL once for http and once for https.
+        is_repeated = self.reads.count(name) >= (2 if name == "url" else 1)
+        return self.turn is not None and now < self.turn + SAME_REQUEST_SECONDS and not is_repeated
+
+    def end_request(self, now: float) -> float:
+        """Returns when the request has started."""
+        started = max(self.reported, now - UNSEEN_REQUEST_SECONDS) if self.turn is None else self.turn
+        self.turn, self.reported = None, now
+        return started
+
+
 class _Lease:
     """Leases a proxy for the duration of a `with` block.
 
@@ -58,7 +91,11 @@ class _Lease:
     name: name of the lease. A restarted worker that uses the same name gets the same lease.
     selector: labels of the proxies, instead of a pool.
     schemes: the kinds of proxies that the HTTP library can use: http, https, socks5.
+    pace: whether requests keep the rate that the server sets for the target. It is on for `lease`, whose properties
+        wait for their turn. It is off for `alease`, because each request must then `await proxy.ready()`.
     """
+
+    _PACES_BY_DEFAULT: ClassVar[bool]
 
     def __init__(
         self,
@@ -72,56 +109,63 @@ class _Lease:
         selector: Mapping[str, str] | None = None,
         schemes: Sequence[str] = ("http", "https"),
         client: Client | None = None,
+        pace: bool | None = None,
     ) -> None:
         self._client = client or _default_client
         ttl, wait = whole_seconds("ttl", ttl), whole_seconds("wait", wait)
-        self._wanted = Wanted(pool, target, selector, tuple(schemes), ttl, wait, name, session_name(session))
+        pace = self._PACES_BY_DEFAULT if pace is None else switch("pace", pace)
+        self._wanted = Wanted(pool, target, selector, tuple(schemes), ttl, wait, name, session_name(session), pace)
         self._holding: Holding | None = None
         self._process = 0
-        #: The exit that a thread or task has read last. Its reports are about this one.
-        self._last_read: WeakKeyDictionary[object, Exit] = WeakKeyDictionary()
+        self._callers: WeakKeyDictionary[object, _Caller] = WeakKeyDictionary()
+        #: Counts the turns whose request has not been reported yet.
+        self._open_turns = threading.Semaphore(0)
 
     @property
     def exit(self) -> Exit:
         """The proxy that the lease has at the moment. It changes after a ban, and if the proxy is gone."""
-        current = self._last_read[_caller()] = self._current()
-        return current
+        return self._read("exit")
 
     @property
     def url(self) -> str:
         """With user and password, if the proxy needs them."""
-        return self.exit.url
+        return self._read("url").url
 
     @property
     def requests(self) -> dict[str, str]:
         """For the argument `proxies` of requests."""
-        return self.exit.requests
+        return self._read("requests").requests
 
     @property
     def playwright(self) -> dict[str, str]:
         """For the argument `proxy` of Playwright."""
-        return self.exit.playwright
+        return self._read("playwright").playwright
 
     @property
     def aiohttp(self) -> dict[str, Any]:
         """Keyword arguments for a request of aiohttp."""
-        return self.exit.aiohttp
+        return self._read("aiohttp").aiohttp
 
     @property
     def exit_ip(self) -> str | None:
-        """The address that sites see, if it is known."""
-        return self.exit.exit_ip
+        """The address that sites see, if it is known. Reading it takes no turn."""
+        return self._read(None).exit_ip
 
-    def ok(self) -> None:
-        """An answer came through the proxy. Returns at once; few requests are sent for many calls."""
-        _background.submit(self._held().count("OK", self._used()))
+    def ok(self, *, bytes: int = 0) -> None:
+        """An answer came through the proxy. `bytes` is its size. Few requests are sent to the server for many calls.
+
+        It returns at once, unless the site has a rate and the proxy was not read for this request.
+        """
+        if not isinstance(bytes, int) or not 0 <= bytes < 2**40:
+            raise ConfigurationError(f"bytes must be the size of one response, such as len(content), not {bytes!r}")
+        self._count("OK", bytes)
 
     def error(self) -> None:
-        """No answer came through the proxy. Returns at once; few requests are sent for many calls.
+        """No answer came through the proxy. It returns as `ok` does.
 
         After three calls in a row, the lease gets another exit, unless it has a session.
         """
-        _background.submit(self._held().count("Error", self._used()))
+        self._count("Error", 0)
 
     def _start(self) -> "Future[None]":
         self._process = os.getpid()
@@ -138,8 +182,39 @@ class _Lease:
     def _current(self) -> Exit:
         return self._held().exit
 
+    def _caller(self) -> _Caller:
+        return self._callers.setdefault(_task_or_thread(), _Caller())
+
+    def _read(self, name: str | None) -> Exit:
+        """`name` is that of the property, if it gives the proxy for a request."""
+        caller = self._caller()
+        caller.exit = self._current() if name is None else self._take_turn(caller, name)
+        if name is not None:
+            caller.reads = [*caller.reads[-8:], name]
+        return caller.exit
+
+    def _take_turn(self, caller: _Caller, name: str) -> Exit:
+        return self._current()
+
+    def _begin_request(self, caller: _Caller) -> None:
+        caller.turn, caller.reads = monotonic(), []
+        self._open_turns.release()
+        if pacer := self._held().pacer:
+            pacer.keeper.last_sent = caller.turn
+
+    def _after_report(self, had_turn: bool) -> None:
+        self._caller().reported = monotonic()
+
+    def _count(self, result: str, size: int) -> None:
+        _background.call(self._held().count, result, self._used(), self._caller().end_request(monotonic()), size)
+        self._after_report(had_turn=self._open_turns.acquire(blocking=False))
+
+    def _slow_down(self, retry_after: float | str | None, status: int | None) -> "Future[Exit]":
+        holding, used, started = self._held(), self._used(), self._caller().end_request(monotonic())
+        return _background.submit(holding.slow_down(used, started, status, retry_after_seconds(retry_after)))
+
     def _used(self) -> Exit:
-        if used := self._last_read.get(_caller()):
+        if used := self._caller().exit:
             return used
         try:
             # Not the next one, which this caller cannot have used yet.
@@ -148,12 +223,15 @@ class _Lease:
             return self._current()
 
     def _replace(self, result: str, **details: float | None) -> "Future[Exit]":
+        self._caller().end_request(monotonic())
+        self._open_turns.acquire(blocking=False)
         given = {key: value for key, value in details.items() if value is not None}
         return _background.submit(self._held().replace(self._used(), {"result": result, **given}))
 
 
 class Proxy(_Lease):
     __doc__ = _Lease.__doc__
+    _PACES_BY_DEFAULT = True
 
     def __enter__(self) -> "Proxy":
         acquiring = self._start()
@@ -175,14 +253,38 @@ class Proxy(_Lease):
         _background.wait(self._replace("Banned", httpStatus=status))
 
     def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None) -> None:
-        """The site wants fewer requests. Continues on another exit; `retry_after` may be the header of the answer."""
-        _background.wait(
-            self._replace("RateLimited", httpStatus=status, retryAfterSeconds=retry_after_seconds(retry_after))
-        )
+        """The site wants fewer requests. `retry_after` may be the header of the answer.
+
+        Returns after a pause, with the same exit. If the site goes on refusing, or without a pace, the exit changes.
+        """
+        had_turn = self._open_turns.acquire(blocking=False)
+        _background.wait(self._slow_down(retry_after, status))
+        self._after_report(had_turn)
 
     def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
         _background.wait(self._replace("OK"))
+
+    def _take_turn(self, caller: _Caller, name: str) -> Exit:
+        holding, now = self._held(), monotonic()
+        if not self._wanted.pace or caller.is_same_request(name, now):
+            return self._current()
+        current = _background.wait(_background.submit(holding.next_turn())) if self._has_limit() else self._current()
+        self._begin_request(caller)
+        return current
+
+    def _has_limit(self) -> bool:
+        """Whether a request may have to wait. That is not known while the exit changes."""
+        holding = self._held()
+        if (pacer := holding.pacer) is None:
+            return holding.is_changing
+        return pacer.keeper.pace is not None or pacer.keeper.paused_until > monotonic()
+
+    def _after_report(self, had_turn: bool) -> None:
+        # A program that reads the proxy once for many requests can only be held back here.
+        if not had_turn and (pacer := self._held().pacer) and self._has_limit():
+            _background.wait(_background.submit(pacer.wait_turn()))
+        super()._after_report(had_turn)
 
     def _current(self) -> Exit:
         holding = self._held()
@@ -194,6 +296,7 @@ class Proxy(_Lease):
 
 class AsyncProxy(_Lease):
     __doc__ = _Lease.__doc__
+    _PACES_BY_DEFAULT = False
 
     async def __aenter__(self) -> "AsyncProxy":
         try:
@@ -214,25 +317,28 @@ class AsyncProxy(_Lease):
         await asyncio.wrap_future(self._replace("Banned", httpStatus=status))
 
     async def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None) -> None:
-        """The site wants fewer requests. Continues on another exit; `retry_after` may be the header of the answer."""
-        seconds = retry_after_seconds(retry_after)
-        await asyncio.wrap_future(self._replace("RateLimited", httpStatus=status, retryAfterSeconds=seconds))
+        """The site wants fewer requests. `retry_after` may be the header of the answer.
+
+        Continues on another exit. With `pace=True`, it returns after a pause instead, with the same exit.
+        """
+        await asyncio.wrap_future(self._slow_down(retry_after, status))
+        self._after_report(had_turn=True)
 
     async def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
         await asyncio.wrap_future(self._replace("OK"))
 
     async def ready(self) -> None:
-        """Waits while the lease gets another proxy: after a ban, or if it has ended early."""
-        await asyncio.wrap_future(_background.submit(self._held().next_exit()))
+        """Waits while the lease gets another proxy. With `pace=True`, it also takes the turn for one request."""
+        await asyncio.wrap_future(_background.submit(self._held().next_turn()))
+        self._begin_request(self._caller())
 
 
 lease = Proxy
 alease = AsyncProxy
 
 
-def _caller() -> object:
-    """The task or thread that calls."""
+def _task_or_thread() -> object:
     try:
         task = asyncio.current_task()
     except RuntimeError:

@@ -7,6 +7,7 @@ import math
 import os
 from collections import deque
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from contextlib import suppress
 from time import monotonic
 from typing import Any
@@ -15,7 +16,7 @@ from weakref import WeakKeyDictionary
 from . import _background
 from ._api import Api, exceeds_quota
 from ._holding import wait_for_releases
-from ._lease_set import EXPLAIN_AFTER, LeaseSet, Tried, Use, Waiter
+from ._lease_set import EXPLAIN_AFTER, MAX_PACED, LeaseSet, Tried, Use, Waiter
 from ._wanted import Wanted
 from .errors import LeaseError
 
@@ -38,11 +39,20 @@ _open: "WeakKeyDictionary[LeaseManager, int]" = WeakKeyDictionary()
 
 
 class LeaseManager:
-    def __init__(self, api: Api, max_leases: int, requests_per_lease: int) -> None:
+    def __init__(
+        self,
+        api: Api,
+        max_leases: int,
+        requests_per_lease: int | None,
+        library_limit: Callable[[Wanted], int] = lambda _: MAX_PACED,
+    ) -> None:
+        """Without `requests_per_lease`, the sets choose it. `library_limit` says how many requests the HTTP library
+        sends through one exit at a time; more would wait there, and miss their turns."""
         self.api = api
         self.working_pools: set[str | None] = set()
         self._max_leases = max_leases
         self._requests_per_lease = requests_per_lease
+        self._library_limit = library_limit
         self._sets: dict[Wanted, LeaseSet] = {}
         #: Releases and reports that the server has not confirmed yet.
         self._unsent: set[asyncio.Task[Any]] = set()
@@ -54,43 +64,18 @@ class LeaseManager:
         self._logged_at = -math.inf
         _open[self] = os.getpid()
 
-    async def take(self, wanted: Wanted, tried: Tried | None, gives_up: Callable[[], bool]) -> Use | None:
-        """Waits for a lease that has room for another request, or until `gives_up`. `put_back` must follow."""
-        if self not in _open:
-            raise LeaseError("the leases were released")
-        if wanted not in self._sets:
-            # The requests of an account use one exit.
-            max_leases = 1 if wanted.session else self._max_leases
-            self._sets[wanted] = LeaseSet(self, wanted, max_leases, self._requests_per_lease)
-        waiter = Waiter(asyncio.get_running_loop().create_future(), tried, gives_up)
-        waiters = self._sets[wanted].waiters
-        waiters.insert(0 if tried else len(waiters), waiter)
-        if self._ticker is None or self._ticker.done():
-            self._ticker = _background.keep_running(self._tick())
-        self.update_soon()
-        return await waiter.future
-
-    async def put_back(self, use: Use, result: str | None = None, *, ends_retries: bool = False, bytes: int = 0) -> None:
-        """The request has ended. `result` says whether a response came through the proxy, if that is known."""
-        if result is not None:
-            counting = _background.keep_running(use.member.holding.count(result, use.exit))
-            await asyncio.wait([counting], timeout=ERROR_PAUSE_SECONDS if result == "Error" else 0)
-        use.member.requests -= 1
-        use.member.last_used = monotonic()
-        if ends_retries:
-            use.leases.drop_surplus()
-        self.update_soon()
-
-    async def pause(self, use: Use, status: int | None, retry_after: int | None, *, counts: bool) -> None:
-        """The site has refused the request for its rate. Without `counts`, the page is probably to blame."""
-
-    async def wait_turn(self, use: Use) -> None:
-        """Waits until a lease that is in use may start one more request."""
-
-    async def replace(self, use: Use, report: Mapping[str, Any]) -> None:
-        if reporting := use.member.holding.start_replace(use.exit, report):
-            reporting.add_done_callback(lambda _: use.leases.expire_explanation())
-            self.track(reporting)
+    async def wait_turn(self, use: Use, gives_up: Callable[[], bool] = lambda: False) -> bool:
+        """Waits until a lease that is in use may start one more request. If it returns False, none may be sent."""
+        if use.pacer is None:
+            return True
+        waiting = asyncio.ensure_future(use.pacer.wait_turn())
+        try:
+            while not (await asyncio.wait([waiting], timeout=TICK_SECONDS))[0]:
+                if gives_up():
+                    return False
+            return waiting.result()
+        finally:
+            waiting.cancel()
 
     async def close(self) -> None:
         _open.pop(self, None)
@@ -102,6 +87,81 @@ class LeaseManager:
         """Why there are no more leases, if that is known."""
         leases = self._sets.get(wanted)
         return self.api.outage or (leases.denial if leases else None)
+
+    def is_held_back(self, wanted: Wanted) -> bool:
+        """Whether requests wait for the pace, and not for a proxy."""
+        leases = self._sets.get(wanted)
+        return leases is not None and leases.is_held_back
+
+    # --- For the threads of the crawler --------------------------------------------------------
+
+    def take_soon(self, wanted: Wanted, tried: Tried | None, gives_up: Callable[[], bool]) -> "Future[Use | None]":
+        """Waits for a lease that has room and whose turn has come, or until `gives_up`.
+
+        Unless the future is cancelled in time, `put_back_soon` must follow.
+        """
+        waiter = Waiter(tried, gives_up)
+        _background.call(self._enqueue, wanted, waiter)
+        return waiter.future
+
+    def put_back_soon(self, use: Use, result: str | None = None, *, ends_retries: bool = False, bytes: int = 0) -> None:
+        """The request has ended. `result` says whether a response came through the proxy, if that is known."""
+        _background.call(self._put_back, use, result, ends_retries, bytes)
+
+    def pause_soon(self, use: Use, status: int | None, retry_after: int | None, *, counts: bool) -> None:
+        """The site has refused the request for its rate. Without `counts`, the page is probably to blame."""
+        _background.call(self._pause, use, status, retry_after, counts)
+
+    def replace_soon(self, use: Use, report: Mapping[str, Any]) -> None:
+        """Reports on the exit, and gets another one."""
+        _background.call(self._replace, use, report)
+
+    # --- Requests ------------------------------------------------------------------------------
+
+    def _enqueue(self, wanted: Wanted, waiter: Waiter) -> None:
+        if self not in _open:
+            if waiter.claim():
+                waiter.future.set_exception(LeaseError("the leases were released"))
+            return
+        if (leases := self._sets.get(wanted)) is None:
+            leases = self._sets[wanted] = self._new_set(wanted)
+        leases.waiters.insert(0 if waiter.tried else len(leases.waiters), waiter)
+        if self._ticker is None or self._ticker.done():
+            self._ticker = _background.keep_running(self._tick())
+        self.update_soon()
+
+    def _new_set(self, wanted: Wanted) -> LeaseSet:
+        if wanted.session:
+            # The requests of an account use one exit, and by default one after the other.
+            return LeaseSet(self, wanted, 1, self._requests_per_lease or 1, is_fixed=True)
+        most = self._requests_per_lease or min(self._library_limit(wanted), MAX_PACED)
+        return LeaseSet(self, wanted, self._max_leases, most, is_fixed=self._requests_per_lease is not None)
+
+    def _put_back(self, use: Use, result: str | None, ends_retries: bool, size: int) -> None:
+        def free_place(_: object = None) -> None:
+            use.member.requests -= 1
+            use.member.last_used = monotonic()
+            if ends_retries:
+                use.leases.drop_surplus()
+            self.update_soon()
+
+        reporting = use.member.holding.count(result, use.exit, use.started, size)
+        if reporting is not None and result == "Error":
+            waiting = _background.keep_running(asyncio.wait([reporting], timeout=ERROR_PAUSE_SECONDS))
+            waiting.add_done_callback(free_place)
+        else:
+            free_place()
+
+    def _pause(self, use: Use, status: int | None, retry_after: int | None, counts: bool) -> None:
+        if use.pacer is not None and counts:
+            use.pacer.refuse(use.started, status, retry_after)
+        elif use.pacer is not None:
+            use.pacer.keeper.pause_briefly(monotonic())
+
+    def _replace(self, use: Use, report: Mapping[str, Any]) -> None:
+        if reporting := use.member.holding.start_replace(use.exit, report):
+            reporting.add_done_callback(lambda _: use.leases.expire_explanation())
+            self.track(reporting)
 
     # --- For the sets --------------------------------------------------------------------------
 
@@ -163,7 +223,9 @@ class LeaseManager:
         now = monotonic()
         for leases in self._sets.values():
             for member in [member for member in leases.members if not member.requests]:
-                if now < member.history.keep_until or (leases.waiters and member.holding.is_changing):
+                if now < member.history.keep_until:
+                    continue
+                if leases.waiters and (member.holding.is_changing or member.turn > now):
                     continue
                 rivals = [blocked for other, blocked in needy if other is not leases and _compete(other, leases)]
                 if leases.waiters:
@@ -181,7 +243,7 @@ class LeaseManager:
                 leases.update()
                 self._log_wait(leases)
                 for waiter in leases.waiters:
-                    if not waiter.future.done() and waiter.gives_up():
+                    if not waiter.future.done() and waiter.gives_up() and waiter.claim():
                         waiter.future.set_result(None)
                 leases.waiters = deque(waiter for waiter in leases.waiters if not waiter.future.done())
                 if leases.is_unused:
@@ -192,6 +254,9 @@ class LeaseManager:
     def _log_wait(self, leases: LeaseSet) -> None:
         now = monotonic()
         is_due = now > max(self._logged_at + LOG_SECONDS, leases.last_progress + EXPLAIN_AFTER)
+        if is_due and leases.is_held_back:
+            self._log_pace(leases, now)
+            return
         if not is_due or not leases.is_blocked:
             return
         obstacle = self.obstacle(leases.wanted)
@@ -203,6 +268,16 @@ class LeaseManager:
         log.warning(
             "waiting for a proxy for %s (requests: %d): %s", target, count, reason or "no lease was granted yet"
         )
+
+    def _log_pace(self, leases: LeaseSet, now: float) -> None:
+        """A turn or a pause ends by itself, but a ceiling may leave nothing for this crawler."""
+        if now > leases.last_progress + LOG_SECONDS and not any(member.rate for member in leases.ready):
+            self._logged_at = now
+            log.warning(
+                "waiting for a share of the rate limit of %s (requests: %d). `kubectl get proxysites` shows the limit",
+                leases.wanted.target,
+                len(leases.waiters),
+            )
 
 
 @atexit.register

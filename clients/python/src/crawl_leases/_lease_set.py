@@ -4,14 +4,17 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Collection
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeGuard
 
 from . import _background
 from ._api import Api, exceeds_quota, is_outage
 from ._exit import Exit
 from ._holding import Bound, Holding, Lost
+from ._pace import Pace
+from ._pacer import Pacer
 from ._reasons import ENDED_BY, EndedBy
 from ._wanted import Wanted
 from .errors import ApiError, LeaseError, NoProxyAvailable
@@ -26,6 +29,12 @@ EXPLANATION_SECONDS = 5.0
 HANDOVER_SECONDS = 2.0
 #: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
 OUTAGE_SECONDS = 3600.0
+#: Unless the user sets a number, a lease takes so many requests at a time if no more leases can be had.
+MAX_SHARED = 4
+#: The same for a lease with a rate. A slow response must not make it miss its turns.
+MAX_PACED = 8
+#: When a limit for all exits together has held requests back for so many seconds, unneeded leases are released.
+SURPLUS_SECONDS = 5.0
 
 
 @dataclass(eq=False)
@@ -53,6 +62,23 @@ class Member:
     #: Requests that use it now.
     requests: int = 0
     last_used: float = field(default_factory=monotonic)
+    #: The pacer of `exit`.
+    pacer: Pacer | None = None
+
+    @property
+    def turn(self) -> float:
+        """When its next request may start. Extra requests of those that use it now come first."""
+        if self.pacer is None:
+            return -math.inf
+        return math.inf if self.pacer.waiting else self.pacer.keeper.turn
+
+    @property
+    def pace(self) -> Pace | None:
+        return self.pacer.keeper.pace if self.pacer else None
+
+    @property
+    def rate(self) -> float:
+        return math.inf if (pace := self.pace) is None or pace.rate is None else pace.rate
 
 
 @dataclass(frozen=True)
@@ -63,8 +89,19 @@ class Use:
     member: Member
     exit: Exit
     history: ExitHistory
-    #: Whether a refusal for rate pauses this exit. Otherwise it is reported, and the exit is replaced.
-    keeps_pace: bool = False
+    pacer: Pacer | None = None
+    #: When the request got its turn.
+    started: float = 0.0
+
+    @property
+    def keeps_pace(self) -> bool:
+        """Whether a refusal for rate pauses this exit. Otherwise it is reported, and the exit is replaced."""
+        return self.pacer is not None and self.pacer.can_pause
+
+    def mark_sent(self) -> None:
+        """The request leaves now, and the next turn is counted from here. Any thread may call it."""
+        if self.pacer is not None:
+            self.pacer.keeper.last_sent = monotonic()
 
     @property
     def route(self) -> str:
@@ -88,9 +125,14 @@ class Tried:
 
 @dataclass(eq=False)
 class Waiter:
-    future: "asyncio.Future[Use | None]"
     tried: Tried | None
     gives_up: Callable[[], bool]
+    #: Any thread may cancel it.
+    future: "Future[Use | None]" = field(default_factory=Future)
+
+    def claim(self) -> bool:
+        """Returns whether the request still waits. If so, it can no longer be cancelled, and must get a result."""
+        return not self.future.done() and self.future.set_running_or_notify_cancel()
 
 
 class Owner(Protocol):
@@ -111,11 +153,15 @@ class LeaseSet:
     """Grows while requests wait, as far as proxies can be leased. So the number of requests at a time follows the
     number of free proxies."""
 
-    def __init__(self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int) -> None:
+    def __init__(
+        self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int, *, is_fixed: bool
+    ) -> None:
+        """Without `is_fixed`, `requests_per_lease` is only the most, and a lease takes one request where it can."""
         self._owner = owner
         self.wanted = wanted
         self._max_leases = max_leases
         self._requests_per_lease = requests_per_lease
+        self._is_fixed = is_fixed
         self.members: list[Member] = []
         #: Retries come first.
         self.waiters: deque[Waiter] = deque()
@@ -128,6 +174,14 @@ class LeaseSet:
         #: The lease that is being created, and its task. One at most waits for a proxy.
         self._growing: tuple[Holding, asyncio.Task[Any]] | None = None
         self._explaining: asyncio.Task[Any] | None = None
+        #: Fires at the next turn for which a request waits.
+        self._timer: asyncio.TimerHandle | None = None
+        #: When a request last waited for a limit that holds for all exits together.
+        self._capped_at = -math.inf
+        #: Since when more leases would not have helped, and the most requests at a time since then.
+        self._surplus_since, self._peak = math.inf, 0
+        #: The limit for each exit, if the server has ever named it.
+        self._rate_per_exit = math.inf
 
     @property
     def ready(self) -> list[Member]:
@@ -148,6 +202,12 @@ class LeaseSet:
         return bool(self.waiters) and (not self.ready or bool(self._retries_without_exit()))
 
     @property
+    def is_held_back(self) -> bool:
+        """Whether requests wait for a turn, for the end of a pause, or for a share of a ceiling."""
+        now = monotonic()
+        return bool(self.waiters) and any(member.turn > now for member in self.ready)
+
+    @property
     def needs_slot(self) -> bool:
         """Whether the release of another lease may help."""
         ends = self._denial_ends()
@@ -157,20 +217,17 @@ class LeaseSet:
 
     def update(self) -> None:
         """Gives free places to requests, and leases another proxy if some are left."""
-        for member in list(self.members):
-            state = member.holding.state
-            if isinstance(state, Lost):
-                self.drop(member)
-            elif isinstance(state, Bound):
-                if state.exit != member.exit:
-                    member.history = ExitHistory()
-                member.exit = state.exit
-        self._serve()
+        ready = self._refresh_members()
+        if self.waiters and _is_site_blocked(self.denial):
+            self._fail(self.denial)
+        self._serve(ready)
         now = monotonic()
         if not self.waiters:
             self.last_progress = now
         retries = self._retries_without_exit()
-        is_short = self.waiters or any(member.requests > 1 for member in self.members)
+        is_capped = self._is_capped(ready, now)
+        is_short = not is_capped and (self.waiters or any(member.requests > 1 for member in self.members))
+        self._release_unneeded(ready, is_capped, now)
         if (is_short and len(self.members) < self._max_leases) or any(map(self._may_grow_for, retries)):
             self._last_demand = now
             if self._growing is None and self._owner.may_create(self):
@@ -182,9 +239,11 @@ class LeaseSet:
         if wants_reason and self._explaining is None and now > self._denied_at + EXPLANATION_SECONDS:
             self._explaining = _background.keep_running(self._explain())
 
-    def drop(self, member: Member) -> None:
+    def drop(self, member: Member) -> asyncio.Task[Any] | None:
         self.members.remove(member)
-        self._owner.track(member.holding.start_release())
+        releasing = member.holding.start_release()
+        self._owner.track(releasing)
+        return releasing
 
     def drop_surplus(self) -> None:
         """Retries may have leased more than the maximum."""
@@ -202,6 +261,7 @@ class LeaseSet:
 
     def close(self) -> None:
         self._fail(LeaseError("the leases were released while this request waited for one"))
+        self._wake_at(math.inf)
         self._stop_growing()
         self.expire_explanation()
         for member in list(self.members):
@@ -209,25 +269,82 @@ class LeaseSet:
 
     # --- Which lease a request gets ------------------------------------------------------------
 
-    def _serve(self) -> None:
-        position = 0
+    def _refresh_members(self) -> list[Member]:
+        """Follows the changes of the holdings, and returns the members that have an exit."""
+        ready = []
+        for member in list(self.members):
+            state = member.holding.state
+            if isinstance(state, Bound):
+                if state.exit is not member.exit and state.exit != member.exit:
+                    member.history = ExitHistory()
+                member.exit, member.pacer = state.exit, state.pacer
+                ready.append(member)
+            elif isinstance(state, Lost):
+                self.drop(member)
+                if _is_site_blocked(state.failure):
+                    self._record_denial(state.failure)
+                    return []
+        return ready
+
+    def _serve(self, ready: list[Member]) -> None:
+        position, next_turn = 0, math.inf
         while position < len(self.waiters):
-            waiter = self.waiters[position]
-            free = [member for member in self._suitable(waiter.tried) if member.requests < self._requests_per_lease]
+            waiter, now = self.waiters[position], monotonic()
             if waiter.future.done():
                 del self.waiters[position]
-            elif free:
-                best = min(free, key=lambda member: (member.requests, member.last_used))
-                best.requests += 1
-                self.last_progress = monotonic()
-                waiter.future.set_result(Use(self, best, best.exit, best.history))
-            elif waiter.tried:
-                position += 1
-            else:
-                return
+                continue
+            with_room = self._with_room(self._suitable(waiter.tried, ready))
+            if free := [member for member in with_room if member.turn <= now]:
+                if waiter.claim():
+                    best = min(free, key=lambda member: (member.requests, member.last_used))
+                    waiter.future.set_result(self._start_request(best, now))
+                del self.waiters[position]
+                continue
+            for member in with_room:
+                next_turn = min(next_turn, member.turn)
+                if member.pacer is not None:
+                    member.pacer.hold_back()
+            if waiter.tried is None:
+                break
+            position += 1
+        self._wake_at(next_turn)
 
-    def _suitable(self, tried: Tried | None) -> list[Member]:
-        ready = self.ready
+    def _start_request(self, member: Member, now: float) -> Use:
+        member.requests += 1
+        self.last_progress = now
+        if member.pacer is not None:
+            member.pacer.keeper.start(now)
+        return Use(self, member, member.exit, member.history, member.pacer, now)
+
+    def _with_room(self, members: list[Member]) -> list[Member]:
+        most = self._requests_per_lease
+        if self._is_fixed:
+            return [member for member in members if member.requests < most]
+        # The site gets no more requests at a time than it would get from a pool with enough proxies.
+        is_pool_used_up = self.denial is not None or self._is_pending()
+        may_share = is_pool_used_up and sum(member.requests for member in self.members) < self._max_leases
+        shared = min(most, MAX_SHARED) if may_share else 1
+
+        def places(member: Member) -> int:
+            # Without a pacer, one request too many would cost the exit a cooldown.
+            if member.pacer is None or not member.history.has_worked or member.history.has_failed:
+                return 1
+            return most if member.rate < math.inf else shared
+
+        return [member for member in members if not member.requests or member.requests < places(member)]
+
+    def _wake_at(self, turn: float) -> None:
+        def wake() -> None:
+            self._timer = None
+            self.update()
+
+        if self._timer is not None and self._timer.when() != turn:
+            self._timer.cancel()
+            self._timer = None
+        if self._timer is None and turn < math.inf:
+            self._timer = asyncio.get_running_loop().call_at(turn, wake)
+
+    def _suitable(self, tried: Tried | None, ready: list[Member]) -> list[Member]:
         if tried is None:
             return ready[: self._max_leases]
         members = [member for member in ready if member.exit.name not in tried.exits]
@@ -260,6 +377,47 @@ class LeaseSet:
 
     def _retries_without_exit(self) -> list[Tried]:
         return [tried for tried in self._retries() if all(member.exit.name in tried.exits for member in self.ready)]
+
+    # --- A limit for all exits together --------------------------------------------------------
+
+    def _is_capped(self, ready: list[Member], now: float) -> bool:
+        """Whether the requests wait only for such a limit, so that more leases would not help."""
+        misses_turn = False
+        for member in ready if self.waiters else ():
+            if (pace := member.pace) is None or pace.rate is None:
+                continue
+            if not pace.is_share_of_total:
+                self._rate_per_exit = pace.rate or self._rate_per_exit
+            elif member.turn > now:
+                self._capped_at = now
+            elif member.requests >= self._requests_per_lease:
+                misses_turn = True
+        return bool(ready) and not misses_turn and now < self._capped_at + PAUSE_SECONDS
+
+    def _release_unneeded(self, ready: list[Member], is_capped: bool, now: float) -> None:
+        """Other processes may wait for an exit, while fewer leases could send the same requests."""
+        if not is_capped:
+            self._surplus_since, self._peak = math.inf, 0
+            return
+        self._surplus_since = min(self._surplus_since, now)
+        self._peak = max(self._peak, sum(member.requests for member in ready))
+        if now < self._surplus_since + SURPLUS_SECONDS or self._retries():
+            return
+        total = sum(member.rate for member in ready if member.rate < math.inf)
+        # Without a margin, the limit for each exit would take over, and the set would grow again.
+        needed = int(1.1 * total / self._rate_per_exit) + 1
+        needed = max(needed, math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED)))
+        idle = [member for member in ready if not member.requests and now >= member.history.keep_until]
+        idle.sort(key=lambda member: (member.history.has_worked and not member.history.has_failed, member.rate))
+        for member in idle[: max(0, len(ready) - needed)]:
+            if releasing := self.drop(member):
+                releasing.add_done_callback(self._ask_for_shares)
+        self._surplus_since, self._peak = now, 0
+
+    def _ask_for_shares(self, _: object) -> None:
+        for member in self.members:
+            if pacer := member.holding.pacer:
+                pacer.report_soon()
 
     # --- More leases ---------------------------------------------------------------------------
 
@@ -297,6 +455,9 @@ class LeaseSet:
 
     def _record_denial(self, denial: LeaseError | None) -> None:
         self.denial, self._denied_at = None if denial and is_outage(denial) else denial, monotonic()
+        if _is_site_blocked(self.denial):
+            for member in list(self.members):
+                self.drop(member)
         if self.denial is not None and not self.members and self._is_permanent(self.denial):
             self._fail(self.denial)
         self._owner.update_soon()
@@ -312,8 +473,8 @@ class LeaseSet:
 
     def _fail(self, error: LeaseError) -> None:
         while self.waiters:
-            if not (future := self.waiters.popleft().future).done():
-                future.set_exception(error)
+            if (waiter := self.waiters.popleft()).claim():
+                waiter.future.set_exception(error)
 
     def _is_pending(self) -> bool:
         is_growing = self._growing is not None and self._growing[0].is_pending
@@ -321,6 +482,10 @@ class LeaseSet:
 
     def _denial_ends(self) -> set[EndedBy | None]:
         return _ends_of(self.denial) if isinstance(self.denial, NoProxyAvailable) else set()
+
+
+def _is_site_blocked(denial: LeaseError | None) -> TypeGuard[NoProxyAvailable]:
+    return isinstance(denial, NoProxyAvailable) and denial.causes.keys() == {"SiteBlocked"}
 
 
 def _ends_of(denial: NoProxyAvailable) -> set[EndedBy | None]:

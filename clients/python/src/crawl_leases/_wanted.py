@@ -37,6 +37,8 @@ class Wanted:
             spec["selector"] = {"matchLabels": dict(self.selector)}
         if self.target:
             spec["target"] = self.target
+            if self.pace:
+                spec["keepsPace"] = True
         if self.session:
             spec["session"] = self.session
         return spec
@@ -49,6 +51,13 @@ def session_name(session: object) -> str | None:
     if isinstance(session, bool) or not isinstance(session, int | UUID):
         raise ConfigurationError(f"a session must be a string, an integer or a UUID, not {type(session).__name__}")
     return str(session)
+
+
+def switch(name: str, value: object) -> bool:
+    """A text such as "false" would count as true, and a number may be meant as a rate."""
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{name} must be True or False, not {value!r}")
+    return value
 
 
 def whole_seconds(name: str, seconds: float) -> int:

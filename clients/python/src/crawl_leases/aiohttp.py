@@ -26,6 +26,7 @@ _Transport = tuple[URL, Exit]
 
 
 class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
+    extra = "aiohttp"
     network_errors = (aiohttp.ClientConnectionError, aiohttp.ClientResponseError, aiohttp.ClientPayloadError)
 
     def __init__(self, options: Options) -> None:
@@ -54,6 +55,9 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     async def discard(self, response: ClientResponse) -> None:
         response.close()
+
+    def length_of_body(self, response: ClientResponse) -> int:
+        return response.content.total_bytes
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(

@@ -30,6 +30,7 @@ _Transport = tuple[HttpClient, ProxyInfo]
 
 
 class _Crawlee(Library[_Request, HttpResponse, _Transport]):
+    extra = "crawlee"
     network_errors = (ProxyError, TimeoutError, impit.HTTPError)
 
     def __init__(self, arguments: dict[str, Any]) -> None:
@@ -58,6 +59,9 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
 
     async def discard(self, response: HttpResponse) -> None:
         """It has been read, or `stream` closes it."""
+
+    def length_of_body(self, response: Any) -> int:
+        return len(response._response.content) if response._response.is_closed else 0
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error.__cause__ or error, impit.ConnectError | impit.ProxyError)

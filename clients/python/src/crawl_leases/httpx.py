@@ -19,6 +19,7 @@ T = TypeVar("T")
 
 
 class _Httpx(Library[httpx.Request, httpx.Response, T]):
+    extra = "httpx"
     network_errors = (httpx.NetworkError, httpx.TimeoutException, httpx.ProxyError, httpx.RemoteProtocolError)
 
     def __init__(self, verify: ssl.SSLContext | bool, http2: bool, options: Options) -> None:
@@ -28,6 +29,9 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
 
     def head(self, response: httpx.Response) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
+
+    def length_of_body(self, response: httpx.Response) -> int:
+        return response.num_bytes_downloaded
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)

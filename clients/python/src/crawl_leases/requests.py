@@ -23,6 +23,7 @@ _Transport = tuple[HTTPAdapter, Exit]
 
 
 class _Requests(Library[_Request, Response, _Transport]):
+    extra = "requests"
     blocks = True
     network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ChunkedEncodingError)
 
@@ -44,6 +45,9 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     async def discard(self, response: Response) -> None:
         response.close()
+
+    def length_of_body(self, response: Response) -> int:
+        return len(response.content) if getattr(response, "_content_consumed", False) else 0
 
     def was_not_sent(self, error: Exception) -> bool:
         # ProxyError also stands for a proxy that closes the connection after it has got the request.

@@ -62,13 +62,13 @@ def python_client(web, folder, site, wait, ttl):
                 raise Refused(" ".join(denial.causes)) from denial
         wanted = Wanted(pool, site.host, None, ("http",), ttl, 60, None, session)
         deadline = time.monotonic() + wait
-        use = _background.submit(manager.take(wanted, None, lambda: time.monotonic() > deadline)).result()
+        use = manager.take_soon(wanted, None, lambda: time.monotonic() > deadline).result()
         if use is None:
             raise Refused(manager.obstacle(wanted))
         try:
             return visit(site, use.exit.url)
         finally:
-            _background.submit(manager.put_back(use)).result()
+            manager.put_back_soon(use)
 
     try:
         yield get

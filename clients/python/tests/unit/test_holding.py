@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -13,7 +14,7 @@ from crawling.system import wait_for
 from fake_server import BOUND, fake_server
 
 from crawl_leases import Client, Exit, LeaseError, _background, lease
-from crawl_leases._holding import Holding, Wanted
+from crawl_leases._holding import Bound, Holding, Wanted
 
 WANTED = Wanted("eu", "shop.example.com", None, ("http",), 300, 0, None)
 #: The same lease with another proxy.
@@ -43,8 +44,8 @@ def test_another_proxy_is_leased_only_if_the_lease_has_ended(
 def test_other_threads_wait_while_the_exit_changes(tmp_path: Path) -> None:
     granted: Future[Exit] = Future()
 
-    async def get_exit() -> Exit:
-        return await asyncio.wrap_future(granted)
+    async def get_exit() -> Bound:
+        return Bound(await asyncio.wrap_future(granted), math.inf)
 
     async def begin(holding: Holding) -> None:
         holding._change(get_exit, previous=holding.exit)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from crawl_leases import ApiError, LeaseError, NoProxyAvailable, _lease_manager
+from crawl_leases import ApiError, LeaseError, NoProxyAvailable, _background, _lease_manager
 from crawl_leases._api import Lease
 from crawl_leases._lease_manager import LeaseManager
 from crawl_leases._wanted import Wanted
@@ -35,8 +35,8 @@ class FakeApi:
         self.free.append(name)
 
 
-def take(leases, wanted=WANTED):
-    return asyncio.wait_for(leases.take(wanted, None, lambda: False), 20)
+def take(leases, wanted=WANTED, gives_up=lambda: False):
+    return asyncio.wait_for(asyncio.wrap_future(leases.take_soon(wanted, None, gives_up)), 20)
 
 
 def run(crawl, api, max_leases=16, requests_per_lease=1):
@@ -47,7 +47,7 @@ def run(crawl, api, max_leases=16, requests_per_lease=1):
         await leases.close()
         assert len(api.free) == proxies
 
-    asyncio.run(main())
+    _background.submit(main()).result(60)
 
 
 @pytest.mark.parametrize(("max_leases", "requests_per_lease", "exits", "places"), [(16, 1, 3, 3), (1, 4, 1, 4)])
@@ -55,8 +55,8 @@ def test_as_many_requests_run_as_there_are_places(max_leases, requests_per_lease
     async def crawl(leases):
         uses = [await take(leases) for _ in range(places)]
         assert len({use.exit for use in uses}) == exits
-        assert await leases.take(WANTED, None, lambda: True) is None
-        await leases.put_back(uses[0])
+        assert await take(leases, gives_up=lambda: True) is None
+        leases.put_back_soon(uses[0])
         assert (await take(leases)).exit == uses[0].exit
 
     run(crawl, FakeApi(), max_leases, requests_per_lease)
@@ -77,7 +77,7 @@ def test_requests_share_the_leases_that_a_quota_allows(target):
         second = asyncio.ensure_future(take(leases, replace(WANTED, target=target)))
         await asyncio.sleep(0.01)
         assert not second.done()
-        await leases.put_back(first)
+        leases.put_back_soon(first)
         assert (await second).exit == first.exit
 
     run(crawl, FakeApi(1, QUOTA))
@@ -85,7 +85,7 @@ def test_requests_share_the_leases_that_a_quota_allows(target):
 
 def test_idle_leases_are_released(monkeypatch):
     async def crawl(leases):
-        await leases.put_back(await take(leases))
+        leases.put_back_soon(await take(leases))
         async with asyncio.timeout(20):
             while len(leases.api.free) < 3:
                 await asyncio.sleep(0.01)
