@@ -1,7 +1,7 @@
 """Tells a bad page from a banned exit and from a broken proxy. No I/O and no state.
 
 One response cannot tell them apart. Two comparisons can: the same page through another exit, and a control request,
-which fetches a page that worked before through the same exit.
+which fetches a page that worked before through the same exit. A ban takes several pages to prove: see _site_record.py.
 """
 
 import math
@@ -34,6 +34,7 @@ class Verdict(StrEnum):
     OK = "ok"
     BAD_PAGE = "bad page"
     BANNED_EXIT = "banned exit"
+    PAUSED_EXIT = "paused exit"
     BROKEN_PROXY = "broken proxy"
     UNDECIDED = "undecided"
 
@@ -46,6 +47,12 @@ class Outcome:
     retry_after: int | None = None
     #: The host and path that a redirect leads to.
     redirect: str | None = None
+    #: Whether only its `Retry-After` makes a 503 a refusal for rate. It may be an outage, too.
+    may_be_outage: bool = False
+
+    @property
+    def is_rate_limit(self) -> bool:
+        return self.result == Result.RATE_LIMITED and not self.may_be_outage
 
     @property
     def is_proxy_failure(self) -> bool:
@@ -70,6 +77,7 @@ class StatusCodes:
             raise ConfigurationError(
                 f'a rule must return "Banned", "RateLimited", "Error", "OK" or None, but it returned {ruling!r}'
             )
+        seconds, may_be_outage = retry_after_seconds(retry_after), False
         if status == 407:
             result = Result.ERROR
         elif ruling:
@@ -78,13 +86,15 @@ class StatusCodes:
             result = Result.RATE_LIMITED
         elif status in self.banned:
             result = Result.BANNED
+        elif status == 503 and seconds is not None:
+            result, may_be_outage = Result.RATE_LIMITED, True
         elif url.startswith("http:") and (status == 402 or 500 <= status < 600):
             # Without TLS, a proxy can respond in place of the site.
             result = Result.ERROR
         else:
             result = Result.OK
         redirect = host_and_path(url, location) if location and status in REDIRECTS else None
-        return Outcome(result, status, retry_after_seconds(retry_after), redirect)
+        return Outcome(result, status, seconds, redirect, may_be_outage)
 
 
 @dataclass(frozen=True)
@@ -98,8 +108,17 @@ class Evidence:
     is_robots_txt: bool = False
     #: Whether this page was refused before, and no ban explains it.
     page_was_refused: bool = False
-    #: Whether that was through this exit, because no other one could be had.
+    #: Whether that was through this exit.
     is_same_exit: bool = False
+    #: Whether the page has now been refused so often that it is no accident.
+    page_is_refused_often: bool = False
+    #: Whether a control request has worked after an earlier refusal of this page.
+    control_has_worked: bool = False
+    #: Whether the site refuses every exit, and whether a control request has shown that for this one.
+    site_refuses_all: bool = False
+    exit_is_suspect: bool = False
+    #: Whether a refusal for rate pauses the exit.
+    keeps_pace: bool = False
     #: Whether the site has refused the previous request of this exit, too.
     exit_was_refused: bool = False
     #: False if the next request may come from another address, as with a gateway.
@@ -107,14 +126,23 @@ class Evidence:
     #: Whether the response looks OK, but redirects to a page that was refused before. That may be the ban page.
     redirects_to_refusal: bool = False
 
+    @property
+    def pauses_exit(self) -> bool:
+        return self.keeps_pace and self.outcome.result == Result.RATE_LIMITED
+
 
 def needs_control(evidence: Evidence) -> bool:
     """A single 403 needs none: the retry usually decides."""
-    result = evidence.outcome.result
-    if result not in REFUSALS or evidence.is_robots_txt:
+    if evidence.outcome.result not in REFUSALS or evidence.is_robots_txt:
         return evidence.redirects_to_refusal and not evidence.is_robots_txt
-    is_new_limit = result == Result.RATE_LIMITED and not evidence.page_was_refused
-    return is_new_limit or evidence.exit_was_refused or evidence.is_last_attempt or _is_forbidden_again(evidence)
+    if evidence.pauses_exit:
+        return False
+    if evidence.outcome.is_rate_limit:
+        return not evidence.page_was_refused or evidence.exit_was_refused or evidence.is_last_attempt
+    if evidence.site_refuses_all:
+        return not evidence.exit_is_suspect
+    is_repeated = evidence.exit_was_refused or evidence.page_was_refused
+    return (is_repeated or evidence.is_last_attempt) and not evidence.control_has_worked
 
 
 def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
@@ -123,39 +151,35 @@ def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
 
 
 def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
-    """Returns the verdict and its reason. `control` is None if no control request was sent."""
+    """Returns the verdict that one page allows, and its reason. `control` is None if no control request was sent."""
     result = evidence.outcome.result
     if result == Result.OK:
         return Verdict.OK, ""
     if result in REFUSALS and evidence.is_robots_txt:
         verdict = Verdict.BAD_PAGE if evidence.page_was_refused else Verdict.UNDECIDED
         return verdict, "robots.txt is never reported"
-    if control in REFUSALS:
+    if evidence.outcome.is_rate_limit and control in REFUSALS:
         return Verdict.BANNED_EXIT, "a page that worked before is refused, too"
-    if result == Result.RATE_LIMITED and control is None and evidence.attempt == 1:
-        return Verdict.BANNED_EXIT, "the site asks for fewer requests"
-    if _is_forbidden_again(evidence) and control == Result.OK:
-        return Verdict.BAD_PAGE, "it was refused twice, and another page works"
-    has_tried_all = _is_forbidden_again(evidence) and evidence.is_same_exit and control is None
+    if result in REFUSALS and evidence.site_refuses_all:
+        return Verdict.UNDECIDED, "the site refuses every exit"
+    if control in REFUSALS:
+        return Verdict.UNDECIDED, "a page that worked before is refused, too"
+    is_forbidden = _is_forbidden_again(evidence) and evidence.page_is_refused_often
+    if is_forbidden and (control == Result.OK or evidence.control_has_worked):
+        return Verdict.BAD_PAGE, "it was refused again and again, and another page works"
+    has_tried_all = is_forbidden and evidence.is_same_exit and control is None
     if has_tried_all or (evidence.is_last_attempt and evidence.attempt > 1):
         return Verdict.BAD_PAGE, "it failed through every exit that was tried"
     return Verdict.UNDECIDED, "the cause may be the page or the exit"
 
 
-def classify_in_hindsight(evidence: Evidence) -> Verdict:
-    """The verdict on an undecided attempt, once the page has come through another exit."""
-    if evidence.outcome.result == Result.ERROR:
-        return Verdict.BROKEN_PROXY
-    return Verdict.UNDECIDED if evidence.is_robots_txt else Verdict.BANNED_EXIT
-
-
 def _is_forbidden_again(evidence: Evidence) -> bool:
-    """Rate limits, captchas and the exits of a gateway come and go, so two of their refusals prove nothing."""
+    """Rate limits, captchas and the exits of a gateway come and go, so a few of their refusals prove nothing."""
     is_forbidden = evidence.outcome.result == Result.BANNED and not evidence.outcome.looks_like_success
     return is_forbidden and evidence.page_was_refused and evidence.has_fixed_address
 
 
-def host_and_path(url: str, location: str = "") -> str | None:
+def host_and_path(url: str, location: str) -> str | None:
     """Names a ban page. Its query often has the page that was asked for."""
     try:
         parts = urlsplit(urljoin(url, location))

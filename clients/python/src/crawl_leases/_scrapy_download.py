@@ -22,6 +22,7 @@ from ._exit import Exit
 from ._lease_set import Use
 from ._scrapy_browser import BrowserContexts
 from ._scrapy_handlers import Handlers
+from ._scrapy_slots import SLOT, Place, Slots
 
 #: Key in `meta`. It also marks requests whose proxy is ours: Scrapy copies `meta` when it retries and redirects.
 EXIT_IP = "lease_exit_ip"
@@ -35,7 +36,10 @@ class Download:
     use: Use
     #: None for a control request.
     page: Page[Request] | None
+    place: Place
     was_sent: bool = False
+    #: The bytes of the bodies, with those of the control request.
+    bytes: int = 0
     #: What the response looks like, or what the rule has raised.
     outcome: Outcome | Exception | None = None
     #: The response that `outcome` is about.
@@ -67,6 +71,7 @@ class Downloads:
         settings = crawler.settings
         self.handlers = Handlers(crawler)
         self.contexts = BrowserContexts(settings)
+        self.slots = Slots(crawler)
         self.active: dict[Request, Download] = {}
         self._codes = StatusCodes(
             set(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403]))),
@@ -89,14 +94,10 @@ class Downloads:
         crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
 
-    def start(self, request: Request, use: Use, page: Page[Request] | None) -> Download:
-        download = self.active[request] = Download(use, page)
-        exit = use.exit
-        # With a slot for each exit, DOWNLOAD_DELAY and CONCURRENT_REQUESTS_PER_DOMAIN count for each exit. The sessions
-        # of a gateway differ in their login.
-        name = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.url)):x}"
-        slot = f"{use.leases.wanted.target} through {name}"
-        request.meta.update({"proxy": exit.server, "download_slot": slot, EXIT_IP: exit.exit_ip})
+    def start(self, request: Request, use: Use, page: Page[Request] | None, place: Place) -> Download:
+        download = self.active[request] = Download(use, page, place)
+        self.slots.assign(request, place, use)
+        request.meta.update({"proxy": use.exit.server, EXIT_IP: use.exit.exit_ip})
         if request.meta.get(REFRESH):
             download.override(request, {"dont_cache": True})
         return download
@@ -104,15 +105,20 @@ class Downloads:
     def finish(self, request: Request) -> Download | None:
         if download := self.active.pop(request, None):
             download.restore(request)
+            download.place.leave()
+            if download.place.is_own:
+                request.meta[SLOT] = download.place.name
         return download
 
     def read(self, request: Request, response: Response) -> Outcome:
         ruling = None
         if self._rule is not None and response.status not in (304, 407):
             ruling = self._rule(_decompress(self._decompression_for_rule, request, response.replace(request=request)))
-        retry_after, location = (
-            (response.headers.get(name) or b"").decode("latin-1") or None for name in ("Retry-After", "Location")
-        )
+        retry_after = location = None
+        if ruling or response.status >= 300:
+            retry_after, location = (
+                (response.headers.get(name) or b"").decode("latin-1") or None for name in ("Retry-After", "Location")
+            )
         return self._codes.read(request.url, response.status, retry_after, ruling, location)
 
     def read_changes(self, download: Download, request: Request, response: Response) -> None:
@@ -131,13 +137,14 @@ class Downloads:
             return
         # The cache was skipped, but it may store the response.
         download.restore(request)
-        exit = download.use.exit
+        exit, server = download.use.exit, download.use.exit.server
         download.browser = self.handlers.browser(request)
-        if download.browser is None and request.meta.get("proxy") != exit.server:
+        if download.browser is None and request.meta.get("proxy") != server:
             # A subclass or a later middleware has chosen another proxy, which must not get the password.
             return
         download.was_sent = True
-        request.meta["proxy"] = exit.server
+        download.use.mark_sent()
+        request.meta["proxy"] = server
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
             # A browser would send the header to the site.
@@ -150,6 +157,7 @@ class Downloads:
 
     def _read_response(self, request: Request, response: Response) -> None:
         if (download := self.active.get(request)) and download.was_sent:
+            download.bytes += len(request.body) + len(response.body)
             self._record_outcome(download, request, response)
 
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:

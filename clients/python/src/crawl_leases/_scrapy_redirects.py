@@ -50,6 +50,8 @@ class Redirects:
 
     def end(self, request: Request, outcome: Outcome) -> Request | None:
         """This is the last response to the request. Returns the retry that takes its place, if there is one."""
+        if outcome.result not in REFUSALS and not self._dead_ends and ORIGIN not in request.meta:
+            return None
         key = self._key(request)
         request.meta.pop(ORIGIN, None)
         urls = {_without_fragment(url) for url in [*request.meta.get("redirect_urls", ())[1:], request.url]}

@@ -16,7 +16,6 @@ from concurrent.futures import Future
 from contextlib import suppress
 from time import monotonic
 from typing import Self, TypeVar
-from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from scrapy import Request, signals
@@ -25,13 +24,13 @@ from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Response
 from scrapy.http.request import NO_CALLBACK
 from scrapy.utils.defer import deferred_from_coro
+from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
-from tldextract import TLDExtract
 from twisted.internet.defer import Deferred
 
-from . import _background
+from . import _background, _versions
 from ._classifier import REFUSALS, Evidence, Outcome, Result
-from ._crawl import Crawl, Page, at_least, wanted_for
+from ._crawl import Crawl, Page, at_least
 from ._exit import hide_password
 from ._lease import Client
 from ._lease_manager import LeaseManager
@@ -40,7 +39,9 @@ from ._scrapy_browser import is_navigation_error, without_actions
 from ._scrapy_download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy_redirects import Redirects
 from ._scrapy_refused import SETTING, RefusedPages
-from ._wanted import session_name
+from ._scrapy_slots import Place, forget_exit
+from ._scrapy_targets import Targets, UnusableProxies
+from ._wanted import Wanted, session_name
 from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
 log = logging.getLogger("crawl_leases")
@@ -56,9 +57,6 @@ CLOSING_PATIENCE = 1.0
 #: The attempts of so many scheduled retries are remembered. A shared scheduler may never give them back.
 MAX_SCHEDULED = 10_000
 
-# The list of public suffixes comes with the package. Nothing is downloaded.
-_split_domain = TLDExtract(suffix_list_urls=(), include_psl_private_domains=True)
-
 
 class _IgnoredPage(PageRefused, IgnoreRequest):
     """Scrapy calls the errback, and logs no traceback."""
@@ -66,6 +64,7 @@ class _IgnoredPage(PageRefused, IgnoreRequest):
 
 class LeaseMiddleware:
     def __init__(self, crawler: Crawler) -> None:
+        _versions.require("scrapy")
         settings = crawler.settings
 
         def number(name: str, default: int, minimum: int) -> int:
@@ -75,7 +74,8 @@ class LeaseMiddleware:
         self._pool: str | None = settings.get("CRAWL_LEASES_POOL")
         self._ttl = number("CRAWL_LEASES_TTL", 300, 1)
         self._max_leases = number("CRAWL_LEASES_MAX", settings.getint("CONCURRENT_REQUESTS") or 16, 1)
-        self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", 1, 1)
+        is_fixed = settings.get("CRAWL_LEASES_REQUESTS_PER_PROXY") is not None
+        self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", 1, 1) if is_fixed else None
         self._retry_times = number("CRAWL_LEASES_RETRY_TIMES", 5, 0)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
         self._retries_errors = settings.getbool("RETRY_ENABLED")
@@ -84,6 +84,7 @@ class LeaseMiddleware:
         self._client = Client()
         self._crawl: Crawl[Request] | None = None
         self._downloads = Downloads(crawler)
+        self._targets = Targets(self._downloads.handlers, self._ttl, pace=_switch(crawler, "CRAWL_LEASES_PACE"))
         self._redirects = Redirects(crawler, self._reschedule)
         self._refused_pages = RefusedPages(crawler)
         self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
@@ -105,22 +106,24 @@ class LeaseMiddleware:
             return None
         account = session_name(request.meta.get("lease_account"))
         pool = request.meta.get("lease_pool", self._pool)
+        place = self._enter_slot(request)
         try:
-            page = self._page(request, pool, account)
-            use = await self._take(page)
-        except LeaseError as error:
-            if pool != self._pool or _is_about_one_request(error):
+            page = self._page(request, self._targets.wanted(request, pool, account))
+            use = await self._take_suitable(request, page, place)
+            # The spider may have yielded one object twice.
+            if use is not None and request not in self._downloads.active:
+                self._downloads.start(request, use, page, place)
+                return None
+        except BaseException as error:
+            place.leave()
+            if not isinstance(error, LeaseError) or pool != self._pool or _is_about_one_request(error):
                 raise
             self._close_spider(error)
             return self._turn_back(request)
-        if use is None:
-            return self._turn_back(request) if self._is_closing() else self._reschedule(request, page)
-        if request in self._downloads.active:
-            # The spider has yielded one object twice.
+        place.leave()
+        if use is not None:
             page.abandon(use)
-            return self._reschedule(request, page)
-        self._downloads.start(request, use, page)
-        return None
+        return self._turn_back(request) if use is None and self._is_closing() else self._reschedule(request, page)
 
     def process_response(self, request: Request, response: Response) -> Request | Response:
         if (download := self._downloads.finish(request)) is None:
@@ -168,7 +171,7 @@ class LeaseMiddleware:
 
     def _needs_lease(self, request: Request) -> bool:
         """Raises an exception if the request would leave without a proxy, unless the spider wants that."""
-        meta, scheme = request.meta, urlsplit(request.url).scheme
+        meta, scheme = request.meta, urlparse_cached(request).scheme
         handlers, contexts = self._downloads.handlers, self._downloads.contexts
         in_browser = handlers.browser(request) is not None
         if not handlers.exists(scheme) or (
@@ -185,29 +188,64 @@ class LeaseMiddleware:
             contexts.check(request)
         return True
 
-    def _page(self, request: Request, pool: str | None, account: str | None) -> Page[Request]:
+    def _enter_slot(self, request: Request) -> Place:
+        return self._downloads.slots.enter(request, urlparse_cached(request).hostname or "")
+
+    def _page(self, request: Request, wanted: Wanted) -> Page[Request]:
         if self._crawl is None:
-            leases = LeaseManager(self._client.api(), self._max_leases, self._requests_per_lease)
-            self._crawl = Crawl(leases, lambda verdict: self._count(f"verdict/{verdict.name.lower()}"))
+            slots = self._downloads.slots
+            leases = LeaseManager(
+                self._client.api(),
+                self._max_leases,
+                self._requests_per_lease,
+                lambda wanted: slots.requests_per_exit(wanted.target or ""),
+            )
+            self._crawl = Crawl(
+                leases, lambda verdict: self._count(f"verdict/{verdict.name.lower()}"), "CRAWL_LEASES_BANNED_STATUS"
+            )
         attempts = request.meta.pop(ATTEMPTS, None)
         if page := self._scheduled.pop(attempts, None):
             return page
         # Redirects and the spider copy `meta` to other pages, which have all their retries.
         is_retry = attempts is not None or "retry_times" in request.meta
-        host = urlsplit(request.url).hostname or ""
-        wanted = wanted_for(pool, _split_domain(host).top_domain_under_public_suffix or host, account, self._ttl)
         return Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0)
 
-    async def _take(self, page: Page[Request]) -> Use | None:
+    async def _take_suitable(self, request: Request, page: Page[Request], place: Place) -> Use | None:
+        while True:
+            wanted = page.wanted
+            try:
+                use = await self._take(page, place)
+            except LeaseError as error:
+                if not self._targets.has_other_way(request, wanted, error):
+                    raise
+            else:
+                if use is None or self._targets.accepts(request, wanted, use.exit):
+                    return use
+                page.abandon(use)
+            page.move(self._targets.wanted(request, wanted.pool, wanted.session))
+
+    async def _take(self, page: Page[Request], place: Place) -> Use | None:
         if self._has_stopped:
             return None
         started = monotonic()
-        taken = page.take(lambda: monotonic() - started > (CLOSING_PATIENCE if self._is_closing() else PATIENCE))
+
+        def gives_up() -> bool:
+            if monotonic() - started > (CLOSING_PATIENCE if self._is_closing() else PATIENCE):
+                return True
+            is_held_back = page.is_held_back or self._leases.is_held_back(page.wanted)
+            return is_held_back and self._downloads.slots.crowds_out_others(place)
+
+        taken = page.take(gives_up)
         try:
             return await _without_blocking(taken)
         except BaseException:
             page.cancel(taken)
             raise
+
+    @property
+    def _leases(self) -> LeaseManager:
+        assert self._crawl is not None
+        return self._crawl.leases
 
     def _put_back_lost_leases(self) -> None:
         """If a later middleware replaces a request or rejects its response, Scrapy does not call this one again."""
@@ -232,7 +270,7 @@ class LeaseMiddleware:
         if download is not None and download.page is not None and isinstance(download.outcome, Outcome):
             download.evidence, control = self._observe(request, download.use, download.page, download.outcome)
             if control is not None:
-                download.control = await self._send_control(control, download.use)
+                download.control = await self._send_control(control, download)
         return response
 
     def _observe(
@@ -258,14 +296,16 @@ class LeaseMiddleware:
         is_enabled = self._retries_errors or outcome.result != Result.ERROR or outcome.status == 407
         return is_enabled and page.retries < self._retry_times and not request.meta.get("dont_retry")
 
-    async def _send_control(self, control: Request, use: Use) -> Outcome:
+    async def _send_control(self, request: Request, refused: Download) -> Outcome | None:
         """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
-        request = control.copy()
-        download = self._downloads.start(request, use, None)
+        if not await _without_blocking(_background.submit(self._leases.wait_turn(refused.use, self._is_closing))):
+            return None
+        download = self._downloads.start(request, refused.use, None, self._enter_slot(request))
         self._count("control_requests")
         with suppress(Exception):
             await self._crawler.engine.download_async(request)
         self._downloads.finish(request)
+        refused.bytes += download.bytes
         return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
 
     def _decide(
@@ -275,7 +315,7 @@ class LeaseMiddleware:
         page, outcome = download.page, evidence.outcome
         assert page is not None
         priority = request.meta.pop(PRIORITY, request.priority)
-        if page.decide(download.use, evidence, control):
+        if page.decide(download.use, evidence, control, download.bytes):
             if download.browser is not None:
                 self._downloads.contexts.close_page(download.browser, request)
             retry = self._reschedule(request, page)
@@ -283,9 +323,7 @@ class LeaseMiddleware:
             if evidence.redirects_to_refusal:
                 # The cache has stored the redirect, which looked OK.
                 retry.meta[REFRESH] = True
-            # The exit gets more requests until the retry has decided. But a site that is down needs time.
-            is_urgent = page.is_undecided and (outcome.result != Result.ERROR or page.retries == 1)
-            retry.priority = priority + (1 if is_urgent else page.retries * self._retry_priority)
+            retry.priority = priority + (1 if page.is_urgent else max(1, page.retries) * self._retry_priority)
             return retry
         request.meta.pop(REFRESH, None)
         if outcome.result == Result.OK and outcome.redirect:
@@ -312,9 +350,8 @@ class LeaseMiddleware:
     def _reschedule(self, request: Request, page: Page[Request]) -> Request:
         again = request.replace(dont_filter=True)
         again.headers.pop("Proxy-Authorization", None)
-        if EXIT_IP in again.meta:
-            # The scheduler has a queue for each slot.
-            again.meta.pop("download_slot", None)
+        # The scheduler has a queue for each slot.
+        forget_exit(again)
         again.meta[ATTEMPTS] = uuid.uuid4().hex
         self._scheduled[again.meta[ATTEMPTS]] = page
         if len(self._scheduled) > MAX_SCHEDULED:
@@ -351,7 +388,16 @@ class LeaseMiddleware:
         return again
 
 
+def _switch(crawler: Crawler, name: str) -> bool:
+    try:
+        return crawler.settings.getbool(name, True)
+    except ValueError:
+        raise ConfigurationError(f"{name} must be True or False, not {crawler.settings[name]!r}") from None
+
+
 def _is_about_one_request(error: LeaseError) -> bool:
+    if isinstance(error, UnusableProxies):
+        return True
     if isinstance(error, NoProxyAvailable):
         return error.causes.keys() != {"SchemeMismatch"}
     return isinstance(error, ApiError) and not error.fields.isdisjoint({"spec.target", "spec.session"})

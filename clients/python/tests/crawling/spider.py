@@ -36,6 +36,21 @@ class ReadsBodies:
         return response
 
 
+class ReadsSlot:
+    """A middleware that notes the delay and the concurrency with which a request was downloaded."""
+
+    @classmethod
+    def from_crawler(cls, crawler):
+        middleware = cls()
+        middleware.crawler = crawler
+        return middleware
+
+    def process_response(self, request, response):
+        slot = self.crawler.engine.downloader.slots[request.meta["download_slot"]]
+        request.meta["slot"] = slot.delay, slot.concurrency
+        return response
+
+
 class ListSpider(scrapy.Spider):
     name = "list"
     urls = json.loads(Path("urls.json").read_text())

@@ -6,6 +6,7 @@ from crawl_leases._classifier import Evidence, StatusCodes, classify, needs_cont
 
 CODES = StatusCodes([403], [429])
 AGAIN = {"attempt": 2, "page_was_refused": True}
+OFTEN = {"attempt": 3, "page_was_refused": True, "page_is_refused_often": True}
 
 
 @pytest.mark.parametrize(
@@ -28,17 +29,19 @@ def test_what_a_response_looks_like(scheme, status, ruling, result):
     ("status", "facts", "control", "verdict"),
     [
         (403, {}, "Banned", "undecided"),
-        (403, AGAIN, "OK", "bad page"),
-        (403, AGAIN, "Banned", "banned exit"),
-        (403, AGAIN, "Error", "undecided"),
-        (403, AGAIN, None, "undecided"),
-        (403, {**AGAIN, "is_same_exit": True}, None, "bad page"),
-        (403, {**AGAIN, "has_fixed_address": False}, "OK", "undecided"),
-        (403, {"exit_was_refused": True}, "RateLimited", "banned exit"),
-        (403, {"is_last_attempt": True}, "Banned", "banned exit"),
+        (403, AGAIN, "OK", "undecided"),
+        (403, OFTEN, "OK", "bad page"),
+        (403, {**OFTEN, "control_has_worked": True}, "Banned", "bad page"),
+        (403, OFTEN, "Banned", "undecided"),
+        (403, OFTEN, "Error", "undecided"),
+        (403, OFTEN, None, "undecided"),
+        (403, {**OFTEN, "is_same_exit": True}, None, "bad page"),
+        (403, {**OFTEN, "is_same_exit": True, "site_refuses_all": True}, None, "undecided"),
+        (403, {**OFTEN, "has_fixed_address": False}, "OK", "undecided"),
+        (403, {"is_last_attempt": True}, "Banned", "undecided"),
         (403, {**AGAIN, "is_robots_txt": True}, "Banned", "bad page"),
         (429, {"is_robots_txt": True}, None, "undecided"),
-        (429, {}, None, "banned exit"),
+        (429, {}, "RateLimited", "banned exit"),
         (429, {"attempt": 2}, None, "undecided"),
         (429, AGAIN, "OK", "undecided"),
         (502, {"attempt": 6, "is_last_attempt": True}, None, "bad page"),
@@ -48,3 +51,10 @@ def test_verdicts(status, facts, control, verdict):
     """`control` is what a control request would get."""
     evidence = Evidence(CODES.read("http://shop.example.com/", status, None), **facts)
     assert classify(evidence, control if needs_control(evidence) else None)[0] == verdict
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_503_with_retry_after_pauses_the_exit_without_a_control_request(scheme):
+    evidence = Evidence(CODES.read(f"{scheme}://shop.example.com/", 503, "5"), keeps_pace=True, exit_was_refused=True)
+    assert evidence.pauses_exit and evidence.outcome.retry_after == 5
+    assert not needs_control(evidence)

@@ -12,6 +12,7 @@ from scrapy.utils.test import get_crawler
 
 from crawl_leases import ConfigurationError, errors
 from crawl_leases._classifier import Outcome
+from crawl_leases._exit import Exit
 from crawl_leases._scrapy_refused import RefusedPages
 from crawl_leases.scrapy import LeaseMiddleware
 
@@ -101,3 +102,20 @@ def test_a_spider_expects_page_refused_also_behind_another_errback():
 def test_a_limit_that_would_stall_the_crawl_is_refused():
     with pytest.raises(ConfigurationError, match="CRAWL_LEASES_MAX"):
         middleware(CRAWL_LEASES_MAX=0)
+
+
+def test_a_switch_must_be_true_or_false():
+    with pytest.raises(ConfigurationError, match="CRAWL_LEASES_PACE must be True or False"):
+        middleware(CRAWL_LEASES_PACE="slow")
+
+
+def test_the_default_handler_gets_no_https_proxy_for_an_https_site(monkeypatch):
+    """The operator of the cluster tests trusts no certificate of a proxy."""
+    targets, secure, plain = middleware()._targets, Request(URL), Request("http://shop.example.com/")
+    monkeypatch.setattr(targets._handlers, "_instance", lambda _: object.__new__(Renamed))
+    wanted, exit = targets.wanted(secure, "eu", None), Exit("https://203.0.113.7:3128", None, "uid", 1)
+    assert targets.accepts(plain, wanted, exit) and not targets.accepts(secure, wanted, exit)
+    assert targets.wanted(plain, "eu", None) == wanted
+    assert (wanted := targets.wanted(secure, "eu", None)).schemes == ("http",)
+    with pytest.raises(ConfigurationError, match="the pool has no http:// proxy"):
+        targets.has_other_way(secure, wanted, errors.NoProxyAvailable("", {"SchemeMismatch": ""}, 1))

@@ -1,0 +1,100 @@
+"""Refusals that are not about the address rest one exit at most. tests/unit/test_verdicts.py has the long crawls."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from crawling.run import Run, crawl, pages
+from crawling.system import cooldowns, wait_for
+from crawling.web import EXITS, FORBIDDEN
+
+from crawl_leases import _rate_refusals
+from crawl_leases.requests import LeaseSession
+
+LIMITED = (429, {}, "Slow down")
+
+
+def test_random_refusals_rest_no_exit(shop, tmp_path):
+    chance = random.Random(1).random
+    shop.policy = lambda visit: FORBIDDEN if chance() < 0.05 else None
+    urls = pages(shop.http, 300)
+    assert crawl(tmp_path, urls, CLOSESPIDER_TIMEOUT=60).parsed == set(urls)
+    assert cooldowns(shop) == set()
+
+
+def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
+    is_banned = True
+
+    def policy(visit):
+        if "cookie" not in visit.headers:
+            return 200, {"Set-Cookie": "visitor=1; Path=/"}, "Hello"
+        return FORBIDDEN if is_banned and len(shop.visits) > 40 else None
+
+    shop.policy, urls = policy, pages(shop.http, 80)
+    with Run(tmp_path, urls) as run:
+        wait_for("the warning", lambda: "is probably not the address" in run.log or cooldowns(shop))
+        assert cooldowns(shop) == set()
+        is_banned = False
+    assert run.parsed == set(urls)
+    assert cooldowns(shop) == set()
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "pace"), [("forbidden", 403, True), ("limited", 429, True), ("limited", 429, False)]
+)
+def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace):
+    monkeypatch.setattr(_rate_refusals, "MAX_TRIES", 3)
+    with ThreadPoolExecutor(20) as threads, LeaseSession("six", pace=pace, retries=2, wait=20) as session:
+        responses = threads.map(session.get, pages(shop.http, 20, kind) + pages(shop.http, 20))
+        assert [response.status_code for response in responses] == [status] * 20 + [200] * 20
+    assert len(cooldowns(shop)) <= 1
+
+
+@pytest.mark.parametrize("most", [1, 16])
+def test_half_of_the_exits_are_banned_at_once(shop, tmp_path, most):
+    def policy(visit):
+        return FORBIDDEN if len(shop.visits) > 20 and visit.address in shop.addresses()[:3] else None
+
+    shop.policy, shop.delay, urls = policy, 0.02, pages(shop.http, 150)
+    assert crawl(tmp_path, urls, CRAWL_LEASES_MAX=most).parsed == set(urls)
+    assert cooldowns(shop) == set(shop.addresses()[:3])
+
+
+def test_a_crawler_whose_exits_are_all_banned_finds_others(shop):
+    with ThreadPoolExecutor(4) as threads, LeaseSession("six", max_leases=3, retries=2) as session:
+
+        def fetch_more():
+            return all(list(threads.map(session.get, pages(shop.http, 8))))
+
+        wait_for("three exits", lambda: fetch_more() and len(shop.addresses()) == 3)
+        banned = set(shop.addresses())
+        shop.policy = lambda visit: FORBIDDEN if visit.address in banned else None
+        wait_for("the reports", lambda: (fetch_more() or pytest.fail("a page is lost")) and cooldowns(shop) == banned)
+
+
+@pytest.mark.parametrize(("scheme", "refusal"), [("http", LIMITED), ("https", (503, {"Retry-After": "1"}, "Later"))])
+def test_a_refusal_for_rate_costs_no_retry_no_control_request_and_no_exit(shop, tmp_path, scheme, refusal):
+    def policy(visit):
+        is_unlucky = visit.path == "/page/5" and sum(other.path == visit.path for other in shop.visits) <= 3
+        return refusal if is_unlucky else None
+
+    shop.policy, urls = policy, pages(getattr(shop, scheme), 20)
+    run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1, RETRY_TIMES=0)
+    assert run.parsed == set(urls) and len(shop.visits) == len(urls) + 3
+    assert "'crawl_leases/verdict/paused_exit': 1," in run.log
+    assert cooldowns(shop) == set()
+
+
+def test_without_pacing_a_429_rests_the_exit(shop, tmp_path):
+    shop.policy = lambda visit: LIMITED if len(shop.visits) == 5 else None
+    urls = pages(shop.http, 10)
+    assert crawl(tmp_path, urls, CRAWL_LEASES_PACE=False).parsed == set(urls)
+    assert cooldowns(shop) == {shop.visits[4].address}
+
+
+def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
+    shop.policy = lambda visit: (503, {}, "No") if visit.address == EXITS[0] else None
+    shop.delay = 0.05
+    run = crawl(tmp_path, pages(shop.https, 100))
+    (warning,) = [line for line in run.log.splitlines() if "keeps getting" in line]
+    assert EXITS[0] in warning and "add 503 to CRAWL_LEASES_BANNED_STATUS" in warning

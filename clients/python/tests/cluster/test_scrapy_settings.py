@@ -1,0 +1,44 @@
+"""Scrapy with slots of its own, and with proxies that cannot take every request."""
+
+import signal
+
+from crawling.proxy_sites import apply_site
+from crawling.run import MIDDLEWARE, Run, crawl, pages
+from crawling.system import pools, wait_for
+
+
+def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
+    slots = {shop.host: {"delay": 0.02, "concurrency": 1}, "gentle": {"delay": 0.03, "concurrency": 2}}
+    by_host, own, other = pages(shop.http, 5), pages(web.site().http, 5), pages(web.site().http, 5)
+    urls = by_host + [(url, {"download_slot": "gentle"}) for url in own] + other
+    shop.policy = lambda visit: (403, {}, "Once") if len(shop.visits) == 1 else None
+    middlewares = {**MIDDLEWARE, "crawling.spider.ReadsSlot": 800}
+    run = crawl(tmp_path, urls, DOWNLOAD_SLOTS=slots, DOWNLOADER_MIDDLEWARES=middlewares)
+    for urls, expected in ((by_host, [0.02, 1]), (own, [0.03, 2]), (other, [0, 8])):
+        assert [run.results[url]["meta"]["slot"] for url in urls] == [expected] * 5
+    assert {run.results[url]["meta"]["download_slot"] for url in own} == {"gentle"}
+
+
+def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop, tmp_path):
+    fast = web.site()
+    apply_site(shop, maxRequestsPerSecondPerExit=0.01)
+    urls = pages(shop.http, 100) + pages(fast.http, 100)
+    with Run(tmp_path, urls, CRAWL_LEASES_MAX=2) as run:
+        wait_for("the site without a limit", lambda: len(fast.visits) == 100, timeout=45)
+        run.process.send_signal(signal.SIGINT)
+    assert len(shop.visits) <= 4 and all("text" in result for result in run.results.values())
+
+
+def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
+    hosts = ["shop.lists.example", "www.lists.example"]
+    web.name(shop, hosts)
+    wanted = {
+        "denies": (web.static[:1], {"deniedTargets": hosts[:1]}),
+        "allows": (web.static[1:2], {"allowedTargets": hosts[:1]}),
+    }
+    urls = [(f"http://{host}/{pool}", {"lease_pool": pool}) for pool in wanted for host in hosts]
+    with pools(web, wanted):
+        run = crawl(tmp_path, urls)
+    assert run.parsed == {f"http://{hosts[1]}/denies", f"http://{hosts[0]}/allows"}
+    assert len(shop.visits) == 2 and len(run.results) == 4
+    assert all("NoProxyAvailable" in result["error"] for result in run.results.values() if "error" in result)

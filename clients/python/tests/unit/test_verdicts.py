@@ -1,0 +1,212 @@
+"""Long crawls of simulated sites, in simulated time. The verdicts are real, and the leases are a model."""
+
+import heapq
+import itertools
+import random
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from crawl_leases import _crawl
+from crawl_leases._classifier import StatusCodes
+from crawl_leases._crawl import Crawl, Page, wanted_for
+from crawl_leases._exit import Exit
+from crawl_leases._lease_set import ExitHistory, Use
+from crawl_leases._pace import MAX_PAUSE, SHORT_PAUSE, pause_after
+
+CODES = StatusCodes([403], [429])
+SITE = "https://shop.example.com"
+LATENCY = 0.1
+
+
+class Simulation:
+    """Workers fetch pages as an adapter does. It is also their LeaseManager, and holds a lease on every exit."""
+
+    def __init__(self, monkeypatch, site, exits=10, *, pace=True):
+        """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After."""
+        monkeypatch.setattr(_crawl, "monotonic", lambda: self.now)
+        self.now, self._site, self._pace = 0.0, site, pace
+        self._wanted = wanted_for("eu", "example.com", None, 300, pace)
+        self._crawl = Crawl(self)
+        self._members = [
+            SimpleNamespace(number=number, history=ExitHistory(), free_at=0, in_a_row=0, paused=0, is_busy=False)
+            for number in range(exits)
+        ]
+        self.requests, self.resting, self.lost, self.reported_paths = Counter(), set(), set(), []
+
+    def run(self, paths, workers=16):
+        paths, order = iter(paths), itertools.count()
+        queue = [(0.0, next(order), self._work(paths)) for _ in range(workers)]
+        while queue and len(self.resting) < len(self._members):
+            self.now, _, worker = heapq.heappop(queue)
+            if (seconds := next(worker, None)) is not None:
+                heapq.heappush(queue, (self.now + seconds, next(order), worker))
+        return self
+
+    def _work(self, paths):
+        for path in paths:
+            page, tries_again = Page(self._crawl, self._wanted, SITE + path), True
+            while tries_again:
+                while seconds := page._delay():
+                    yield min(seconds, 1)
+                while not (use := self._take(page._tried())):
+                    members = (member for member in self._members if member.number not in self.resting)
+                    yield max(LATENCY, min(member.free_at for member in members) - self.now)
+                outcome = yield from self._send(use, path)
+                page.remember("GET", outcome, lambda path=path: path)
+                evidence, control_path = page.observe(use, "GET", outcome, may_retry=page.retries < 5)
+                control = (yield from self._send(use, control_path)) if control_path else None
+                self._path = path
+                tries_again = page.decide(use, evidence, control)
+            if outcome.status != 200:
+                self.lost.add(path)
+
+    def _send(self, use, path):
+        response = self._site(self, use.member.number, path) or 200
+        status, retry_after = response if isinstance(response, tuple) else (response, None)
+        self.requests[path] += 1
+        yield LATENCY * random.uniform(0.5, 1.5)
+        return CODES.read(SITE + path, status, retry_after)
+
+    def _take(self, tried):
+        members = [member for member in self._members if member.number not in self.resting]
+        if tried:
+            members = [member for member in members if str(member.number) not in tried.exits] or members
+            proven = [member for member in members if member.history.has_worked]
+            members = [member for member in proven if not member.history.has_failed] or proven or members
+        if not (free := [member for member in members if not member.is_busy and member.free_at <= self.now]):
+            return None
+        member = min(free, key=lambda member: member.free_at)
+        member.is_busy = True
+        exit, pacer = Exit("", str(member.number), "", 0), SimpleNamespace(can_pause=self._pace)
+        return Use(SimpleNamespace(wanted=self._wanted), member, exit, member.history, pacer, self.now)
+
+    def put_back_soon(self, use, result, **_):
+        use.member.is_busy, use.member.free_at = False, max(use.member.free_at, self.now)
+        if result == "OK":
+            use.member.in_a_row = use.member.paused = 0
+
+    def pause_soon(self, use, status, retry_after, *, counts):
+        member, seconds = use.member, SHORT_PAUSE
+        if counts:
+            self.reported_paths.append(self._path)
+            member.in_a_row += 1
+            member.paused += (seconds := pause_after(member.in_a_row, retry_after))
+        member.free_at = self.now + seconds
+        if member.paused > MAX_PAUSE:
+            self.resting.add(member.number)
+
+    def replace_soon(self, use, report):
+        if report["result"] in ("Banned", "RateLimited"):
+            self.resting.add(use.member.number)
+
+
+@pytest.fixture
+def simulate(monkeypatch):
+    random.seed(1)
+    return lambda *arguments, **options: Simulation(monkeypatch, *arguments, **options)
+
+
+def pages(count, kind="page"):
+    return [f"/{kind}/{number}" for number in range(count)]
+
+
+@pytest.mark.parametrize(("share", "workers"), [(0.02, 10), (0.05, 1), (0.1, 10)])
+def test_random_refusals_rest_no_exit(simulate, share, workers):
+    crawl = simulate(lambda *_: 403 if random.random() < share else 200).run(pages(5000), workers)
+    assert (crawl.resting, crawl.lost) == (set(), set())
+
+
+def test_bans_are_found_among_random_refusals(simulate):
+    crawl = simulate(lambda crawl, exit, _: 403 if random.random() < 0.1 or (exit < 3 and crawl.now > 5) else 200)
+    assert crawl.run(pages(1500)).resting == {0, 1, 2}
+
+
+@pytest.mark.parametrize(
+    ("refusal", "pace"), [(403, True), (429, True), (429, False), ((429, "3600"), True), ((503, "2"), False)]
+)
+def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, refusal, pace):
+    crawl = simulate(lambda crawl, exit, _: refusal if exit < 3 and crawl.now > 1 else 200, pace=pace)
+    crawl.run(pages(1400), workers=1)
+    assert (crawl.resting, crawl.lost) == ({0, 1, 2}, set())
+
+
+def test_a_ban_from_one_section_is_found(simulate):
+    paths = random.sample(pages(1000) + pages(1000, "search"), 2000)
+    crawl = simulate(lambda _, exit, path: 403 if exit == 0 and "search" in path else 200).run(paths)
+    assert (crawl.resting, crawl.lost) == ({0}, set())
+
+
+def test_a_site_that_bans_one_exit_after_the_other_loses_no_page(simulate):
+    visits = Counter()
+
+    def site(_, exit, path):
+        visits[exit] += 1
+        return 403 if visits[exit] > 60 else 200
+
+    crawl = simulate(site).run(pages(1000))
+    assert (len(crawl.resting), crawl.lost) == (10, set())
+
+
+def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog):
+    crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200).run(pages(500))
+    assert crawl.resting == set()
+    assert crawl.requests.total() < 200 + crawl.now
+    assert "The cause is probably not the address" in caplog.text
+
+
+@pytest.mark.parametrize(("refusal", "pace"), [(403, True), (429, True), ((503, "5"), True), ((503, "5"), False)])
+@pytest.mark.parametrize(
+    ("seconds", "workers", "count"), [(0.3, 1, 300), (20, 1, 300), (0.3, 10, 1000), (20, 10, 1000)]
+)
+def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds, workers, count):
+    def site(crawl, *_):
+        return refusal if any(0 < crawl.now - start < seconds for start in (2, 5 + seconds, 9 + 2 * seconds)) else 200
+
+    crawl = simulate(site, pace=pace).run(pages(count), workers)
+    # The pauses of an exit may add up to a cooldown, if each of them ends in the next outage.
+    assert len(crawl.resting) <= (refusal == 429) and crawl.lost == set()
+
+
+@pytest.mark.parametrize("refusal", [429, (429, "1"), (503, "30"), (503, "3600")])
+@pytest.mark.parametrize(("start", "seconds", "workers"), [(0, 60, 16), (2, 60, 1), (2, 280, 16)])
+def test_no_page_is_lost_while_all_exits_pause(simulate, refusal, start, seconds, workers):
+    crawl = simulate(lambda crawl, *_: refusal if start <= crawl.now < start + seconds else 200)
+    crawl.run(pages(400), workers)
+    assert len(crawl.resting) <= 1 and crawl.lost == set()
+
+
+@pytest.mark.parametrize("refusal", [403, 429, (429, "3600")])
+@pytest.mark.parametrize(("exits", "before"), [(3, 0), (10, 0), (10, 100)])
+def test_twenty_pages_that_refuse_everybody_rest_one_exit_at_most(simulate, refusal, exits, before):
+    paths = pages(before, "early") + pages(20, "bad") + pages(100)
+    crawl = simulate(lambda _, exit, path: refusal if "bad" in path else 200, exits).run(paths, workers=20)
+    assert len(crawl.resting) <= 1 and crawl.lost == set(pages(20, "bad"))
+
+
+def test_without_pacing_the_first_pages_rest_one_exit_at_most(simulate):
+    crawl = simulate(lambda _, exit, path: 429 if "bad" in path else 200, pace=False)
+    assert len(crawl.run(pages(20, "bad") + pages(100), workers=20).resting) == 1
+
+
+def test_a_page_that_asks_everybody_to_slow_down_is_reported_once_and_given_up(simulate):
+    crawl = simulate(lambda _, exit, path: 429 if path == "/page/50" else 200).run(pages(1500))
+    assert crawl.reported_paths == ["/page/50"] and crawl.requests["/page/50"] == 12
+    assert (crawl.resting, crawl.lost) == (set(), {"/page/50"})
+
+
+def test_an_unlucky_page_keeps_its_retries(simulate):
+    def site(crawl, _, path):
+        return 429 if path == "/page/50" and crawl.requests[path] < 10 else 200
+
+    assert simulate(site).run(pages(500)).lost == set()
+
+
+def test_an_exit_that_keeps_getting_an_unknown_status_causes_one_warning(simulate, caplog):
+    def site(_, exit, path):
+        return 503 if exit == 4 else 404 if random.random() < 0.3 else 200
+
+    simulate(site).run(pages(500))
+    (warning,) = caplog.messages
+    assert warning.startswith("4 keeps getting status 503") and warning.endswith("add 503 to banned_status")
