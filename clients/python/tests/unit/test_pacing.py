@@ -1,0 +1,317 @@
+"""`lease`, `alease` and the sets of leases, against a server that sets a pace."""
+
+import asyncio
+import itertools
+import logging
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from time import monotonic
+
+import pytest
+from crawling.system import wait_for
+
+from crawl_leases import ApiError, ConfigurationError, NoProxyAvailable, _background, _lease, _lease_set, alease, lease
+from crawl_leases._api import Lease
+from crawl_leases._lease_manager import LeaseManager
+from crawl_leases._pace import Timekeeper
+from crawl_leases._wanted import Wanted
+
+_numbers = itertools.count()
+
+
+def pace(rate=None, limit="SitePerExit"):
+    fields = {"serial": 1, "reportAfterMilliseconds": 50, "limitedBy": limit, "underCeiling": limit == "Ceiling"}
+    return fields if rate is None else {**fields, "requestsPerSecond": rate}
+
+
+class Server:
+    """It takes the place of both `Client` and `Api`. Each lease has the name of its exit."""
+
+    namespace = "crawlers"
+    outage = None
+
+    def __init__(self, pace=None, proxies=3, *, is_old=False, has_exit_ips=True):
+        self.site = f"site-{next(_numbers)}.test"
+        self.pace, self.is_old, self.has_exit_ips = pace, is_old, has_exit_ips
+        self.free = [f"192.0.2.{number}" for number in range(proxies)]
+        self.is_blocked = False
+        self.leases, self.creates, self.reports, self.renewals = {}, [], [], []
+
+    def api(self):
+        return self
+
+    def refusals(self):
+        return [spec for spec in self.reports if spec["result"] == "RateLimited"]
+
+    def _grant(self, name, keeps_pace):
+        exit = self.free.pop(0)
+        status = {"proxyURL": f"http://{exit}:3128", "proxy": {"uid": exit}, "target": self.site}
+        status |= {"exitIP": exit if self.has_exit_ips else None, "pace": self.pace if keeps_pace else None}
+        self.leases[name] = Lease(name, "", "Bound", status, keeps_pace)
+        return self.leases[name]
+
+    async def create(self, metadata, spec, patience):
+        self.creates.append(spec)
+        if self.is_blocked or not self.free:
+            raise NoProxyAvailable("no", {"SiteBlocked" if self.is_blocked else "AtCapacity": ""}, retry_after=1)
+        return self._grant(f"lease-{next(_numbers)}", spec.get("keepsPace", False) and not self.is_old)
+
+    async def get(self, name):
+        if self.is_blocked:
+            raise ApiError(404, "NotFound", "gone")
+        return self.leases[name]
+
+    async def wait_while_pending(self, lease):
+        return lease
+
+    async def credentials(self, name):
+        return self.leases[name].status["proxyURL"]
+
+    async def renew(self, name, counts, patience=0):
+        self.renewals.append(dict(counts))
+        return {"remainingSeconds": 300, "pace": self.pace}
+
+    async def report(self, name, spec, patience=0):
+        self.reports.append(spec)
+        if spec.get("then") == "Replace":
+            self._grant(name, self.leases[name].keeps_pace)
+        if "pace" in spec and spec.get("retryAfterSeconds", 0) > 120:
+            return {"phase": "Bound", "restUntil": "2100-01-01T00:00:00Z"}
+        return {"phase": "Revoked" if self.is_blocked else "Bound", "pace": self.pace if "pace" in spec else None}
+
+    async def delete(self, name, patience):
+        self.free.append(self.leases.pop(name).status["proxy"]["uid"])
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch):
+    monkeypatch.setattr("crawl_leases._pace.pause_after", lambda in_a_row, asked: max(0.1, asked or 0))
+
+
+@pytest.fixture
+def turns(monkeypatch):
+    """The times at which requests have taken a turn."""
+    times, start = [], Timekeeper.start
+    monkeypatch.setattr(Timekeeper, "start", lambda keeper, now: (times.append(now), start(keeper, now)))
+    return times
+
+
+def shortest_gap(times):
+    return min(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+# --- lease and alease ------------------------------------------------------------------------------
+
+
+def test_one_request_takes_one_turn_however_it_reads_the_proxy(turns, monkeypatch):
+    monkeypatch.setattr(_lease, "SAME_REQUEST_SECONDS", 60)
+    server = Server(pace(100))
+    with lease(target=server.site, client=server) as proxy:
+        for _ in range(3):
+            assert proxy.url == proxy.url == proxy.requests["http"] and proxy.exit_ip
+            proxy.ok(bytes=10)
+            assert proxy.exit_ip
+        assert len(turns) == 3
+        assert proxy.requests == proxy.requests
+    assert len(turns) == 5 and shortest_gap(turns) >= 0.0099
+    assert sum(spec["pace"]["successes"] for spec in server.reports if "pace" in spec) == 3
+    assert server.renewals == [{"ok": 2, "bytes": 30}]
+
+
+def test_a_program_that_reads_the_proxy_once_waits_in_its_reports(turns):
+    server = Server(pace(100))
+    with lease(target=server.site, client=server) as proxy:
+        assert proxy.url
+        for _ in range(5):
+            proxy.ok()
+    assert len(turns) == 5 and shortest_gap(turns) >= 0.0099
+
+
+def test_a_new_lease_for_each_request_keeps_the_rate_of_the_exit(turns):
+    server = Server(pace(20), proxies=1)
+    for _ in range(3):
+        with lease(target=server.site, client=server) as proxy:
+            assert proxy.url
+    assert shortest_gap(turns) >= 0.0499
+
+
+def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause():
+    server = Server()
+    with lease(target=server.site, client=server) as proxy, ThreadPoolExecutor(1) as thread:
+        first, refused = thread.submit(lambda: proxy.exit).result(), monotonic()
+        assert proxy.exit == first
+        server.pace = pace(5)
+        proxy.rate_limited(status=429)
+        assert monotonic() >= refused + 0.1
+        thread.submit(proxy.rate_limited, status=429).result()
+        assert proxy.exit == first
+    (refusal,) = server.refusals()
+    assert "pace" in refusal and "then" not in refusal
+
+
+def test_a_refusal_that_outlasts_the_pauses_changes_the_exit():
+    server = Server()
+    with lease(target=server.site, client=server) as proxy:
+        first = proxy.exit_ip
+        proxy.rate_limited("3600", status=429)
+        assert proxy.exit_ip != first
+    assert [("pace" in spec, spec.get("then")) for spec in server.refusals()] == [(True, None), (False, "Replace")]
+
+
+@pytest.mark.parametrize(
+    ("server", "options"),
+    [({"is_old": True}, {}), ({"has_exit_ips": False}, {}), ({}, {"pace": False}), ({}, {"target": None})],
+    ids=["old server", "gateway", "turned off", "no target"],
+)
+def test_without_a_pause_a_refusal_changes_the_exit_as_before(server, options):
+    server = Server(**server)
+    with lease(**{"target": server.site, "client": server, **options}) as proxy:
+        first = proxy.exit
+        proxy.rate_limited("7", status=429)
+        assert proxy.exit != first
+    old_report = {"result": "RateLimited", "httpStatus": 429, "retryAfterSeconds": 7, "then": "Replace"}
+    assert server.reports == [{**old_report, "binding": first.binding}]
+    assert ("keepsPace" in server.creates[0]) == (not options)
+
+
+def test_alease_announces_a_pace_only_if_it_is_asked_to(turns):
+    server = Server(pace(100))
+
+    async def main():
+        for options in ({}, {"pace": True}):
+            async with alease(target=server.site, client=server, **options) as proxy:
+                await asyncio.gather(*(proxy.ready() for _ in range(3)))
+                assert proxy.url
+
+    asyncio.run(main())
+    assert [spec.get("keepsPace") for spec in server.creates] == [None, True]
+    assert len(turns) == 3 and shortest_gap(turns) >= 0.0099
+
+
+def test_a_thread_that_waits_for_a_share_learns_of_a_block():
+    server = Server(pace(0, "Ceiling"))
+    with ThreadPoolExecutor(1) as thread, lease(target=server.site, client=server) as proxy:
+        reading = thread.submit(lambda: proxy.url)
+        wait_for("a report", lambda: any(spec["pace"]["heldBack"] for spec in server.reports))
+        server.is_blocked = True
+        assert list(reading.exception(20).causes) == ["SiteBlocked"]
+
+
+def test_wrong_arguments_are_refused_by_name():
+    with pytest.raises(ConfigurationError, match="pace must be True or False"):
+        lease("eu", pace=5)
+    with lease(client=Server()) as proxy, pytest.raises(ConfigurationError, match="bytes"):
+        proxy.ok(bytes=b"page")
+
+
+# --- Sets of leases --------------------------------------------------------------------------------
+
+
+class Crawler:
+    def __init__(self, server, max_leases, requests_per_lease):
+        self.leases = LeaseManager(server, max_leases, requests_per_lease)
+        self.wanted = Wanted(None, server.site, None, ("http",), 300, 60, None, pace=True)
+
+    def ask(self, gives_up=lambda: False):
+        return self.leases.take_soon(self.wanted, None, gives_up)
+
+    def take_all(self):
+        """Takes places until a request has to wait. Each exit counts as one that has worked."""
+        uses = []
+        while use := self.ask(lambda: True).result(20):
+            use.history.has_worked = True
+            uses.append(use)
+        return uses
+
+    def keep_busy(self, requests):
+        """Each request ends at once, and is followed by another one."""
+
+        def end(taken):
+            if taken.exception() is None:
+                taken.result().history.has_worked = True
+                self.leases.put_back_soon(taken.result(), "OK")
+                self.ask().add_done_callback(end)
+
+        for _ in range(requests):
+            self.ask().add_done_callback(end)
+
+
+@contextmanager
+def crawler_of(server, max_leases=16, requests_per_lease=None):
+    crawler = Crawler(server, max_leases, requests_per_lease)
+    try:
+        yield crawler
+    finally:
+        _background.submit(crawler.leases.close()).result(20)
+    assert server.leases == {}
+
+
+@pytest.mark.parametrize(
+    ("server", "max_leases", "requests_per_lease", "places"),
+    [({}, 5, None, 5), ({}, 16, None, 12), ({}, 3, None, 3), ({}, 16, 1, 3), ({"is_old": True}, 16, None, 3)],
+)
+def test_leases_are_shared_when_the_pool_has_no_more(server, max_leases, requests_per_lease, places):
+    server = Server(**server)
+    with crawler_of(server, max_leases, requests_per_lease) as crawler:
+        uses = crawler.take_all()
+        assert len(uses) == places and len({use.exit for use in uses[:3]}) == 3
+        if max_leases > 3:
+            creates = len(server.creates)
+            wanting = crawler.ask()
+            wait_for("more demand", lambda: len(server.creates) > creates)
+            assert not wanting.done()
+
+
+def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
+    with crawler_of(Server(pace(100)), max_leases=1) as crawler:
+        crawler.ask().result(20).history.has_worked = True
+        assert all(taken.result(20) for taken in [crawler.ask() for _ in range(4)])
+    assert shortest_gap(turns) >= 0.0099
+
+
+def test_an_extra_request_of_a_lease_gets_its_turn_although_others_wait(turns):
+    with crawler_of(Server(pace(100)), max_leases=1) as crawler:
+        use = crawler.ask().result(20)
+        use.history.has_worked = True
+        crawler.keep_busy(4)
+        assert _background.submit(crawler.leases.wait_turn(use)).result(20)
+    assert shortest_gap(turns) >= 0.0099
+
+
+def test_one_refusal_gives_all_leases_of_the_site_a_pace():
+    server = Server()
+    with crawler_of(server, max_leases=3) as crawler:
+        uses = crawler.take_all()
+        server.pace = pace(5)
+        crawler.leases.pause_soon(uses[0], 429, None, counts=True)
+        wait_for("all paces", lambda: all(use.member.rate == 5 for use in uses))
+        server.pace = None
+        wait_for("the end of the limit", lambda: all(use.member.pace is None for use in uses))
+    assert len(server.refusals()) == 1
+
+
+@pytest.mark.parametrize("limit", ["Ceiling", "SiteTotal"])
+def test_a_crawler_has_many_leases_only_while_more_exits_help(limit, turns, monkeypatch, caplog):
+    monkeypatch.setattr(_lease_set, "SURPLUS_SECONDS", 0.2)
+    server = Server(pace(100))
+    with crawler_of(server) as crawler:
+        crawler.keep_busy(8)
+        wait_for("demand for a fourth lease", lambda: len(server.creates) > 3)
+        server.pace = pace(20, limit)
+        wait_for("the release of two leases", lambda: len(server.leases) == 1)
+        count = len(turns)
+        wait_for("more requests", lambda: len(turns) > count + 10)
+        assert len(server.leases) == 1
+        server.pace = pace(100)
+        wait_for("more leases", lambda: len(server.leases) == 3)
+    assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+def test_a_block_ends_all_leases_and_fails_the_waiting_requests():
+    server = Server(pace(0, "Ceiling"))
+    with crawler_of(server) as crawler:
+        waiting = [crawler.ask() for _ in range(3)]
+        wait_for("a report", lambda: server.reports)
+        server.is_blocked = True
+        assert [list(taken.exception(20).causes) for taken in waiting] == [["SiteBlocked"]] * 3
+        assert list(crawler.ask().exception(20).causes) == ["SiteBlocked"]
