@@ -409,10 +409,12 @@ class LeaseSet:
         needed = max(needed, math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED)))
         idle = [member for member in ready if not member.requests and now >= member.history.keep_until]
         idle.sort(key=lambda member: (member.history.has_worked and not member.history.has_failed, member.rate))
-        for member in idle[: max(0, len(ready) - needed)]:
+        surplus = max(0, len(ready) - needed)
+        for member in idle[:surplus]:
             if releasing := self.drop(member):
                 releasing.add_done_callback(self._ask_for_shares)
-        self._surplus_since, self._peak = now, 0
+        if len(idle) >= surplus:
+            self._surplus_since, self._peak = now, 0
 
     def _ask_for_shares(self, _: object) -> None:
         for member in self.members:
