@@ -240,7 +240,7 @@ class Adapter(Generic[Request, Response, Transport]):
 
     async def _result(self, future: "Future[T]") -> T:
         """If the wait is interrupted, the future is cancelled."""
-        return _background.wait(future) if self._library.blocks else await asyncio.wrap_future(future)
+        return _background.wait(future) if self._library.blocks or future.done() else await asyncio.wrap_future(future)
 
     def _size(self, response: Response | Exception) -> int:
         """The bytes of the body, as far as they are known without reading it."""

@@ -213,7 +213,9 @@ class Holding:
         # An exit that the lease has left gets no report, which would start a cooldown instead of a pause.
         return await self.next_exit()
 
-    def count(self, result: str | None, used: Exit, started: float, size: int = 0) -> asyncio.Task[Any] | None:
+    def count(
+        self, result: str | None, used: Exit, started: float, ended: float, size: int
+    ) -> asyncio.Task[Any] | None:
         """Counts a request for the next renewal. If its result differs from the last one, a task reports it at once."""
         if not (bound := self._bound_to(used)):
             return None
@@ -222,7 +224,7 @@ class Holding:
         if result is None:
             return None
         if result == "OK" and bound.pacer is not None:
-            bound.pacer.keeper.succeed(started, monotonic())
+            bound.pacer.keeper.succeed(started, ended)
         bound.errors = bound.errors + 1 if result == "Error" else 0
         if bound.errors == MAX_ERRORS:
             bound.errors, bound.last_result = 0, ""

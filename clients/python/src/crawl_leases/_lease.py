@@ -206,7 +206,8 @@ class _Lease:
         self._caller().reported = monotonic()
 
     def _count(self, result: str, size: int) -> None:
-        _background.call(self._held().count, result, self._used(), self._caller().end_request(monotonic()), size)
+        now = monotonic()
+        _background.call(self._held().count, result, self._used(), self._caller().end_request(now), now, size)
         self._after_report(had_turn=self._open_turns.acquire(blocking=False))
 
     def _slow_down(self, retry_after: float | str | None, status: int | None) -> "Future[Exit]":

@@ -1,10 +1,15 @@
-"""All leases of one crawler: moves slots between its sites, and says why requests wait. Runs in the background loop."""
+"""All leases of one crawler: moves slots between its sites, and says why requests wait.
+
+It runs in the background loop. But while no request waits and a site has no limit, the threads of the crawler take
+and return leases themselves, because each change of threads costs processor time.
+"""
 
 import asyncio
 import atexit
 import logging
 import math
 import os
+import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
@@ -62,6 +67,11 @@ class LeaseManager:
         self._ticker: asyncio.Task[Any] | None = None
         self._update: asyncio.Handle | None = None
         self._logged_at = -math.inf
+        #: It is held to change how many requests use a lease, and to act on that number.
+        self._lock = threading.RLock()
+        self._has_waiters = False
+        #: The successes that threads have put back themselves, with their end and their size.
+        self._uncounted: deque[tuple[Use, float, int]] = deque()
         _open[self] = os.getpid()
 
     async def wait_turn(self, use: Use, gives_up: Callable[[], bool] = lambda: False) -> bool:
@@ -79,8 +89,10 @@ class LeaseManager:
 
     async def close(self) -> None:
         _open.pop(self, None)
-        while self._sets:
-            self._sets.popitem()[1].close()
+        with self._lock:
+            self._count_successes()
+            while self._sets:
+                self._sets.popitem()[1].close()
         await wait_for_releases(self._unsent)
 
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
@@ -101,11 +113,23 @@ class LeaseManager:
         Unless the future is cancelled in time, `put_back_soon` must follow.
         """
         waiter = Waiter(tried, gives_up)
-        _background.call(self._enqueue, wanted, waiter)
+        with self._lock:
+            leases = None if tried or self._has_waiters else self._sets.get(wanted)
+            use = leases.take_at_once() if leases else None
+        if use is None:
+            _background.call(self._enqueue, wanted, waiter)
+        else:
+            waiter.future.set_result(use)
         return waiter.future
 
     def put_back_soon(self, use: Use, result: str | None = None, *, ends_retries: bool = False, bytes: int = 0) -> None:
         """The request has ended. `result` says whether a response came through the proxy, if that is known."""
+        with self._lock:
+            if result == "OK" and not ends_retries and not self._has_waiters and use.member.is_plain:
+                use.member.requests -= 1
+                use.member.last_used = monotonic()
+                self._uncounted.append((use, use.member.last_used, bytes))
+                return
         _background.call(self._put_back, use, result, ends_retries, bytes)
 
     def pause_soon(self, use: Use, status: int | None, retry_after: int | None, *, counts: bool) -> None:
@@ -125,6 +149,7 @@ class LeaseManager:
             return
         if (leases := self._sets.get(wanted)) is None:
             leases = self._sets[wanted] = self._new_set(wanted)
+        self._has_waiters = True
         leases.waiters.insert(0 if waiter.tried else len(leases.waiters), waiter)
         if self._ticker is None or self._ticker.done():
             self._ticker = _background.keep_running(self._tick())
@@ -139,35 +164,57 @@ class LeaseManager:
 
     def _put_back(self, use: Use, result: str | None, ends_retries: bool, size: int) -> None:
         def free_place(_: object = None) -> None:
-            use.member.requests -= 1
-            use.member.last_used = monotonic()
-            if ends_retries:
-                use.leases.drop_surplus()
+            with self._lock:
+                use.member.requests -= 1
+                use.member.last_used = monotonic()
+                if ends_retries:
+                    use.leases.drop_surplus()
             self.update_soon()
 
-        reporting = use.member.holding.count(result, use.exit, use.started, size)
+        self._count_successes()
+        reporting = use.member.holding.count(result, use.exit, use.started, monotonic(), size)
         if reporting is not None and result == "Error":
             waiting = _background.keep_running(asyncio.wait([reporting], timeout=ERROR_PAUSE_SECONDS))
             waiting.add_done_callback(free_place)
         else:
             free_place()
 
+    def _count_successes(self) -> None:
+        while self._uncounted:
+            use, ended, size = self._uncounted.popleft()
+            use.member.holding.count("OK", use.exit, use.started, ended, size)
+
     def _pause(self, use: Use, status: int | None, retry_after: int | None, counts: bool) -> None:
+        self._count_successes()
         if use.pacer is not None and counts:
             use.pacer.refuse(use.started, status, retry_after)
         elif use.pacer is not None:
             use.pacer.keeper.pause_briefly(monotonic())
 
     def _replace(self, use: Use, report: Mapping[str, Any]) -> None:
+        self._count_successes()
         if reporting := use.member.holding.start_replace(use.exit, report):
             reporting.add_done_callback(lambda _: use.leases.expire_explanation())
             self.track(reporting)
 
     # --- For the sets --------------------------------------------------------------------------
 
+    def update_now(self) -> None:
+        if self._update is not None:
+            self._update.cancel()
+            self._update = None
+        with self._lock:
+            self._count_successes()
+            waiting = [leases for leases in self._sets.values() if leases.waiters]
+            for leases in waiting:
+                leases.update()
+            if needy := [(leases, leases.is_blocked) for leases in waiting if leases.needs_slot]:
+                self._release_idle(needy)
+            self._has_waiters = any(leases.waiters for leases in waiting)
+
     def update_soon(self) -> None:
         if self._update is None:
-            self._update = asyncio.get_running_loop().call_soon(self._update_sets)
+            self._update = asyncio.get_running_loop().call_soon(self.update_now)
 
     def track(self, task: asyncio.Task[Any] | None) -> None:
         def confirm(task: asyncio.Task[Any]) -> None:
@@ -210,14 +257,6 @@ class LeaseManager:
 
     # --- Updates -------------------------------------------------------------------------------
 
-    def _update_sets(self) -> None:
-        self._update = None
-        waiting = [leases for leases in self._sets.values() if leases.waiters]
-        for leases in waiting:
-            leases.update()
-        if needy := [(leases, leases.is_blocked) for leases in waiting if leases.needs_slot]:
-            self._release_idle(needy)
-
     def _release_idle(self, needy: list[tuple[LeaseSet, bool]]) -> None:
         """`needy` has the sets that need a slot, and whether they are blocked."""
         now = monotonic()
@@ -239,16 +278,19 @@ class LeaseManager:
     async def _tick(self) -> None:
         while self._sets:
             await asyncio.sleep(TICK_SECONDS)
-            for wanted, leases in list(self._sets.items()):
-                leases.update()
+            with self._lock:
+                self._count_successes()
+                for wanted, leases in list(self._sets.items()):
+                    leases.update()
+                    if leases.is_unused:
+                        del self._sets[wanted]
+                self._release_idle([])
+            for leases in self._sets.values():
                 self._log_wait(leases)
                 for waiter in leases.waiters:
                     if not waiter.future.done() and waiter.gives_up() and waiter.claim():
                         waiter.future.set_result(None)
                 leases.waiters = deque(waiter for waiter in leases.waiters if not waiter.future.done())
-                if leases.is_unused:
-                    del self._sets[wanted]
-            self._release_idle([])
             self.update_soon()
 
     def _log_wait(self, leases: LeaseSet) -> None:

@@ -1,4 +1,4 @@
-"""Leases for one site that many requests share. Everything here runs in the background loop."""
+"""Leases for one site that many requests share. Everything but `take_at_once` runs in the background loop."""
 
 import asyncio
 import math
@@ -73,6 +73,13 @@ class Member:
         return math.inf if self.pacer.waiting else self.pacer.keeper.turn
 
     @property
+    def is_plain(self) -> bool:
+        """Whether its exit works, and has neither a pace nor a pause."""
+        state = self.holding.state
+        works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
+        return works and not self.history.has_failed and self.pace is None and self.turn <= monotonic()
+
+    @property
     def pace(self) -> Pace | None:
         return self.pacer.keeper.pace if self.pacer else None
 
@@ -142,6 +149,7 @@ class Owner(Protocol):
     #: The pools that have granted a lease.
     working_pools: set[str | None]
 
+    def update_now(self) -> None: ...
     def update_soon(self) -> None: ...
     def track(self, task: asyncio.Task[Any] | None) -> None: ...
     def may_create(self, leases: "LeaseSet") -> bool: ...
@@ -269,6 +277,11 @@ class LeaseSet:
 
     # --- Which lease a request gets ------------------------------------------------------------
 
+    def take_at_once(self) -> Use | None:
+        """Serves a first attempt in the crawler's thread, if the lease that is next needs no timer and no attention."""
+        best = min(self._with_room(self._suitable(None, self.ready)), key=_load, default=None)
+        return self._start_request(best, monotonic()) if best is not None and best.is_plain else None
+
     def _refresh_members(self) -> list[Member]:
         """Follows the changes of the holdings, and returns the members that have an exit."""
         ready = []
@@ -296,8 +309,7 @@ class LeaseSet:
             with_room = self._with_room(self._suitable(waiter.tried, ready))
             if free := [member for member in with_room if member.turn <= now]:
                 if waiter.claim():
-                    best = min(free, key=lambda member: (member.requests, member.last_used))
-                    waiter.future.set_result(self._start_request(best, now))
+                    waiter.future.set_result(self._start_request(min(free, key=_load), now))
                 del self.waiters[position]
                 continue
             for member in with_room:
@@ -336,7 +348,7 @@ class LeaseSet:
     def _wake_at(self, turn: float) -> None:
         def wake() -> None:
             self._timer = None
-            self.update()
+            self._owner.update_now()
 
         if self._timer is not None and self._timer.when() != turn:
             self._timer.cancel()
@@ -484,6 +496,10 @@ class LeaseSet:
 
     def _denial_ends(self) -> set[EndedBy | None]:
         return _ends_of(self.denial) if isinstance(self.denial, NoProxyAvailable) else set()
+
+
+def _load(member: Member) -> tuple[int, float]:
+    return member.requests, member.last_used
 
 
 def _is_site_blocked(denial: LeaseError | None) -> TypeGuard[NoProxyAvailable]:

@@ -5,7 +5,7 @@ import itertools
 import logging
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from time import monotonic
+from time import monotonic, sleep
 
 import pytest
 from crawling.system import wait_for
@@ -260,6 +260,29 @@ def test_leases_are_shared_when_the_pool_has_no_more(server, max_leases, request
             wanting = crawler.ask()
             wait_for("more demand", lambda: len(server.creates) > creates)
             assert not wanting.done()
+
+
+def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
+    server, running = Server(), set()
+
+    def fetch(_):
+        use = crawler.ask().result(20)
+        assert use.exit not in running
+        running.add(use.exit)
+        sleep(0)
+        running.remove(use.exit)
+        crawler.leases.put_back_soon(use, "OK", bytes=1)
+
+    with crawler_of(server, requests_per_lease=1) as crawler:
+        for count in (1, 3, 8):
+            with ThreadPoolExecutor(count) as threads:
+                list(threads.map(fetch, range(200)))
+        wait_for("a lease without a wait", lambda: (taken := crawler.ask()).done() or give_back(crawler, taken))
+    assert sum(counts["bytes"] for counts in server.renewals) == 600
+
+
+def give_back(crawler, taken):
+    crawler.leases.put_back_soon(taken.result(20), "OK")
 
 
 def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
