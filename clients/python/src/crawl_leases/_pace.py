@@ -14,7 +14,7 @@ MAX_PAUSE = 120
 SHORT_PAUSE = 0.25
 #: The first report does not cover the time before a gap of so many seconds without requests.
 IDLE_GAP = 10.0
-#: The part of its interval that a gate may catch up after a late timer.
+#: A timer or a request that is late by at most this part of an interval does not delay the next turn.
 CATCH_UP = 0.1
 #: Seconds between two reports: the least, and the most while they fail.
 MIN_REPORT_AFTER, MAX_BACKOFF = 0.05, 16.0
@@ -87,12 +87,12 @@ class Timekeeper:
         self.pace: Pace | None = None
         self.paused_until = -math.inf
         #: When the last request really left, which is a moment after its turn. The threads of the crawler write it.
-        self.last_sent = last_start
+        self.last_sent = -math.inf
         #: When the next report should be sent.
         self.report_due = math.inf
         self._gate = gate
         self._granted = granted
-        self._last_turn = -math.inf
+        self._last_turn = last_start
         #: The beginning and the end of the last pause that the site has asked for.
         self._refused_from = self._refused_until = -math.inf
         self._refusals_in_a_row = 0
@@ -120,9 +120,10 @@ class Timekeeper:
             return self.paused_until
         if pace.rate <= 0:
             return math.inf
-        if pace.under_ceiling:
-            return max(max(self.last_start, self._granted) + 1 / pace.rate, self.paused_until, self._gate.turn)
-        return max(self.last_start + 1 / pace.rate, self.paused_until)
+        interval = 1 / pace.rate
+        # Each request needs a moment to leave. If that moment counted, every interval would be too long.
+        turn = max(self._last_turn + interval, self.last_sent + (1 - CATCH_UP) * interval, self.paused_until)
+        return max(turn, self._granted + interval, self._gate.turn) if pace.under_ceiling else turn
 
     def start(self, now: float) -> None:
         """A request takes its turn."""
@@ -199,7 +200,7 @@ class Timekeeper:
         since = now if self._counted_since is None else self._counted_since
         counts: dict[str, Any] = {
             "successes": self._successes,
-            "milliseconds": max(0, round(1000 * (now - since))),
+            "milliseconds": max(1, round(1000 * (now - since))),
             "heldBack": self._held_back,
         }
         if self.pace is not None:

@@ -27,10 +27,12 @@ def test_the_next_turn_follows_the_real_start_and_the_present_rate():
     assert keeper.turn < 0
     keeper.start(10)
     assert keeper.turn == 10.25
-    keeper.last_sent = 10.125
-    assert keeper.turn == 10.375
+    keeper.last_sent = 10.01
+    assert keeper.turn == 10.25
+    keeper.last_sent = 10.2
+    assert keeper.turn == pytest.approx(10.425)
     keeper.adopt(Pace(2, 1), 10.2)
-    assert keeper.turn == 11.125
+    assert keeper.turn == pytest.approx(11.1)
     keeper.adopt(Pace(3, 0), 10.3)
     assert keeper.turn == math.inf
     keeper.adopt(None, 10.4)
