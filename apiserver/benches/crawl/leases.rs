@@ -107,6 +107,7 @@ impl Leases {
             request: None,
             terminating: 0,
             wait: TTL,
+            keeps_pace: false,
         };
         let constraints = LeaseConstraints {
             candidates: Candidates::Pool(testing::pool()),

@@ -6,11 +6,13 @@
 //! policies    choose an exit for each request: random rotation, and Scrapoxy's rule
 //! leases      chooses exits by leases of the real allocator
 //! simulation  lets the workers send requests, in simulated time
+//! rate_limits crawls sites that limit the rate instead of banning, with leases that keep pace
 //! report      compares the policies, and writes target/bench/crawl.json
 //! ```
 
 mod leases;
 mod policies;
+mod rate_limits;
 mod report;
 mod simulation;
 mod sites;
@@ -84,6 +86,7 @@ fn run(flags: &Flags) -> Result<()> {
     table::write(&rows, &file)?;
     report.print(length);
     table::print(&rows);
+    report::print_rate_limits(flags.seeds);
     progress.say(&format!("written to {}", file.display()));
     Ok(())
 }

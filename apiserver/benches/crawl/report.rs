@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bench_support::table::{Goal, Row, number};
 
+use crate::rate_limits;
 use crate::simulation::Counts;
 use crate::sites::SITES;
 
@@ -105,5 +106,45 @@ impl Report {
                 println!("  {policy:<22}{served:>26}{bans:>26}{refused:>26}");
             }
         }
+    }
+}
+
+/// Prints the medians for each site with a rate limit: of a crawl of 15 minutes with ten exits, and of a second one of two
+/// minutes after a restart of the server.
+#[expect(clippy::print_stdout, reason = "tables are what the benchmark is for")]
+pub(crate) fn print_rate_limits(seeds: u64) {
+    println!(
+        "\n| site | pages | refused | cooldowns | second crawl: pages | refused |\n|---|---|---|---|---|---|"
+    );
+    for rules in &rate_limits::sites::SITES {
+        let crawls = (0..seeds).map(|seed| {
+            let first = rate_limits::crawl(rules, 10, 900.0, seed, None);
+            let later = rules.at_later_rate();
+            let second = rate_limits::crawl(&later, 10, 120.0, seed, first.learned);
+            let cooldowns = f64::from(first.cooldowns);
+            [
+                first.pages,
+                first.refused,
+                cooldowns,
+                second.pages,
+                second.refused,
+            ]
+        });
+        let crawls: Vec<_> = crawls.collect();
+        let [pages, refused, cooldowns, second_pages, second_refused] =
+            [0, 1, 2, 3, 4].map(|column| {
+                let mut figures: Vec<_> = crawls.iter().map(|crawl| crawl[column]).collect();
+                figures.sort_by(f64::total_cmp);
+                figures[figures.len() / 2]
+            });
+        println!(
+            "| {}{} | {:.0} % | {:.1} % | {cooldowns} | {:.0} % | {:.1} % |",
+            if rules.is_hard { "hard: " } else { "" },
+            rules.name,
+            pages * 100.0,
+            refused * 100.0,
+            second_pages * 100.0,
+            second_refused * 100.0,
+        );
     }
 }

@@ -18,6 +18,7 @@ mod restore;
 mod restored_expiry;
 mod resync;
 mod sessions;
+mod sites;
 mod waiting_leases;
 
 use std::future::Future;
@@ -78,6 +79,7 @@ impl ControllerContext {
         spawn(spawner, "resync", self.clone().resync());
         spawn(spawner, "cooldowns", self.clone().sync_cooldowns());
         spawn(spawner, "sessions", self.clone().sync_sessions());
+        spawn(spawner, "sites", self.clone().sync_sites());
         spawn(spawner, "lease conditions", self.clone().sync_conditions());
         spawn(
             spawner,

@@ -11,8 +11,8 @@ use crate::allocator::grants_record::KEY_PREFIX;
 use crate::allocator::lease::StoredState;
 use crate::allocator::sessions::{self, SessionRecord};
 use crate::ended_leases::will_be_kept;
-use crate::resources::proxycooldowns;
 use crate::resources::proxyleases::status;
+use crate::resources::{proxycooldowns, proxysites};
 
 impl ControllerContext {
     /// The ttl of every lease and session begins again, because it is unknown for how long the process did not run, and none may
@@ -39,6 +39,14 @@ impl ControllerContext {
         for object in &cooldowns {
             let cooldown = proxycooldowns::fields::cooldown(object, &*self.clock);
             self.allocator.restore_cooldown(cooldown);
+        }
+        for object in self.collections.sites.try_list()? {
+            let (key, limits) = (
+                proxysites::fields::key(&object),
+                proxysites::fields::limits(&object),
+            );
+            let state = proxysites::fields::state(&object, self.clock.now());
+            self.allocator.restore_site(&key, limits, &state);
         }
         let prefix = sessions::KEY_PREFIX;
         for stored in self.store.list(prefix, None, None, None).await?.records {

@@ -102,6 +102,7 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
         duplicate_exits: unless_zero(demand.duplicate_exits),
         need_own_exit: unless_zero(demand.need_own_exit),
         fit_no_proxy: unless_zero(demand.fit_no_proxy),
+        at_site_limit: unless_zero(demand.at_site_limit),
         for_scaling: Some(for_scaling),
     }
 }

@@ -14,6 +14,7 @@ pub mod leasedemands;
 pub mod proxycooldowns;
 pub mod proxyleases;
 pub mod proxymetrics;
+pub mod proxysites;
 mod references;
 mod target_domain;
 
@@ -31,6 +32,7 @@ use crawl_api::lease_demand::LeaseDemand;
 use crawl_api::lease_review::LeaseReview;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
+use crawl_api::site::ProxySite;
 use runtime_kit::clock::Clock;
 
 use self::proxyleases::LeaseStrategy;
@@ -44,6 +46,7 @@ pub struct Collections {
     pub leases: Collection<ProxyLease>,
     pub endpoints: Collection<ProxyEndpoint>,
     pub cooldowns: Collection<ProxyCooldown>,
+    pub sites: Collection<ProxySite>,
 }
 
 impl Collections {
@@ -52,6 +55,7 @@ impl Collections {
             leases: Collection::new(cache, Arc::clone(clock))?,
             endpoints: Collection::new(cache, Arc::clone(clock))?,
             cooldowns: Collection::new(cache, Arc::clone(clock))?,
+            sites: Collection::new(cache, Arc::clone(clock))?,
         })
     }
 }
@@ -116,6 +120,10 @@ pub fn serve(
         .resource(Resource::new(collections.endpoints.clone()))
         .resource(proxycooldowns::resource(
             collections.cooldowns.clone(),
+            allocator.clone(),
+        ))
+        .resource(proxysites::resource(
+            collections.sites.clone(),
             allocator.clone(),
         ))
 }

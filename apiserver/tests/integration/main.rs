@@ -11,6 +11,7 @@
 
 mod control_plane;
 mod in_process;
+mod learned_rates;
 mod soak_ledger;
 
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};

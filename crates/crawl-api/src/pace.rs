@@ -114,6 +114,7 @@ pub struct PaceReport {
     #[schemars(range(max = 1_000_000_000))]
     pub successes: u32,
     /// The time in which these came: since the last report, or since the first request if there was no report before.
+    /// A holder that cannot count its requests, as inside a TLS tunnel, sends 0. Then no rate is learned from the report.
     #[serde(default)]
     pub milliseconds: u64,
     /// Whether a request had to wait for the pace in that time, or waits now.

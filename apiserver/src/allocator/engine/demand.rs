@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crawl_api::lease_demand::{DELETING, STARTING};
 
-use super::{LockedState, PROXIES_PER_LOCK, explain};
+use super::{LockedState, PROXIES_PER_LOCK, State, explain};
 use crate::allocator::index::denied_leases::DeniedLease;
 use crate::allocator::index::recent_denials;
 use crate::allocator::index::tracked_proxy::TrackedProxy;
@@ -34,6 +34,7 @@ pub struct PoolDemand {
     pub duplicate_exits: usize,
     pub need_own_exit: usize,
     pub fit_no_proxy: usize,
+    pub at_site_limit: usize,
 }
 
 /// The leases of a pool that have no proxy, and what they add to the busiest site.
@@ -53,6 +54,8 @@ struct Group<'a> {
     waits: bool,
     /// `None` if the leases accept only the exit of their session.
     shortage: Option<Shortage>,
+    /// Whether the crawlers of its site have reached a limit that more exits do not raise.
+    is_at_site_limit: bool,
 }
 
 /// The field of [`UnservedLeases`] in which a lease counts.
@@ -79,6 +82,7 @@ impl Group<'_> {
     fn field_for_scaling(&self) -> Option<Field> {
         match self.shortage? {
             Shortage::Mismatch => None,
+            _ if self.is_at_site_limit => None,
             Shortage::Cooldown => Some(Field::DeniedInCooldown),
             Shortage::Unusable | Shortage::InUse => self.field(),
         }
@@ -201,6 +205,17 @@ pub(crate) fn of_pool(
 
     let mut groups = Vec::new();
     let mut verdicts = HashMap::new();
+    let mut limits = HashMap::new();
+    let mut is_at_site_limit = |state: &State, request: &LeaseRequest| {
+        request.target.as_ref().is_some_and(|domain| {
+            let namespace = &request.namespace;
+            let key = (Arc::clone(domain), Arc::clone(namespace));
+            *limits.entry(key).or_insert_with(|| {
+                let sites = &state.sites;
+                sites.is_at_limit(domain, namespace, &pool.namespace, state.now)
+            })
+        })
+    };
     for (request, leases) in &waiting {
         let shortage = (!state.needs_own_exit(request)).then(|| {
             *verdicts
@@ -212,6 +227,7 @@ pub(crate) fn of_pool(
             leases: *leases,
             waits: true,
             shortage,
+            is_at_site_limit: is_at_site_limit(state, request),
         });
     }
     for chunk in denied.chunks(PROXIES_PER_LOCK) {
@@ -226,6 +242,7 @@ pub(crate) fn of_pool(
                 leases: 1,
                 waits: false,
                 shortage,
+                is_at_site_limit: is_at_site_limit(state, &lease.request),
             });
         }
         state.pause();
@@ -236,6 +253,10 @@ pub(crate) fn of_pool(
     };
     demand.need_own_exit = leases_with(None);
     demand.fit_no_proxy = leases_with(Some(Shortage::Mismatch));
+    let at_site_limit = groups.iter().filter(|group| {
+        group.is_at_site_limit && group.shortage.is_some_and(|it| it != Shortage::Mismatch)
+    });
+    demand.at_site_limit = at_site_limit.map(|group| group.leases).sum();
     demand.all = sites.clone().add_unserved(&groups, Group::field);
     state.pause();
     demand.for_scaling = sites.add_unserved(&groups, Group::field_for_scaling);

@@ -8,12 +8,15 @@
 
 use std::sync::Arc;
 
+use crawl_api::pace::Pace;
+
 use super::decision::Decision;
 use super::session_choice::SessionGrant;
 use super::{State, WritePending};
 use crate::allocator::index::record_write::{Binding, Effect, RecordWrite};
 use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::index::wait_queue::Reservation;
+use crate::allocator::limits::sites::Held;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::lease::{LeaseKey, NewLease, TrackedLease};
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
@@ -27,6 +30,7 @@ pub struct Slot {
     /// Fencing token.
     pub token: i64,
     pub session: SessionGrant,
+    pub pace: Option<Pace>,
 }
 
 pub(crate) enum Create {
@@ -129,7 +133,13 @@ impl State {
         self.proxies
             .add_lease(id, lease.target.as_ref(), &lease.key.namespace);
         let session = lease.session.clone();
+        let has_limit = lease.target.as_ref().is_some_and(|it| self.sites.has(it));
+        let limited = has_limit.then(|| Arc::clone(&lease.key.uid));
         self.leases.insert(lease);
+        let pace = limited.and_then(|uid| {
+            self.join_site(&uid, Held::Rate(0.0));
+            self.pace(&uid)
+        });
         let write = self.write_record(id, effect)?;
         let (session, session_write) = session
             .map(|key| self.grant_to_session(&key, id))
@@ -138,6 +148,7 @@ impl State {
             proxy: info,
             token,
             session,
+            pace,
         };
         let write = RecordWrite {
             session: session_write,

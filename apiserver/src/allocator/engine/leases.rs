@@ -22,6 +22,9 @@ impl State {
         if let Some(session) = &lease.session {
             self.sessions.touch(session, self.now);
         }
+        if let Some(domain) = &lease.target {
+            self.sites.leave(domain, uid, self.now);
+        }
         if let Some(id) = lease.proxy {
             if !lease.releasing {
                 self.start_release(id, &lease);

@@ -12,6 +12,7 @@ pub mod proxy_snapshot;
 pub(super) mod resync;
 mod retry_time;
 pub mod session_choice;
+mod sites;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -29,6 +30,7 @@ use crate::allocator::limits::cooldowns::CooldownKey;
 use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
 use crate::allocator::limits::report_limit::ReportLimit;
 use crate::allocator::limits::sessions::Sessions;
+use crate::allocator::limits::sites::Sites;
 use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::proxy_info::ProxyId;
 
@@ -48,6 +50,7 @@ pub(crate) struct State {
     arrived: Vec<Position>,
     recent_denials: RecentDenials,
     sessions: Sessions,
+    sites: Sites,
     ban_history: BanHistory,
     report_limit: ReportLimit,
     /// Restored cooldowns that `report_limit` may lack, until the pools of their exits are known.
@@ -120,6 +123,14 @@ impl State {
 
     pub(crate) fn sessions(&self) -> &Sessions {
         &self.sessions
+    }
+
+    pub(crate) fn sites(&self) -> &Sites {
+        &self.sites
+    }
+
+    pub(crate) fn sites_mut(&mut self) -> &mut Sites {
+        &mut self.sites
     }
 
     pub(crate) fn has_resync_work(&self) -> bool {

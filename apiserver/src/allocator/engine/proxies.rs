@@ -52,8 +52,12 @@ impl State {
         }
         let disposition = info.disposition.clone();
         // After a start, leases can show the disposition of a proxy that has recovered meanwhile.
-        let is_new_disposition = proxy.info().is_none() || *proxy.disposition() != disposition;
+        let is_new = proxy.info().is_none();
+        let is_new_disposition = is_new || *proxy.disposition() != disposition;
         self.proxies.set_info(id, Some(info));
+        if is_new {
+            self.join_restored_leases(id);
+        }
         if is_new_disposition {
             self.set_disposition(id, disposition);
         }

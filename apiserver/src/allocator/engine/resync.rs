@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::State;
 use crate::allocator::index::record_write::{Binding, Effect};
+use crate::allocator::limits::sites::Held;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record::GrantsRecord;
 use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
@@ -153,6 +154,7 @@ impl State {
             pod_uid,
             request,
             session,
+            keeps_pace,
             shown_disposition,
         } = stored;
         let uid = Arc::clone(&key.uid);
@@ -169,6 +171,7 @@ impl State {
             pod_uid,
             request,
             session,
+            keeps_pace,
             shown_disposition,
         };
         match state {
@@ -206,6 +209,7 @@ impl State {
                     self.proxies.add_lease(proxy, target, namespace);
                 }
                 self.leases.insert(lease);
+                self.join_site(&uid, Held::Unknown);
                 self.work.conditions.insert(proxy);
             },
         }

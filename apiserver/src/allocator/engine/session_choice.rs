@@ -90,6 +90,7 @@ impl State {
         let [mut own, mut substitute] = self.session_proxies(request);
         let lease = LeaseFacts {
             request,
+            blocked_by: Vec::new(),
             exits: AcceptedExits::Any,
             shared: Vec::new(),
             earlier_leases: None,
@@ -175,6 +176,7 @@ impl State {
         };
         LeaseFacts {
             request,
+            blocked_by: self.sites.blocking(request.target.as_deref()),
             exits,
             shared,
             earlier_leases: None,

@@ -9,6 +9,7 @@ mod pending_write;
 mod quota_api;
 pub mod session_api;
 pub(super) mod shared_state;
+mod site_api;
 
 use std::sync::Arc;
 

@@ -46,6 +46,8 @@ pub struct Notifiers {
     /// [`super::Allocator::next_cooldown_end`] may have changed, or there are outdated `ProxyCooldown` objects or
     /// records of bans.
     pub cooldowns: Notify,
+    /// A site may have got a limit.
+    pub sites: Notify,
 }
 
 /// A request depends on pending writes, which did not finish in time.

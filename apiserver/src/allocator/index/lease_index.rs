@@ -183,6 +183,12 @@ impl LeaseIndex {
         uids.into_iter().flatten().find_map(|uid| self.get(uid))
     }
 
+    /// Looks at all leases.
+    pub(crate) fn for_target(&self, target: &str) -> impl Iterator<Item = &TrackedLease> {
+        let leases = self.leases.values().map(Box::as_ref);
+        leases.filter(move |lease| lease.target.as_deref() == Some(target))
+    }
+
     pub(crate) fn of_request(&self, request: &RequestKey) -> Option<&TrackedLease> {
         self.get(self.requests.get(request)?)
     }

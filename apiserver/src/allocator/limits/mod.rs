@@ -9,4 +9,5 @@ pub(super) mod proxy_usage;
 pub mod quotas;
 pub(super) mod report_limit;
 pub mod sessions;
+pub mod sites;
 pub(super) mod target_capacity;

@@ -38,6 +38,7 @@ pub struct NewLease {
     pub terminating: usize,
     /// How long the lease may wait for a slot. If it is zero and no slot is free, the create is denied.
     pub wait: Duration,
+    pub keeps_pace: bool,
 }
 
 /// A lease as it was read from the store.
@@ -52,6 +53,7 @@ pub struct StoredLease {
     pub pod_uid: Option<Arc<str>>,
     pub request: Option<RequestKey>,
     pub session: Option<Arc<SessionKey>>,
+    pub keeps_pace: bool,
     /// The disposition that its conditions were written for.
     pub shown_disposition: LeaseDisposition,
 }
@@ -88,6 +90,7 @@ pub struct TrackedLease {
     pub pod_uid: Option<Arc<str>>,
     pub request: Option<RequestKey>,
     pub session: Option<Arc<SessionKey>>,
+    pub keeps_pace: bool,
     /// The disposition that the conditions of its object were written for.
     pub shown_disposition: LeaseDisposition,
 }
@@ -108,6 +111,7 @@ impl NewLease {
             pod_uid: self.pod_uid.clone(),
             request: self.request.clone(),
             session: request.session_key(),
+            keeps_pace: self.keeps_pace,
             shown_disposition: LeaseDisposition::Keep,
         }
     }

@@ -22,6 +22,7 @@ use crate::allocator::lease::NewLease;
 use crate::allocator::pool_info::PoolInfo;
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::rules::{Reason, Shortage};
+use crate::allocator::sites::{SiteKey, SiteLimits};
 use crate::allocator::{Decision, Denial, GrantOutcome, testing};
 
 const HOSTS: [Option<&str>; 4] = [
@@ -158,8 +159,21 @@ impl Run {
                     .advance(Duration::from_secs(self.rng.random_range(1..40)));
                 self.simulation.expire();
             },
+            3 if self.rng.random_bool(0.3) => self.change_block(),
             _ => self.create(),
         }
+    }
+
+    fn change_block(&mut self) {
+        let key = SiteKey {
+            namespace: self.pick(&["crawlers", "fleet", "others"]).into(),
+            domain: "b.example".into(),
+        };
+        let limits = SiteLimits {
+            blocked: self.rng.random_bool(0.4),
+            ..SiteLimits::default()
+        };
+        self.simulation.allocator.observe_site(&key, limits);
     }
 
     fn change_proxy(&mut self, at: usize) {

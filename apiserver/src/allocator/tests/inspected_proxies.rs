@@ -45,6 +45,7 @@ fn fill(simulation: &Simulation, proxy_uid: &Arc<str>) {
         pod_uid: None,
         request: None,
         session: None,
+        keeps_pace: false,
         shown_disposition: LeaseDisposition::Keep,
     });
 }

@@ -168,6 +168,7 @@ impl Simulation {
             request: None,
             terminating: 0,
             wait: Duration::ZERO,
+            keeps_pace: false,
         }
     }
 
@@ -451,6 +452,7 @@ impl Simulation {
             pod_uid: row.pod_uid.clone(),
             request: None,
             session: row.session.clone(),
+            keeps_pace: false,
             shown_disposition: LeaseDisposition::Keep,
         }
     }

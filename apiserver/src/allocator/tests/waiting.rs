@@ -196,6 +196,7 @@ fn stored(key: &LeaseKey, state: StoredState) -> StoredLease {
         pod_uid: None,
         request: None,
         session: None,
+        keeps_pace: false,
         shown_disposition: LeaseDisposition::Keep,
     }
 }

@@ -18,7 +18,9 @@ use kube::ResourceExt;
 use super::credentials::create_response;
 use super::holder::{set_holder, token_pod, validate_owners};
 use super::size_limit::validate_size;
-use super::{LeaseStrategy, MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, invalid, not_listed, status};
+use super::{
+    LeaseStrategy, MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, invalid, not_listed, pace, status,
+};
 use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::denied_leases::AttemptId;
 use crate::allocator::lease::NewLease;
@@ -87,6 +89,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
             errors.push(FieldError::invalid("spec.selector", selector, &error));
         }
         errors.extend(validate_session(spec));
+        errors.extend(pace::validate_spec(spec));
         let mut seen: Vec<Scheme> = Vec::new();
         for (index, scheme) in spec.schemes.iter().enumerate() {
             if seen.contains(scheme) {
@@ -158,8 +161,7 @@ impl LeaseStrategy {
                 GrantOutcome::Granted(slot, extras) => {
                     self.allocator.remove_denied(attempt, constraints);
                     self.warn_of_wide_target(ctx, constraints, &slot.proxy);
-                    status::set_bound(&mut lease, &slot.proxy, Some(slot.token), holder, ctx.now);
-                    status::set_session(&mut lease, &slot.session, ctx.now);
+                    status::set_granted(&mut lease, &slot, holder, ctx.now);
                     (extras, create_response(&lease, &slot.proxy))
                 },
                 GrantOutcome::Waits(extras) => {
@@ -188,6 +190,7 @@ impl LeaseStrategy {
                     continue;
                 },
             };
+            self.warn_of_ceiling(ctx, &lease);
             return Ok(CreatePlan::Write {
                 object: lease,
                 extras,
@@ -273,6 +276,7 @@ impl LeaseStrategy {
             },
             Err(denial) => return Err(self.denial_error(ctx, &lease, constraints, &denial)),
         }
+        self.warn_of_ceiling(ctx, &lease);
         Ok(CreatePlan::write(lease))
     }
 
@@ -343,6 +347,7 @@ impl LeaseStrategy {
             terminating: self.leases.counts(&ctx.namespace).terminating
                 + self.ended_leases.kept(&ctx.namespace),
             wait: fields::max_wait(&lease.spec),
+            keeps_pace: fields::keeps_pace(&lease.spec),
         }
     }
 }

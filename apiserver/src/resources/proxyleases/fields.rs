@@ -16,6 +16,7 @@ use crate::resources::target_domain;
 
 /// Longest value in an error message, because a selector can be large.
 const MAX_VALUE_LENGTH: usize = 100;
+pub(super) const KEEPS_PACE: &str = "spec.keepsPace";
 const DEFAULT_SESSION_TTL: Duration = Duration::from_hours(24);
 
 /// Namespace, name and uid of a lease. A missing one is empty, but stored leases have all of them.
@@ -48,6 +49,10 @@ pub fn ttl(spec: &ProxyLeaseSpec) -> Duration {
 
 pub fn max_wait(spec: &ProxyLeaseSpec) -> Duration {
     Duration::from_secs(u64::try_from(spec.wait_seconds).unwrap_or(0))
+}
+
+pub fn keeps_pace(spec: &ProxyLeaseSpec) -> bool {
+    spec.keeps_pace == Some(true)
 }
 
 fn session_ttl(spec: &ProxyLeaseSpec) -> Duration {
@@ -124,6 +129,7 @@ pub fn changed_fields(
         session_ttl_seconds,
         session_policy,
         session_waits,
+        keeps_pace: _,
     } = new;
     let pool_key = |spec: &ProxyLeaseSpec| {
         let pool = spec.pool_ref.clone()?;
@@ -162,6 +168,7 @@ pub fn changed_fields(
             &old.session_waits.unwrap_or_default(),
             &session_waits.unwrap_or_default(),
         ),
+        compare(KEEPS_PACE, &keeps_pace(old), &keeps_pace(new)),
     ]
     .into_iter()
     .flatten()

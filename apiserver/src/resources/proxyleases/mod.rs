@@ -6,6 +6,7 @@ mod credentials;
 mod delete;
 pub mod fields;
 mod holder;
+mod pace;
 pub mod past_bindings;
 mod pool_access;
 mod renew;

@@ -57,6 +57,10 @@ impl SubresourceStrategy<ProxyLease> for Renew {
             status::set_target_lists(status, &proxy);
         }
 
+        if !ctx.dry_run {
+            strategy.update_pace(&mut lease);
+        }
+
         let answer = LeaseRenewal {
             metadata: response_metadata(&lease),
             status: Some(LeaseRenewalStatus {
@@ -64,6 +68,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
                 remaining_seconds: i32::try_from(remaining.as_secs()).unwrap_or(i32::MAX),
                 drain_deadline: until_drained.map(|drain| api_time(status::add(now, drain))),
                 binding: lease.binding(),
+                pace: lease.status.as_ref().and_then(|status| status.pace.clone()),
             }),
             spec: body.spec,
             ..LeaseRenewal::default()

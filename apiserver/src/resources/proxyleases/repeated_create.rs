@@ -64,6 +64,8 @@ impl LeaseStrategy {
             });
         }
         let mut changed = fields::changed_fields(&ctx.namespace, &lease.spec, &existing.spec);
+        // A worker gets its lease back after an upgrade of its client. The response shows whether the lease keeps pace.
+        changed.retain(|field| field.path != fields::KEEPS_PACE);
         if changed.is_empty() {
             changed.extend(self.excluded_host(&lease, &existing));
         }
@@ -85,9 +87,12 @@ impl LeaseStrategy {
             // etcd can store a lease long after its create timed out.
             self.allocator.request_resync(key);
         }
-        let moved = self.move_to_pod(ctx, lease, existing).await?;
+        let mut moved = self.move_to_pod(ctx, lease, existing).await?;
+        // The stored pace may be higher than the present one.
+        self.update_pace(&mut moved);
+        let with_pace = fields::keeps_pace(&moved.spec).then(|| Box::new(moved.clone()));
         Ok(CreatePlan::Existing {
-            response: self.repeated_response(&moved)?,
+            response: self.repeated_response(&moved)?.or(with_pace),
             object: moved,
         })
     }

@@ -23,7 +23,7 @@ use kube::ResourceExt;
 use super::binding::Binding;
 use super::past_bindings::MAX_REPORT_DELAY;
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
-use super::{LeaseStrategy, fields, response_metadata};
+use super::{LeaseStrategy, fields, pace, response_metadata};
 use crate::allocator::Allocator;
 use crate::allocator::ban_history::Refusal;
 use crate::allocator::cooldown_api::RefusalReport;
@@ -51,6 +51,9 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let spec = &body.spec;
         strategy.check_holder(ctx, &lease, "report on").await?;
         let target = validate(spec, &lease.name_any())?;
+        if let Some(error) = pace::validate_report(&lease, spec, target.as_deref()) {
+            return Err(invalid(&lease.name_any(), error));
+        }
         let named = spec.binding.as_ref();
         let present = Binding::of(&lease, &*ctx.clock)
             .filter(|present| named.is_none_or(|named| present.is(named)));
@@ -85,6 +88,8 @@ impl SubresourceStrategy<ProxyLease> for Report {
         if phase == LeasePhase::Bound {
             let status = lease.status.as_ref();
             result.proxy_url = status.and_then(|status| status.proxy_url.clone());
+        } else {
+            result.pace = None;
         }
         let body = LeaseReport {
             metadata: response_metadata(&lease),
@@ -184,11 +189,15 @@ impl LeaseStrategy {
             return Ok(LeaseReportStatus::default());
         };
         let target = target.unwrap_or_else(|| Arc::clone(&binding.target));
-        if !ctx.dry_run {
+        if !ctx.dry_run && !pace::is_routine(spec) {
             self.traffic
                 .add_report(&binding.proxy_uid, &target, spec.result);
         }
+        let paced = self.count_pace(ctx, spec, binding)?;
+        let is_paused = paced.as_ref().is_some_and(|paced| !paced.needs_cooldown);
+        let pace = paced.and_then(|paced| paced.pace);
         let refusal = match spec.result {
+            ReportResult::RateLimited if is_paused => None,
             ReportResult::RateLimited => Some(Refusal::RateLimited),
             ReportResult::Banned => Some(Refusal::Banned),
             ReportResult::Ok | ReportResult::Error => None,
@@ -197,13 +206,14 @@ impl LeaseStrategy {
             self.replace_session_exit(binding);
         }
         let Some(refusal) = refusal.filter(|_| !ctx.dry_run && !self.is_gateway(binding)) else {
-            if spec.result == ReportResult::Ok && !ctx.dry_run {
+            if spec.result == ReportResult::Ok && pace::has_response(spec) && !ctx.dry_run {
                 let namespace = &binding.lease.namespace;
                 self.allocator
                     .report_target_success(&binding.exit, &target, namespace);
             }
             return Ok(LeaseReportStatus {
                 counted: true,
+                pace,
                 ..LeaseReportStatus::default()
             });
         };
@@ -221,6 +231,7 @@ impl LeaseStrategy {
         Ok(LeaseReportStatus {
             counted,
             rest_until: rest_end.map(|end| proxycooldowns::fields::wall_time(end, &*ctx.clock)),
+            pace,
             ..LeaseReportStatus::default()
         })
     }
@@ -329,12 +340,10 @@ impl AcceptedReport {
         let Some(binding) = &self.binding else {
             return;
         };
-        self.log.count_report(binding, self.report.result);
-        let has_response = match self.report.result {
-            ReportResult::Ok | ReportResult::RateLimited | ReportResult::Banned => true,
-            ReportResult::Error => false,
-        };
-        if has_response {
+        if !pace::is_routine(&self.report) {
+            self.log.count_report(binding, self.report.result);
+        }
+        if pace::has_response(&self.report) {
             self.allocator.report_success(&binding.lease.uid, self.at);
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crawl_api::conditions::{self, ConditionUpdate, api_time};
+use crawl_api::lease::denial::{Reason, SITE_BLOCKED};
 pub use crawl_api::lease::{BOUND, DRAINING};
 use crawl_api::lease::{
     Holder, LeasePhase, LeasedEndpoint, LeasedProxy, ProxyLease, ProxyLeaseStatus, SESSION_MOVED,
@@ -137,6 +138,7 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
             .map(Into::into),
         request: fields::request_key(lease, holder.map_or("", |holder| &holder.username)),
         session,
+        keeps_pace: fields::keeps_pace(&lease.spec),
         shown_disposition,
     }
 }
@@ -226,8 +228,18 @@ pub(super) fn set_target_lists(status: &mut ProxyLeaseStatus, proxy: &ProxyInfo)
 /// Sets the status of a lease that waited and now has a proxy.
 pub fn set_bound_after_wait(lease: &mut ProxyLease, slot: &Slot, now: Timestamp) {
     let holder = holder(lease).cloned().unwrap_or_default();
+    set_granted(lease, slot, holder, now);
+}
+
+/// Sets the status of a lease that has got a slot.
+pub fn set_granted(lease: &mut ProxyLease, slot: &Slot, holder: Holder, now: Timestamp) {
     set_bound(lease, &slot.proxy, Some(slot.token), holder, now);
     set_session(lease, &slot.session, now);
+    lease
+        .status
+        .get_or_insert_default()
+        .pace
+        .clone_from(&slot.pace);
 }
 
 /// Sets the session at a gateway, and the condition `SessionMoved` if the session has another exit than before.
@@ -271,6 +283,7 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
             LeasePhase::Expired,
             "no proxy became free within waitSeconds",
         ),
+        EndReason::Revoked(SITE_BLOCKED) => (LeasePhase::Revoked, Reason::SiteBlocked.meaning()),
         EndReason::Revoked(_) => (
             LeasePhase::Revoked,
             "lease-apiserver ended the lease early; create another one",
@@ -282,6 +295,7 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
     };
     let mut status = lease.status.take().unwrap_or_default();
     status.phase = phase;
+    status.pace = None;
     status.expires_at = status.expires_at.map(|end| end.min(api_time(now)));
     conditions::remove(&mut status.conditions, DRAINING);
     let bound = ConditionUpdate::new(BOUND, false, reason.name(), text);

@@ -14,7 +14,7 @@ const CRAWLER: Caller = Caller::named("crawler");
 
 impl Server {
     /// The pool `fleet/eu`, whose exits are `203.0.113.<number>`.
-    fn foreign_pool(&self, numbers: impl Iterator<Item = usize>) {
+    pub(super) fn foreign_pool(&self, numbers: impl Iterator<Item = usize>) {
         let pool = json!({
             "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
             "metadata": {"name": "eu", "namespace": "fleet"},

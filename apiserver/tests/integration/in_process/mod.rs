@@ -13,6 +13,7 @@ mod lease_credentials;
 mod quotas;
 mod restored_cluster;
 mod sessions;
+mod sites;
 mod stored_data;
 mod targets;
 mod waiting;

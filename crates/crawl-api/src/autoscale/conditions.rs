@@ -67,6 +67,8 @@ pub const REASON_IN_COOLDOWN: &str = "InCooldown";
 pub const REASON_NEED_OWN_EXIT: &str = "NeedOwnExit";
 /// The leases fit no proxy of the pool.
 pub const REASON_FIT_NO_PROXY: &str = "FitNoProxy";
+/// The sites of the leases have reached a limit that more proxies do not raise.
+pub const REASON_AT_SITE_LIMIT: &str = "AtSiteLimit";
 /// The AutoScaler wants more replicas, and does not write them.
 pub const REASON_NOT_SCALING: &str = "NotScaling";
 /// The pool is as large as the demand and `tolerance` ask for.

@@ -283,6 +283,7 @@ pub(super) fn waiting(lease: &Lease, wait: Duration) -> StoredLease {
         pod_uid: lease.pod_uid.clone(),
         request: None,
         session: lease.constraints.session_key(),
+        keeps_pace: false,
         shown_disposition: LeaseDisposition::Keep,
     }
 }

@@ -1,0 +1,101 @@
+//! The real allocator, with a lease for each exit. Each of its transactions is committed at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::pace::{Pace, PaceReport};
+use futures::FutureExt;
+use lease_apiserver::allocator::constraints::{Candidates, LeaseConstraints};
+use lease_apiserver::allocator::lease::{LeaseKey, NewLease};
+use lease_apiserver::allocator::quotas::LeaseLimits;
+use lease_apiserver::allocator::sites::{
+    Learned, PaceOutcome, RateRefusal, SiteKey, SiteLimits, SiteState,
+};
+use lease_apiserver::allocator::{Allocator, GrantOutcome, testing};
+use runtime_kit::SteppedClock;
+use runtime_kit::clock::Clock;
+
+const SITE: &str = "shop.example";
+
+pub(super) struct Server {
+    clock: SteppedClock,
+    allocator: Allocator,
+}
+
+impl Server {
+    pub(super) fn new(exits: u32, known: Option<Learned>) -> Self {
+        let clock = SteppedClock::default();
+        let limits = LeaseLimits {
+            per_namespace: usize::MAX,
+            per_pod: usize::MAX,
+        };
+        let allocator = Allocator::new(Arc::new(clock.clone()), limits);
+        let key = SiteKey {
+            namespace: testing::pool().namespace,
+            domain: SITE.into(),
+        };
+        let state = SiteState {
+            learned: known,
+            ..SiteState::default()
+        };
+        allocator.restore_site(&key, SiteLimits::default(), &state);
+        for exit in 0..exits {
+            allocator.observe_proxy(testing::proxy(&exit.to_string(), 1));
+        }
+        Self { clock, allocator }
+    }
+
+    fn advance(&self, now: f64) {
+        let now = Duration::from_secs_f64(now);
+        self.clock.advance(now.saturating_sub(self.clock.elapsed()));
+    }
+
+    pub(super) fn lease(&mut self, number: usize, now: f64) -> Option<Pace> {
+        self.advance(now);
+        let (uid, namespace): (Arc<str>, _) =
+            (number.to_string().into(), testing::pool().namespace);
+        let lease = NewLease {
+            key: LeaseKey {
+                namespace: Arc::clone(&namespace),
+                name: Arc::clone(&uid),
+                uid,
+            },
+            ttl: Duration::from_hours(24),
+            pod_uid: None,
+            request: None,
+            terminating: 0,
+            wait: Duration::ZERO,
+            keeps_pace: true,
+        };
+        let constraints = LeaseConstraints {
+            candidates: Candidates::Pool(testing::pool()),
+            target: Some(SITE.into()),
+            schemes: [Scheme::Http].iter().collect(),
+            namespace,
+            session: None,
+        };
+        let outcome = self.allocator.grant(&constraints, &lease).now_or_never();
+        let Some(Ok(GrantOutcome::Granted(slot, extras))) = outcome else {
+            return None;
+        };
+        extras.on_commit?.committed(1);
+        slot.pace
+    }
+
+    pub(super) fn report(
+        &mut self,
+        number: usize,
+        report: &PaceReport,
+        refusal: Option<RateRefusal>,
+        now: f64,
+    ) -> PaceOutcome {
+        self.advance(now);
+        self.allocator
+            .report_pace(&number.to_string(), report, refusal)
+    }
+
+    pub(super) fn learned(&mut self) -> Option<Learned> {
+        self.allocator.site_states().first()?.1.learned
+    }
+}

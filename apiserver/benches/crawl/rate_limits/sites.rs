@@ -1,0 +1,174 @@
+//! Sites that limit the rate of requests in the usual ways. Times are seconds since the start of the crawl.
+
+use std::collections::VecDeque;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+/// How a site counts the requests of one address, or of all together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit {
+    /// A token bucket. After a third of the crawl, its rate changes to `later`.
+    Bucket { rate: f64, later: f64, burst: f64 },
+    /// So many requests in any so many seconds.
+    SlidingWindow(usize, f64),
+    /// So many requests in each so many seconds of the clock.
+    FixedWindow(usize, f64),
+    /// This share of requests is refused, whatever their rate.
+    Random(f64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rules {
+    pub(crate) name: &'static str,
+    pub(crate) limit: Limit,
+    pub(crate) has_retry_after: bool,
+    /// After a refusal, all requests are refused for so many seconds.
+    pub(crate) penalty: f64,
+    pub(crate) counts_all_addresses: bool,
+    /// The goals are lower for a hard site.
+    pub(crate) is_hard: bool,
+}
+
+const fn ordinary(name: &'static str, limit: Limit) -> Rules {
+    Rules {
+        name,
+        limit,
+        has_retry_after: true,
+        penalty: 0.0,
+        counts_all_addresses: false,
+        is_hard: false,
+    }
+}
+
+const fn silent(name: &'static str, limit: Limit) -> Rules {
+    Rules {
+        has_retry_after: false,
+        ..ordinary(name, limit)
+    }
+}
+
+const fn hard(rules: Rules) -> Rules {
+    Rules {
+        is_hard: true,
+        ..rules
+    }
+}
+
+const fn changing(rate: f64, later: f64, burst: f64) -> Limit {
+    Limit::Bucket { rate, later, burst }
+}
+
+const fn bucket(rate: f64, burst: f64) -> Limit {
+    changing(rate, rate, burst)
+}
+
+pub(crate) const SITES: [Rules; 13] = [
+    ordinary("bucket, 5 a second", bucket(5.0, 5.0)),
+    ordinary("bucket, 1 a second, burst of 20", bucket(1.0, 20.0)),
+    silent("bucket, 2 a second, no Retry-After", bucket(2.0, 4.0)),
+    silent("5 a second without a burst, as in nginx", bucket(5.0, 1.0)),
+    ordinary("60 in any minute", Limit::SlidingWindow(60, 60.0)),
+    silent(
+        "60 in any minute, no Retry-After",
+        Limit::SlidingWindow(60, 60.0),
+    ),
+    ordinary(
+        "30 in each 10 seconds of the clock",
+        Limit::FixedWindow(30, 10.0),
+    ),
+    ordinary("5 a second falls to 2", changing(5.0, 2.0, 5.0)),
+    ordinary("2 a second rises to 6", changing(2.0, 6.0, 5.0)),
+    hard(Rules {
+        penalty: 60.0,
+        ..ordinary(
+            "30 in 10 s, then a minute of refusals",
+            Limit::SlidingWindow(30, 10.0),
+        )
+    }),
+    hard(Rules {
+        counts_all_addresses: true,
+        ..ordinary("20 a second for all addresses together", bucket(20.0, 20.0))
+    }),
+    hard(ordinary("429 at random, 1 %", Limit::Random(0.01))),
+    hard(ordinary("429 at random, 3 %", Limit::Random(0.03))),
+];
+
+impl Rules {
+    /// The site as it is at the end of a crawl.
+    pub(crate) fn at_later_rate(&self) -> Self {
+        let limit = match self.limit {
+            Limit::Bucket { later, burst, .. } => bucket(later, burst),
+            limit => limit,
+        };
+        Self { limit, ..*self }
+    }
+
+    /// The pages that the site would give to one address, or to all together, if it refused nothing.
+    pub(crate) fn allowed(&self, seconds: f64) -> Option<f64> {
+        let number = |requests| f64::from(u32::try_from(requests).unwrap_or(u32::MAX));
+        match self.limit {
+            Limit::Bucket { rate, later, .. } => Some(seconds * (rate + 2.0 * later) / 3.0),
+            Limit::SlidingWindow(requests, window) | Limit::FixedWindow(requests, window) => {
+                Some(seconds * number(requests) / window)
+            },
+            Limit::Random(_) => None,
+        }
+    }
+}
+
+/// What a site knows about one address, or about all together.
+#[derive(Clone, Default)]
+pub(crate) struct Visitor {
+    /// When its token bucket is full again.
+    full_at: f64,
+    /// When each request of its window no longer counts.
+    window: VecDeque<f64>,
+    refused_until: f64,
+}
+
+impl Visitor {
+    /// Answers a request. A refusal has the seconds after which a request would be accepted.
+    pub(crate) fn answer(
+        &mut self,
+        rules: &Rules,
+        is_later: bool,
+        now: f64,
+        random: &mut StdRng,
+    ) -> Result<(), f64> {
+        if now < self.refused_until {
+            return Err(self.refused_until - now);
+        }
+        let wait = match rules.limit {
+            Limit::Bucket { rate, later, burst } => {
+                let token = 1.0 / if is_later { later } else { rate };
+                let full_at = self.full_at.max(now) + token;
+                let wait = full_at - now - token * burst;
+                if wait <= 1e-9 {
+                    self.full_at = full_at;
+                    return Ok(());
+                }
+                Err(wait)
+            },
+            Limit::SlidingWindow(most, seconds) => self.count(most, now + seconds, now),
+            Limit::FixedWindow(most, seconds) => {
+                self.count(most, ((now / seconds).floor() + 1.0) * seconds, now)
+            },
+            Limit::Random(share) if random.random_bool(share) => Err(1.0),
+            Limit::Random(_) => Ok(()),
+        };
+        wait.map_err(|wait| {
+            self.refused_until = now + rules.penalty;
+            wait.max(rules.penalty)
+        })
+    }
+
+    fn count(&mut self, most: usize, counts_until: f64, now: f64) -> Result<(), f64> {
+        while self.window.pop_front_if(|end| *end <= now).is_some() {}
+        if let Some(end) = self.window.front().filter(|_| self.window.len() >= most) {
+            return Err(end - now);
+        }
+        self.window.push_back(counts_until);
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Functions for the pace of leases, and for `ProxySite` objects.
+
+use aggregated_api::registry::CommitHook;
+use aggregated_api::store::Revision;
+use crawl_api::pace::{Pace, PaceReport};
+
+use super::Allocator;
+use crate::allocator::limits::sites::{PaceOutcome, RateRefusal, SiteKey, SiteLimits, SiteState};
+use crate::allocator::model::lease::LeaseKey;
+
+impl Allocator {
+    /// The last pace of a lease, or its first one if its site has got a limit since.
+    pub fn pace(&self, lease_uid: &str) -> Option<Pace> {
+        self.0.update(|state| state.pace(lease_uid))
+    }
+
+    /// Counts the report of a holder that keeps pace, and decides its next pace.
+    pub fn report_pace(
+        &self,
+        lease_uid: &str,
+        report: &PaceReport,
+        refusal: Option<RateRefusal>,
+    ) -> PaceOutcome {
+        let outcome = self
+            .0
+            .update(|state| state.report_pace(lease_uid, report, refusal));
+        if refusal.is_some() {
+            self.0.notifiers.sites.notify_one();
+        }
+        outcome
+    }
+
+    /// Adds a `ProxySite` that was read at start.
+    pub fn restore_site(&self, key: &SiteKey, limits: SiteLimits, stored: &SiteState) {
+        let serial = self.0.clock.now().as_microsecond();
+        self.0.update(|state| {
+            state.sites_mut().set_serial_floor(serial);
+            state.restore_site(key, limits, stored);
+        });
+    }
+
+    /// What the write of a user must carry out when it is committed. Without `limits`, the object is deleted.
+    pub(crate) fn write_site(&self, key: SiteKey, limits: Option<SiteLimits>) -> PendingSite {
+        PendingSite {
+            allocator: self.clone(),
+            key,
+            limits,
+        }
+    }
+
+    /// Takes the objects that users have written, to read their spec again.
+    pub(crate) fn take_written_sites(&self) -> Vec<SiteKey> {
+        let written = self.0.update(|state| state.sites_mut().take_written());
+        written.into_iter().collect()
+    }
+
+    pub(crate) fn retry_site(&self, key: SiteKey) {
+        self.0.update(|state| state.sites_mut().mark_written(key));
+        self.0.notifiers.sites.notify_one();
+    }
+
+    /// Sets the limits that were read again, unless the object was written meanwhile.
+    pub fn observe_site(&self, key: &SiteKey, limits: SiteLimits) {
+        self.0.update(|state| {
+            if !state.sites().is_written(key) {
+                state.set_site_limits(key, limits);
+            }
+        });
+    }
+
+    /// Forgets the sites that have no limit any more, and returns the state of the others.
+    pub fn site_states(&self) -> Vec<(SiteKey, SiteState)> {
+        let now = self.0.clock.elapsed();
+        self.0.update(|state| state.sites_mut().states(now))
+    }
+
+    /// Whether a ceiling applies to the leases of `namespace` on proxies of `proxy_namespace`.
+    pub(crate) fn has_ceiling(&self, domain: &str, namespace: &str, proxy_namespace: &str) -> bool {
+        let state = self.0.read();
+        state
+            .sites()
+            .has_ceiling(domain, namespace, proxy_namespace)
+    }
+
+    pub(crate) fn leases_of_blocked_sites(&self) -> Vec<LeaseKey> {
+        self.0.read().blocked_leases()
+    }
+}
+
+/// A write of a `ProxySite` whose transaction has not finished.
+pub(crate) struct PendingSite {
+    allocator: Allocator,
+    key: SiteKey,
+    limits: Option<SiteLimits>,
+}
+
+impl CommitHook for PendingSite {
+    fn committed(self: Box<Self>, _: Revision) {
+        self.allocator.0.update(|state| {
+            state.sites_mut().mark_written(self.key.clone());
+            match self.limits {
+                Some(limits) => state.set_site_limits(&self.key, limits),
+                None => state.restore_site(&self.key, SiteLimits::default(), &SiteState::default()),
+            }
+        });
+    }
+}
+
+impl Drop for PendingSite {
+    fn drop(&mut self) {
+        // The store may have committed a write whose response was lost, and two writes may finish in any order.
+        self.allocator.retry_site(self.key.clone());
+    }
+}

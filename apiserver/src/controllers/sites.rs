@@ -1,0 +1,134 @@
+//! Writes the status of `ProxySite` objects, which also stores the learned rates, and revokes the leases of blocked sites.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use aggregated_api::error::ApiError;
+use aggregated_api::registry::{TxnExtras, Written};
+use crawl_api::lease::LeasePhase;
+use crawl_api::lease::denial::SITE_BLOCKED;
+use crawl_api::site;
+use futures::StreamExt;
+
+use super::{CONCURRENCY, ControllerContext};
+use crate::allocator::lease::LeaseKey;
+use crate::allocator::sites::{SiteKey, SiteLimits, SiteState};
+use crate::resources::proxyleases::status::{self, EndReason};
+use crate::resources::proxysites::fields;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// If more sites change at once, the interval grows, so that the store gets about so many writes in a second.
+const WRITES_PER_SECOND: u32 = 50;
+
+impl ControllerContext {
+    pub(super) async fn sync_sites(self) {
+        // The state that each object shows. It is `None` if the object must be written in any case.
+        let stored = self.collections.sites.try_list().unwrap_or_default();
+        let mut shown: HashMap<_, _> = stored.iter().map(|it| (fields::key(it), None)).collect();
+        loop {
+            for key in self.allocator.take_written_sites() {
+                shown.insert(key.clone(), None);
+                if let Err(error) = self.read_site(&key).await {
+                    self.back_off("reading a ProxySite again", &error).await;
+                    self.allocator.retry_site(key);
+                }
+            }
+            let blocked = self.allocator.leases_of_blocked_sites();
+            self.for_each(blocked, |context, key| async move {
+                if let Err(error) = context.revoke_blocked(&key).await {
+                    context.back_off("revoking a lease", &error).await;
+                }
+            })
+            .await;
+            let writes = self.write_sites(&mut shown).await;
+            if shown.is_empty() {
+                self.allocator.notifiers().sites.notified().await;
+            } else {
+                let spread = Duration::from_secs(1) * writes / WRITES_PER_SECOND;
+                self.clock.sleep(INTERVAL.max(spread)).await;
+            }
+        }
+    }
+
+    async fn read_site(&self, key: &SiteKey) -> Result<(), ApiError> {
+        self.wait_for_earlier_writes().await?;
+        let name = site::name_of(&key.domain);
+        let sites = &self.collections.sites;
+        let stored = sites.get_latest(&key.namespace, &name).await?;
+        let limits = stored.map_or_else(SiteLimits::default, |object| fields::limits(&object));
+        self.allocator.observe_site(key, limits);
+        Ok(())
+    }
+
+    /// After a conflict, the next round has the lease again.
+    async fn revoke_blocked(&self, key: &LeaseKey) -> Result<(), ApiError> {
+        if let Some(lease) = self.read_lease(key).await?
+            && status::phase(&lease) == LeasePhase::Bound
+        {
+            let reason = EndReason::Revoked(SITE_BLOCKED);
+            self.end_lease(&lease, reason).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the objects whose state has changed, and returns their number.
+    async fn write_sites(&self, shown: &mut HashMap<SiteKey, Option<SiteState>>) -> u32 {
+        // The time since the last refusal grows by itself, and the number of refusals shows a new one.
+        let comparable = |state: SiteState| SiteState {
+            last_refusal: None,
+            ..state
+        };
+        let states: HashMap<_, _> = self.allocator.site_states().into_iter().collect();
+        let forgotten = shown.keys().filter(|key| !states.contains_key(key));
+        let mut outdated: Vec<_> = forgotten.map(|key| (key.clone(), None)).collect();
+        for (key, state) in states {
+            if *shown.entry(key.clone()).or_default() != Some(comparable(state)) {
+                outdated.push((key, Some(state)));
+            }
+        }
+        let writes = outdated.into_iter().map(|(key, state)| {
+            let context = self.clone();
+            async move { (context.write_site(&key, state).await, key, state) }
+        });
+        let writes = futures::stream::iter(writes).buffer_unordered(CONCURRENCY);
+        let writes: Vec<_> = writes.collect().await;
+        let number = u32::try_from(writes.len()).unwrap_or(u32::MAX);
+        let mut failure = None;
+        for (result, key, state) in writes {
+            match (result, state) {
+                (Ok(true), Some(state)) => drop(shown.insert(key, Some(comparable(state)))),
+                (Ok(true), None) => drop(shown.remove(&key)),
+                (Ok(false), _) => {},
+                (Err(error), _) => failure = Some(error),
+            }
+        }
+        if let Some(error) = failure {
+            self.back_off("writing a ProxySite", &error).await;
+        }
+        number
+    }
+
+    /// Without a state, the site has no limit any more. Returns `false` if the object was changed meanwhile.
+    async fn write_site(&self, key: &SiteKey, state: Option<SiteState>) -> Result<bool, ApiError> {
+        let (sites, name) = (&self.collections.sites, site::name_of(&key.domain));
+        let stored = sites.get_latest(&key.namespace, &name).await?;
+        let status = Some(fields::status(&state.unwrap_or_default(), self.clock.now()));
+        let extras = TxnExtras::default();
+        Ok(match stored {
+            Some(object) if state.is_none() && fields::is_only_learned(&object) => {
+                matches!(sites.remove(&object, extras).await?, Written::Committed(_))
+            },
+            Some(object) if object.status == status => true,
+            Some(mut object) => {
+                object.status = status;
+                matches!(sites.replace(object, extras).await?, Written::Committed(_))
+            },
+            None if state.is_some_and(|state| state.learned.is_some()) => {
+                let mut object = fields::learned_object(key);
+                object.status = status;
+                matches!(sites.create(object, extras).await?, Written::Committed(_))
+            },
+            None => true,
+        })
+    }
+}

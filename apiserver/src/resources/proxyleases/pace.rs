@@ -1,0 +1,104 @@
+//! The pace of a lease, in its status and in reports.
+
+use std::time::Duration;
+
+use aggregated_api::error::{ApiError, FieldError};
+use aggregated_api::registry::RequestCtx;
+use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
+use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
+
+use super::binding::Binding;
+use super::{LeaseStrategy, fields};
+use crate::allocator::sites::{PaceOutcome, RateRefusal};
+use crate::resources::{check_proxies_listed, target_domain};
+
+pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
+    let has_no_site = fields::keeps_pace(spec) && spec.target.is_none();
+    has_no_site.then(|| FieldError::forbidden(fields::KEEPS_PACE, "needs spec.target"))
+}
+
+/// `target` is the registrable domain that the report names.
+pub(super) fn validate_report(
+    lease: &ProxyLease,
+    report: &LeaseReportSpec,
+    target: Option<&str>,
+) -> Option<FieldError> {
+    report.pace.as_ref()?;
+    if !fields::keeps_pace(&lease.spec) {
+        let detail = "needs a lease with spec.keepsPace";
+        return Some(FieldError::forbidden("spec.pace", detail));
+    }
+    let is_other_site = target.is_some() && target != target_domain::of(&lease.spec).as_deref();
+    let detail = "is only for the target of the lease: leave out spec.target";
+    is_other_site.then(|| FieldError::forbidden("spec.pace", detail))
+}
+
+/// Whether a report only asks for the next pace, and tells of no single request.
+pub(super) fn is_routine(report: &LeaseReportSpec) -> bool {
+    report.pace.is_some() && report.result == ReportResult::Ok
+}
+
+/// Whether a response has come through the proxy.
+pub(super) fn has_response(report: &LeaseReportSpec) -> bool {
+    match report.result {
+        ReportResult::Ok => report.pace.as_ref().is_none_or(|pace| pace.successes > 0),
+        ReportResult::RateLimited | ReportResult::Banned => true,
+        ReportResult::Error => false,
+    }
+}
+
+impl LeaseStrategy {
+    /// Counts `spec.pace` of a report. The result is `None` if the report has none.
+    pub(super) fn count_pace(
+        &self,
+        ctx: &RequestCtx,
+        report: &LeaseReportSpec,
+        binding: &Binding,
+    ) -> Result<Option<PaceOutcome>, ApiError> {
+        let Some(pace) = &report.pace else {
+            return Ok(None);
+        };
+        if ctx.dry_run || binding.ended_at.is_some() {
+            // Without a pace, the holder would conclude that the site has no limit.
+            let pace = (!ctx.dry_run).then(|| self.allocator.pace(&binding.lease.uid));
+            return Ok(Some(PaceOutcome {
+                pace: pace.flatten(),
+                needs_cooldown: false,
+            }));
+        }
+        // Until then, the shares of a ceiling are unknown.
+        check_proxies_listed(&self.cluster)?;
+        let asked = report.retry_after_seconds;
+        let refusal = (report.result == ReportResult::RateLimited).then_some(RateRefusal {
+            retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
+        });
+        let outcome = self
+            .allocator
+            .report_pace(&binding.lease.uid, pace, refusal);
+        Ok(Some(outcome))
+    }
+
+    /// Writes the present pace into the status of a lease.
+    pub(super) fn update_pace(&self, lease: &mut ProxyLease) {
+        if fields::keeps_pace(&lease.spec) {
+            let pace = self.allocator.pace(&fields::key(lease).uid);
+            lease.status.get_or_insert_default().pace = pace;
+        }
+    }
+
+    /// Tells the creator of a lease that keeps no pace that the ceiling of its site does not bind it.
+    pub(super) fn warn_of_ceiling(&self, ctx: &RequestCtx, lease: &ProxyLease) {
+        let status = lease.status.as_ref();
+        let domain = status.and_then(|status| status.target.as_deref());
+        let pool = lease.spec.pool_ref.as_ref();
+        let owner = pool.and_then(|pool| pool.namespace.as_deref());
+        if let Some(domain) = domain.filter(|_| !fields::keeps_pace(&lease.spec))
+            && (self.allocator).has_ceiling(domain, &ctx.namespace, owner.unwrap_or(&ctx.namespace))
+        {
+            ctx.warn(format!(
+                "the ProxySite {domain} has a ceiling, but this lease does not keep pace: keep the rate yourself, or \
+                 use a client that does, such as the Python client or kubectl px connect"
+            ));
+        }
+    }
+}

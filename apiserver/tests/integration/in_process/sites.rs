@@ -1,0 +1,391 @@
+//! The pace of leases, and `ProxySite` objects.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use lease_apiserver::allocator::testing;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use super::{Caller, Server};
+use crate::lease;
+
+const CRAWLER: Caller = Caller::named("crawler");
+const SITE: &str = "shop.example";
+
+fn sites(namespace: &str) -> String {
+    format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/proxysites")
+}
+
+fn rate(pace: &Value) -> f64 {
+    pace["requestsPerSecond"].as_f64().unwrap()
+}
+
+/// The report of a holder that keeps `pace`, and would send more if it could.
+fn paced(result: &str, pace: &Value, successes: u32) -> Value {
+    let mut report = json!({"successes": successes, "milliseconds": 1000, "heldBack": true});
+    for field in ["serial", "requestsPerSecond"] {
+        if !pace[field].is_null() {
+            report[field] = pace[field].clone();
+        }
+    }
+    json!({"result": result, "pace": report})
+}
+
+impl Server {
+    fn exits(&self, number: usize) {
+        for exit in 0..number {
+            self.pool_member(&exit.to_string(), 9);
+        }
+    }
+
+    async fn create_site(&self, namespace: &str, name: &str, spec: &Value) -> (u16, Value) {
+        let body = json!({"metadata": {"name": name}, "spec": spec});
+        let path = sites(namespace);
+        self.call(&CRAWLER, "POST", &path, "application/json", Some(&body))
+            .await
+    }
+
+    async fn delete_site(&self, namespace: &str) {
+        let path = format!("{}/{SITE}", sites(namespace));
+        let deleted = self.call(&CRAWLER, "DELETE", &path, "application/json", None);
+        assert_eq!(deleted.await.0, 200);
+    }
+
+    /// Lets time pass until the status of the site has what `check` wants.
+    async fn site_with(&self, namespace: &str, check: impl Fn(&Value) -> bool) -> Value {
+        let path = format!("{}/{SITE}", sites(namespace));
+        let probe = async || {
+            self.clock.advance(Duration::from_millis(100));
+            let site = self.read(&path).await?;
+            check(&site["status"]).then_some(site)
+        };
+        self.until("the status of the site", probe).await
+    }
+
+    /// Returns the first pace of the lease.
+    async fn paced_lease(&self, name: &str) -> Value {
+        let spec = json!({"target": "www.shop.example", "keepsPace": true, "ttlSeconds": 3600});
+        let (code, made) = self.create(&CRAWLER, &lease(name, &spec)).await;
+        assert!(code == 201 || code == 200, "{made}");
+        made["status"]["pace"].clone()
+    }
+
+    async fn report_status(&self, name: &str, spec: &Value) -> Value {
+        let (code, report) = self.report(&CRAWLER, name, spec).await;
+        assert!(code == 201 || code == 200, "{report}");
+        report["status"].clone()
+    }
+
+    /// Two exits get ten pages in a second, and are then asked to wait for one. So the site accepts five a second.
+    async fn learn_five_a_second(&self) -> Value {
+        let mut pace = Value::Null;
+        for name in ["a", "b"] {
+            let mut refusal = paced("RateLimited", &Value::Null, 10);
+            refusal["retryAfterSeconds"] = 1.into();
+            pace = self.report_status(name, &refusal).await["pace"].clone();
+        }
+        pace
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_pauses_the_exit_and_the_learned_rate_survives_a_restart() {
+    let server = Server::start().await;
+    server.exits(3);
+    for name in ["a", "b"] {
+        assert_eq!(server.paced_lease(name).await, Value::Null);
+    }
+    assert_eq!(
+        server.read(&sites("crawlers")).await.unwrap()["items"],
+        json!([])
+    );
+
+    let pace = server.learn_five_a_second().await;
+    assert_eq!(pace["pauseMilliseconds"], 1000);
+    assert_eq!(pace["limitedBy"], "SitePerExit");
+    assert!((4.5..=5.0).contains(&rate(&pace)), "{pace}");
+    assert!(server.cooldowns().await.is_empty());
+    let has_rate = |status: &Value| status["learnedFor"] == "EachExit";
+    let site = server.site_with("crawlers", has_rate).await;
+    assert_eq!(site["status"]["refusals"], 2);
+
+    let server = server.restarted(Duration::from_hours(1)).await;
+    server.exits(3);
+    let later = server.paced_lease("c").await;
+    assert!((rate(&later) - rate(&pace)).abs() < 0.01, "{later}");
+
+    server.delete_site("crawlers").await;
+    let status = server.report_status("c", &paced("OK", &later, 4)).await;
+    assert_eq!(status["pace"], Value::Null);
+}
+
+#[tokio::test]
+async fn a_site_is_forgotten_a_week_after_its_last_refusal() {
+    let server = Server::start().await;
+    server.exits(2);
+    for name in ["a", "b"] {
+        server.paced_lease(name).await;
+    }
+    server.learn_five_a_second().await;
+    let has_rate = |status: &Value| status["learnedFor"] == "EachExit";
+    server.site_with("crawlers", has_rate).await;
+    let server = server.restarted(Duration::from_hours(8 * 24)).await;
+    let path = format!("{}/{SITE}", sites("crawlers"));
+    let is_gone = async || server.read(&path).await.is_none().then_some(());
+    server.until("the end of the site", is_gone).await;
+}
+
+#[tokio::test]
+async fn a_report_without_a_pace_starts_a_cooldown_as_in_earlier_releases() {
+    let server = Server::start().await;
+    server.exits(1);
+    server.paced_lease("a").await;
+    let report = json!({"result": "RateLimited", "retryAfterSeconds": 1});
+    let status = server.report_status("a", &report).await;
+    assert!(status["restUntil"].is_string(), "{status}");
+    assert_eq!(server.cooldowns().await.len(), 1);
+}
+
+#[tokio::test]
+async fn refusals_that_outlast_the_pauses_start_a_cooldown_only_if_other_exits_work() {
+    for other_exit_works in [true, false] {
+        let server = Server::start().await;
+        server.exits(2);
+        for name in ["a", "b"] {
+            server.paced_lease(name).await;
+        }
+        let mut pauses = Vec::new();
+        while pauses.len() < 8 {
+            let refusal = paced("RateLimited", &Value::Null, 0);
+            let status = server.report_status("a", &refusal).await;
+            if status["restUntil"].is_string() {
+                break;
+            }
+            let pause = status["pace"]["pauseMilliseconds"].as_u64().unwrap();
+            pauses.push(pause / 1000);
+            server.clock.advance(Duration::from_millis(pause + 1));
+            let other = paced("OK", &Value::Null, other_exit_works.into());
+            server.report_status("b", &other).await;
+        }
+        let expected = &[1, 2, 4, 8, 16, 32, 64, 64][..if other_exit_works { 6 } else { 8 }];
+        assert_eq!(pauses, expected);
+        assert_eq!(
+            server.cooldowns().await.len(),
+            usize::from(other_exit_works)
+        );
+    }
+}
+
+#[tokio::test]
+async fn nonsense_is_refused_by_the_name_of_its_field() {
+    let server = Server::start().await;
+    server.exits(1);
+    for (name, spec, expected) in [
+        (
+            SITE,
+            json!({"maxRequestsPerSecond": -1}),
+            "spec.maxRequestsPerSecond",
+        ),
+        (SITE, json!({"maxRequestsPerSecond": 0}), "spec.blocked"),
+        (
+            SITE,
+            json!({"maxRequestsPerSecondPerExit": 1e9}),
+            "spec.maxRequestsPerSecondPerExit",
+        ),
+        (
+            SITE,
+            json!({"maxRequestsPerSecond": "5/s"}),
+            "spec.maxRequestsPerSecond",
+        ),
+        ("www.shop.example", json!({}), "must be shop.example"),
+    ] {
+        let (code, error) = server.create_site("crawlers", name, &spec).await;
+        assert!(code == 422 || code == 400, "{error}");
+        assert!(
+            error["message"].as_str().unwrap().contains(expected),
+            "{error}"
+        );
+    }
+    let without_site = lease("a", &json!({"keepsPace": true}));
+    let (code, error) = server.create(&CRAWLER, &without_site).await;
+    assert_eq!(
+        (code, &error["details"]["causes"][0]["field"]),
+        (422, &json!("spec.keepsPace"))
+    );
+
+    let unpaced = lease("a", &json!({"target": SITE}));
+    assert_eq!(server.create(&CRAWLER, &unpaced).await.0, 201);
+    let report = paced("OK", &Value::Null, 1);
+    let (code, error) = server.report(&CRAWLER, "a", &report).await;
+    assert_eq!(
+        (code, &error["details"]["causes"][0]["field"]),
+        (422, &json!("spec.pace"))
+    );
+}
+
+#[tokio::test]
+async fn a_block_revokes_leases_and_covers_later_exits_until_it_is_deleted() {
+    let server = Server::start().await;
+    server.exits(1);
+    let spec = json!({"target": "www.shop.example", "ttlSeconds": 3600});
+    assert_eq!(server.create(&CRAWLER, &lease("a", &spec)).await.0, 201);
+    let block = json!({"blocked": true});
+    assert_eq!(server.create_site("crawlers", SITE, &block).await.0, 201);
+    let is_revoked = async || {
+        server.clock.advance(Duration::from_millis(100));
+        let phase = server.get("a").await?["status"]["phase"].clone();
+        (phase == "Revoked").then_some(())
+    };
+    server.until("the end of the lease", is_revoked).await;
+
+    let server = server.restarted(Duration::from_secs(1)).await;
+    server.exits(3);
+    let (code, error) = server.create(&CRAWLER, &lease("b", &spec)).await;
+    assert_eq!(
+        (code, &error["details"]["causes"][0]["reason"]),
+        (409, &json!("SiteBlocked"))
+    );
+    let other_site = lease("c", &json!({"target": "other.example"}));
+    assert_eq!(server.create(&CRAWLER, &other_site).await.0, 201);
+
+    let waiting = lease("d", &json!({"target": SITE, "waitSeconds": 600}));
+    assert_eq!(server.create(&CRAWLER, &waiting).await.0, 201);
+    server.delete_site("crawlers").await;
+    let is_bound = async || (server.get("d").await?["status"]["phase"] == "Bound").then_some(());
+    server.until("the grant", is_bound).await;
+}
+
+#[tokio::test]
+async fn the_owner_binds_a_tenant_but_a_tenant_slows_down_only_itself() {
+    let server = Server::start().await;
+    server.foreign_pool(0..3);
+    let ceiling = json!({"maxRequestsPerSecondPerExit": 8});
+    assert_eq!(server.create_site("fleet", SITE, &ceiling).await.0, 201);
+    let unrelated = json!({"blocked": true});
+    assert_eq!(server.create_site("others", SITE, &unrelated).await.0, 201);
+    let pool = json!({"namespace": "fleet", "name": &*testing::pool().name});
+    let spec = json!({"poolRef": pool, "target": SITE, "keepsPace": true, "ttlSeconds": 3600});
+    for name in ["a", "b"] {
+        let (_, made) = server.create(&CRAWLER, &lease(name, &spec)).await;
+        assert_eq!(
+            made["status"]["pace"]["limitedBy"], "CeilingPerExit",
+            "{made}"
+        );
+    }
+    assert!(rate(&server.learn_five_a_second().await) <= 5.0);
+    let has_rate = |status: &Value| status["learnedFor"] == "EachExit";
+    server.site_with("crawlers", has_rate).await;
+    let of_owner = server
+        .site_with("fleet", |status| status["refusals"] == 2)
+        .await;
+    assert_eq!(of_owner["status"]["learnedFor"], Value::Null);
+
+    let mut own = lease("c", &spec);
+    own["metadata"]["namespace"] = "fleet".into();
+    let path = sites("fleet").replace("proxysites", "proxyleases");
+    let created = server.call(&CRAWLER, "POST", &path, "application/json", Some(&own));
+    let (_, made) = created.await;
+    assert_eq!(made["status"]["pace"]["requestsPerSecond"], 8.0, "{made}");
+}
+
+#[tokio::test]
+async fn a_ceiling_is_no_reason_for_more_proxies_but_a_limit_for_each_exit_is() {
+    for (field, waiting, at_limit) in [
+        ("maxRequestsPerSecond", 0, json!(1)),
+        ("maxRequestsPerSecondPerExit", 1, Value::Null),
+    ] {
+        let server = Server::start().await;
+        server.pool("eu");
+        server.exits(1);
+        server
+            .create_site("crawlers", SITE, &json!({field: 2}))
+            .await;
+        let spec = json!({"poolRef": {"name": "eu"}, "target": SITE, "keepsPace": true, "waitSeconds": 60});
+        for name in ["a", "b"] {
+            assert_eq!(server.create(&CRAWLER, &lease(name, &spec)).await.0, 201);
+        }
+        let path = sites("crawlers").replace("proxysites", "leasedemands/eu");
+        let demand = server.read(&path).await.unwrap()["status"].clone();
+        assert_eq!(demand["waiting"], 1);
+        assert_eq!(demand["forScaling"]["waiting"], waiting, "{demand}");
+        assert_eq!(demand["atSiteLimit"], at_limit);
+    }
+}
+
+#[tokio::test]
+async fn leases_that_keep_no_pace_are_counted_in_the_status() {
+    let server = Server::start().await;
+    server.exits(2);
+    let ceiling = json!({"maxRequestsPerSecond": 5});
+    server.create_site("crawlers", SITE, &ceiling).await;
+    let (_, made) = server
+        .create(&CRAWLER, &lease("a", &json!({"target": SITE})))
+        .await;
+    assert_eq!(made["status"]["pace"], Value::Null);
+    assert_eq!(server.paced_lease("b").await["requestsPerSecond"], 5.0);
+    let site = server
+        .site_with("crawlers", |status| status["leases"] == 2)
+        .await;
+    assert_eq!(site["status"]["unpacedLeases"], 1);
+}
+
+/// Holders join, are killed, lose responses and change their need, and the server restarts. A killed holder counts as if it
+/// went on at its rate until its lease is deleted.
+#[tokio::test]
+async fn the_rates_that_holders_keep_never_add_up_to_more_than_the_ceiling() {
+    const CEILING: f64 = 12.0;
+    for seed in 0..3 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut server = Server::start().await;
+        server.exits(8);
+        let ceiling = json!({"maxRequestsPerSecond": CEILING});
+        server.create_site("crawlers", SITE, &ceiling).await;
+        // The pace that each holder keeps, and whether it is alive.
+        let mut holders: BTreeMap<String, (Value, bool)> = BTreeMap::new();
+        let sum = |holders: &BTreeMap<String, (Value, bool)>| -> f64 {
+            holders.values().map(|(pace, _)| rate(pace)).sum()
+        };
+        for step in 0..250 {
+            let name = format!("lease-{}", random.random_range(0..8));
+            match (holders.get_mut(&name), random.random_range(0..20)) {
+                (None, _) => {
+                    drop(holders.insert(name.clone(), (server.paced_lease(&name).await, true)))
+                },
+                (Some((_, is_alive)), 0) => *is_alive = false,
+                (Some(_), 1) if step % 2 == 0 => {
+                    server = server.restarted(Duration::from_secs(1)).await;
+                    server.exits(8);
+                },
+                (Some((_, false)), 2..10) | (Some(_), 2) => {
+                    assert_eq!(server.delete(&CRAWLER, &name).await.0, 200);
+                    holders.remove(&name);
+                },
+                (Some((pace, true)), kind) => {
+                    let report = paced("OK", pace, if kind < 6 { 0 } else { 20 });
+                    let status = server.report_status(&name, &report).await;
+                    if random.random_bool(0.8) {
+                        *pace = status["pace"].clone();
+                    }
+                },
+                (Some((_, false)), _) => {},
+            }
+            assert!(
+                sum(&holders) <= CEILING + 1e-6,
+                "seed {seed}, step {step}: {holders:?}"
+            );
+        }
+        for (name, _) in holders.extract_if(.., |_, (_, is_alive)| !*is_alive) {
+            server.delete(&CRAWLER, &name).await;
+        }
+        for _ in 0..4 {
+            for (name, (pace, _)) in &mut holders {
+                *pace = server.report_status(name, &paced("OK", pace, 20)).await["pace"].clone();
+            }
+        }
+        let equal = CEILING / f64::from(u8::try_from(holders.len()).unwrap());
+        let is_equal = |(pace, _): &(Value, bool)| (rate(pace) - equal).abs() < 0.001;
+        assert!(holders.values().all(is_equal), "seed {seed}: {holders:?}");
+    }
+}
