@@ -26,6 +26,7 @@ use runtime_kit::{Clock, SystemClock, chain};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::pace::Sites;
 use crate::release::ReleaseQueue;
 use crate::{Error, Lease, Notice};
 
@@ -51,6 +52,8 @@ pub struct LeaseClient {
     pub(crate) tasks: TaskTracker,
     pub(crate) closing: CancellationToken,
     pub(crate) release_queue: Arc<Mutex<ReleaseQueue>>,
+    pub(crate) sites: Arc<Mutex<Sites>>,
+    pub(crate) has_manual_turns: bool,
 }
 
 impl fmt::Debug for LeaseClient {
@@ -84,6 +87,8 @@ impl LeaseClient {
             tasks: TaskTracker::new(),
             closing: CancellationToken::new(),
             release_queue: Arc::default(),
+            sites: Arc::default(),
+            has_manual_turns: false,
         }
     }
 
@@ -96,6 +101,13 @@ impl LeaseClient {
     /// Uses this clock for renewals, pauses and time limits, instead of that of the system.
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
+        self
+    }
+
+    /// For a program that chooses between several leases, and keeps their pace itself with [`Grant::pacer`](crate::Grant::pacer).
+    /// The methods of its held leases then neither wait for a turn nor pause an exit.
+    pub fn with_manual_turns(mut self) -> Self {
+        self.has_manual_turns = true;
         self
     }
 

@@ -1,5 +1,7 @@
 //! The proxy that a lease has, in the form that clients need.
 
+use std::sync::Arc;
+
 use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::lease::LeasedProxy;
 use crawl_api::lease_report::LeaseBinding;
@@ -8,7 +10,7 @@ use crawl_api::target;
 use percent_encoding::percent_decode_str;
 use url::Url;
 
-use crate::{Error, Lease};
+use crate::{Error, Lease, LeaseClient, Pacer, Turn};
 
 /// One proxy, given to one lease. The debug format hides the password.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,18 +30,52 @@ pub struct Grant {
     pub exit_ip: Option<String>,
     allowed_targets: Vec<String>,
     denied_targets: Vec<String>,
+    pacing: Pacing,
 }
+
+#[derive(Clone, Debug, Default)]
+struct Pacing {
+    pacer: Option<Arc<Pacer>>,
+    /// The turn of the request for which [`HeldLease::proxy`](crate::HeldLease::proxy) has returned this grant.
+    turn: Turn,
+}
+
+/// Grants are equal if they have the same proxy, whichever request they are for.
+impl PartialEq for Pacing {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Pacing {}
 
 impl Grant {
     /// `url` is that of the proxy, with its credentials.
-    pub(crate) fn new(lease: &Lease, url: &str) -> Result<Self, Error> {
+    pub(crate) fn new(client: &LeaseClient, lease: &Lease, url: &str) -> Result<Self, Error> {
         let invalid = |problem| Error::invalid_answer(lease.name(), problem);
         let status = lease.typed.status.clone().unwrap_or_default();
         let (binding, proxy) = (lease.typed.binding().zip(status.proxy))
             .ok_or_else(|| invalid("has no status.proxy or status.lastToken"))?;
         let (endpoint, credentials) =
             parse_url(url).ok_or_else(|| invalid("has an invalid proxyURL"))?;
+        // A server that knows no pacing has dropped `keepsPace`.
+        let spec = &lease.typed.spec;
+        let host = spec
+            .target
+            .as_deref()
+            .filter(|_| spec.keeps_pace == Some(true));
+        let pacer = host.and_then(|text| target::host(text).ok()).map(|host| {
+            let (clock, can_pause) = (Arc::clone(&client.clock), status.exit_ip.is_some());
+            let domain = target::domain_of(&host);
+            let pacer = client.sites.lock().add(domain, clock, can_pause);
+            pacer.adopt(status.pace);
+            pacer
+        });
         Ok(Self {
+            pacing: Pacing {
+                pacer,
+                turn: Turn::default(),
+            },
             lease: lease.name().to_owned(),
             binding,
             proxy,
@@ -63,6 +99,24 @@ impl Grant {
     /// target of the lease.
     pub fn allows(&self, host: &str) -> bool {
         target::is_allowed(Some(host), &self.allowed_targets, &self.denied_targets)
+    }
+
+    /// What keeps the pace of this proxy. There is none without a target, with `keeps_pace: Some(false)`, or if the server
+    /// knows no pacing.
+    pub fn pacer(&self) -> Option<&Arc<Pacer>> {
+        self.pacing.pacer.as_ref()
+    }
+
+    pub(crate) fn turn(&self) -> Turn {
+        self.pacing.turn
+    }
+
+    /// Copies the grant only if the site has refused a request.
+    pub(crate) fn with_turn(mut self: Arc<Self>, turn: Turn) -> Arc<Self> {
+        if turn != self.pacing.turn {
+            Arc::make_mut(&mut self).pacing.turn = turn;
+        }
+        self
     }
 
     pub(crate) fn with_url(&self, url: &str) -> Result<Self, Error> {

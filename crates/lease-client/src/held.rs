@@ -9,6 +9,7 @@ use crawl_api::lease::{LeasePhase, ProxyLease, ProxyLeaseSpec, mark_random_id};
 use crawl_api::lease_report::{
     AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, Traffic,
 };
+use crawl_api::target;
 use kube::ResourceExt;
 use kube::api::{ApiResource, DynamicObject, PostParams};
 use serde_json::json;
@@ -17,10 +18,12 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::keeper::Keeper;
-use crate::{Error, Grant, Lease, LeaseClient};
+use crate::{Error, Grant, Lease, LeaseClient, Notice, Pacer, RateRefusal};
 
 /// How long to wait for the answer to a create that nobody wants any more.
 const ABANDONED_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A report of a refusal for rate takes at least this long, so that it also slows down a program that skips its turns.
+const MIN_WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
 /// What a held lease can be used for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +59,9 @@ pub struct HeldLease {
 impl LeaseClient {
     /// Creates a lease, waits for a proxy for `spec.wait_seconds`, and holds it. If the future is dropped, the lease is
     /// deleted.
+    ///
+    /// A lease with a target announces that it keeps the pace of its site. If you cannot call [`HeldLease::proxy`] before each
+    /// request, set `spec.keeps_pace` to `Some(false)`.
     ///
     /// In the demand of the pool, denied calls count once for each session, or else for each pod and site.
     pub async fn hold(&self, spec: ProxyLeaseSpec) -> Result<HeldLease, Error> {
@@ -171,6 +177,11 @@ impl LeaseClient {
 }
 
 fn new_object(name: &str, spec: &ProxyLeaseSpec) -> DynamicObject {
+    let keeps_pace = spec.keeps_pace.unwrap_or(spec.target.is_some());
+    let spec = ProxyLeaseSpec {
+        keeps_pace: keeps_pace.then_some(true),
+        ..spec.clone()
+    };
     let resource = ApiResource::erase::<ProxyLease>(&());
     DynamicObject::new(name, &resource).data(json!({ "spec": spec }))
 }
@@ -178,6 +189,24 @@ fn new_object(name: &str, spec: &ProxyLeaseSpec) -> DynamicObject {
 fn closed(name: String) -> Error {
     let reason = "the client was closed".to_owned();
     Error::NotBound { name, reason }
+}
+
+fn is_about_site_of(pacer: &Pacer, spec: &LeaseReportSpec) -> bool {
+    spec.target.as_deref().is_none_or(|text| {
+        target::host(text).is_ok_and(|host| target::domain_of(&host) == pacer.domain())
+    })
+}
+
+async fn pause(pacer: &Pacer, grant: &Grant, spec: &LeaseReportSpec) -> LeaseReportStatus {
+    let mut refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
+    refusal.keeps_exit = spec.then == Some(AfterReport::Keep);
+    let is_new = pacer.record_refusal(grant.turn(), refusal);
+    let (mut status, ()) = tokio::join!(
+        pacer.wait_for_answer(),
+        pacer.wait_for_end_of_pause(MIN_WAIT_AFTER_REFUSAL)
+    );
+    status.counted &= is_new;
+    status
 }
 
 impl HeldLease {
@@ -191,8 +220,48 @@ impl HeldLease {
         self.keeper.state.subscribe()
     }
 
-    /// The proxy to use for the next request. Waits while the lease is Pending, and fails if it is lost.
+    /// The proxy to use for the next request, which should start at once. Waits while the lease is Pending and until it is
+    /// the request's turn, and fails if the lease is lost.
+    ///
+    /// For the pace of the site, the request counts as a success unless you report or count a failure.
     pub async fn proxy(&self) -> Result<Arc<Grant>, Error> {
+        loop {
+            let grant = self.wait_for_grant().await?;
+            let Some(pacer) = self.pacer_of(&grant) else {
+                return Ok(grant);
+            };
+            if let Some(turn) = pacer.wait_for_turn().await {
+                if self.keeper.inference.lock().record_turn() {
+                    pacer.record_success(turn);
+                }
+                return Ok(grant.with_turn(turn));
+            }
+        }
+    }
+
+    /// The pacer of a grant, unless the program uses it itself.
+    fn pacer_of<'a>(&self, grant: &'a Grant) -> Option<&'a Arc<Pacer>> {
+        let is_ours = !self.keeper.client.has_manual_turns;
+        grant.pacer().filter(|_| is_ours)
+    }
+
+    /// Returns whether the program keeps time, as far as its calls show.
+    fn record_results(&self, pacer: &Pacer, responses: u64, failures: u64) -> bool {
+        let mut inference = self.keeper.inference.lock();
+        let is_news = inference.record_results(responses, failures);
+        let keeps_time = inference.keeps_time();
+        drop(inference);
+        if !keeps_time {
+            pacer.record_uncounted_requests();
+        }
+        if is_news {
+            let lease = self.name().to_owned();
+            self.keeper.client.tell(Notice::SkipsTurns { lease });
+        }
+        keeps_time
+    }
+
+    async fn wait_for_grant(&self) -> Result<Arc<Grant>, Error> {
         let mut states = self.watch();
         let settled = states.wait_for(|state| *state != LeaseState::Pending).await;
         match settled.ok().and_then(|state| state.grant().cloned()) {
@@ -218,31 +287,50 @@ impl HeldLease {
         self.keeper.in_contact.load(Ordering::Relaxed)
     }
 
-    /// Adds to the traffic that the next renewal reports. It takes no lock and sends nothing.
+    /// Adds to the traffic that the next renewal reports. It sends nothing.
     pub fn count(&self, traffic: Traffic) {
         self.keeper.traffic.add(traffic);
+        if !self.keeper.client.has_manual_turns
+            && let Some(grant) = self.keeper.grant()
+            && let Some(pacer) = grant.pacer()
+        {
+            let count = |number: i32| number.try_into().unwrap_or(0);
+            self.record_results(pacer, count(traffic.ok), count(traffic.errors));
+        }
     }
 
     /// Reports the result of a request that went through `grant`. If the lease has another proxy by now, the report counts
     /// for the earlier one, and `then` does nothing. So all requests that met the same ban can report it.
+    ///
+    /// If the lease keeps pace, `RateLimited` pauses the exit and returns when the pause is over. The lease gets another exit
+    /// only if the refusals outlast the pauses, and `then` is not `Keep`.
     pub async fn report(
         &self,
         grant: &Grant,
-        mut spec: LeaseReportSpec,
+        spec: LeaseReportSpec,
     ) -> Result<LeaseReportStatus, Error> {
-        spec.binding = Some(grant.binding.clone());
-        let sent = self.keeper.client.clock.elapsed();
-        let status = self.keeper.client.report(self.name(), spec).await?;
-        if status.phase == Some(LeasePhase::Pending) {
-            self.keeper.record_pending(sent);
+        if let Some(pacer) = self.pacer_of(grant)
+            && is_about_site_of(pacer, &spec)
+        {
+            let has_response = spec.result != ReportResult::Error;
+            let has_failed = spec.result != ReportResult::Ok;
+            if self.record_results(pacer, has_response.into(), has_failed.into())
+                && spec.result == ReportResult::RateLimited
+                && spec.then != Some(AfterReport::Release)
+                && pacer.can_pause()
+            {
+                return Ok(pause(pacer, grant, &spec).await);
+            }
         }
+        let status = self.keeper.send(grant, spec).await?;
         if status.phase.is_some_and(|phase| phase != LeasePhase::Bound) {
             self.keeper.give_up(grant);
         }
         Ok(status)
     }
 
-    /// Reports a result, and asks for another exit. [`Self::proxy`] waits for it.
+    /// Reports a result, and asks for another exit. [`Self::proxy`] waits for it. After `RateLimited`, a lease that keeps
+    /// pace pauses instead, as [`Self::report`] describes.
     pub async fn replace(
         &self,
         grant: &Grant,

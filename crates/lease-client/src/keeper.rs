@@ -8,16 +8,17 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use crawl_api::lease::{DRAINING, LeasePhase, LeaseRenewalStatus};
-use crawl_api::lease_report::{LeaseBinding, Traffic};
+use crawl_api::lease_report::{LeaseBinding, LeaseReportSpec, LeaseReportStatus, Traffic};
 use futures::StreamExt;
 use jiff::Timestamp;
 use runtime_kit::backoff::BackoffPolicy;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::pace::Inference;
 use crate::{Error, Grant, Lease, LeaseClient, LeaseState, Notice, is_object_missing};
 
-const RETRY: BackoffPolicy = BackoffPolicy {
+pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
     base: Duration::from_secs(1),
     max: Duration::from_secs(15),
 };
@@ -63,6 +64,7 @@ pub(crate) struct Keeper {
     expires: parking_lot::Mutex<Duration>,
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) traffic: Counters,
+    pub(crate) inference: parking_lot::Mutex<Inference>,
     pub(crate) in_contact: AtomicBool,
     renew_now: Notify,
     read_now: Notify,
@@ -72,7 +74,7 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     pub(crate) fn new(client: LeaseClient, lease: &Lease) -> Result<Self, Error> {
-        let grant = Grant::new(lease, lease.proxy_url()?)?;
+        let grant = Grant::new(&client, lease, lease.proxy_url()?)?;
         let remaining = initial_remaining(lease, client.clock.now());
         let expires = client.clock.elapsed().saturating_add(remaining);
         Ok(Self {
@@ -83,6 +85,7 @@ impl Keeper {
             uid: lease.uid().map(str::to_owned),
             state: watch::Sender::new(state_of(lease, grant)),
             traffic: Counters::default(),
+            inference: parking_lot::Mutex::default(),
             in_contact: AtomicBool::new(true),
             renew_now: Notify::new(),
             read_now: Notify::new(),
@@ -96,14 +99,20 @@ impl Keeper {
             () = stop.cancelled() => Loss::Released,
             loss = Box::pin(self.renew_until_lost()) => loss,
             loss = Box::pin(self.watch_until_lost(lease)) => loss,
+            never = Box::pin(self.report_pace()) => match never {},
         };
         let uid = self.uid.as_deref();
         if matches!(loss, Loss::NotRenewed(_)) {
             // The holder may keep this lease until it has another one, for which it may need the same slot.
             self.client.release_in_background(&self.name, uid);
         }
-        self.state.send_replace(LeaseState::Lost(loss.to_string()));
+        let released = self.grant().filter(|_| matches!(loss, Loss::Released));
+        self.update(|_| Some(LeaseState::Lost(loss.to_string())));
         stop.cancelled().await;
+        if let Some(grant) = released {
+            let last = Box::pin(self.send_last_report(&grant));
+            drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
+        }
         if let Some(traffic) = self.traffic.take() {
             // Only statistics are lost if this fails.
             let last = self.client.renew(&self.name, Some(traffic));
@@ -112,9 +121,24 @@ impl Keeper {
         self.client.try_release(&self.name, uid).await;
     }
 
+    /// Sends a report about a proxy that the lease has or had.
+    pub(crate) async fn send(
+        &self,
+        grant: &Grant,
+        mut spec: LeaseReportSpec,
+    ) -> Result<LeaseReportStatus, Error> {
+        spec.binding = Some(grant.binding.clone());
+        let sent = self.client.clock.elapsed();
+        let status = self.client.report(&self.name, spec).await?;
+        if status.phase == Some(LeasePhase::Pending) {
+            self.record_pending(sent);
+        }
+        Ok(status)
+    }
+
     /// Records that the server has called the lease Pending, in its answer to a request that was sent at this time. The
     /// server decides how long the lease waits, and its whole ttl begins when it gets a proxy.
-    pub(crate) fn record_pending(&self, sent: Duration) {
+    fn record_pending(&self, sent: Duration) {
         let mut expires = self.expires.lock();
         *expires = sent.saturating_add(self.ttl).max(*expires);
     }
@@ -154,8 +178,14 @@ impl Keeper {
             };
             failures = 0;
             *self.expires.lock() = sent.saturating_add(seconds(status.remaining_seconds));
-            if status.binding != self.grant().map(|grant| grant.binding.clone()) {
+            let grant = self.grant();
+            if status.binding.as_ref() != grant.as_ref().map(|grant| &grant.binding) {
                 self.read_now.notify_one();
+            } else if let Some(pacer) = grant.as_ref().and_then(|grant| grant.pacer())
+                && status.pace.is_some()
+                && !pacer.has_pace()
+            {
+                pacer.adopt(status.pace);
             }
             if let Some(deadline) = status.drain_deadline
                 && !std::mem::replace(&mut drain_announced, true)
@@ -251,7 +281,8 @@ impl Keeper {
         };
         let credentials = self.client.credentials(&self.name).await.ok();
         let credentials = credentials.filter(|found| found.last_token.is_none_or(|t| t == token));
-        let Some(Ok(grant)) = credentials.map(|found| Grant::new(lease, &found.proxy_url)) else {
+        let grant = credentials.map(|found| Grant::new(&self.client, lease, &found.proxy_url));
+        let Some(Ok(grant)) = grant else {
             return Ok(false);
         };
         *known = binding;
@@ -264,7 +295,7 @@ impl Keeper {
         Ok(true)
     }
 
-    fn grant(&self) -> Option<Arc<Grant>> {
+    pub(crate) fn grant(&self) -> Option<Arc<Grant>> {
         self.state.borrow().grant().cloned()
     }
 
@@ -278,6 +309,12 @@ impl Keeper {
                 ) {
                     // The answer has the time that is left.
                     self.renew_now.notify_one();
+                }
+                if let Some(old) = state.grant()
+                    && let Some(pacer) = old.pacer()
+                    && new.grant().is_none_or(|new| new.binding != old.binding)
+                {
+                    pacer.close();
                 }
                 *state = new;
                 true
@@ -367,7 +404,7 @@ fn is_pending(error: &Error) -> bool {
 }
 
 /// True if a retry cannot help. Permissions, credentials and a missing API may be restored.
-fn is_final(error: &Error) -> bool {
+pub(crate) fn is_final(error: &Error) -> bool {
     error.status().is_some_and(|status| match status.code {
         404 => is_object_missing(status),
         409 => status.reason != LEASE_PENDING,

@@ -23,6 +23,9 @@
 //! # }
 //! ```
 //!
+//! A lease with a target keeps the pace of its site: call [`HeldLease::proxy`] before each request, and it waits for that
+//! request's turn.
+//!
 //! The other methods of [`LeaseClient`] are single requests, for leases that outlive the process. The crate prints nothing:
 //! see [`LeaseClient::on_notice`].
 
@@ -35,6 +38,8 @@ mod held;
 mod keeper;
 mod lease;
 mod notice;
+mod pace;
+mod pace_reports;
 mod release;
 
 pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec, denial};
@@ -46,3 +51,4 @@ pub use self::grant::Grant;
 pub use self::held::{HeldLease, LeaseState};
 pub use self::lease::Lease;
 pub use self::notice::Notice;
+pub use self::pace::{Outlook, Pacer, RateRefusal, Turn};

@@ -21,12 +21,19 @@ pub enum Notice {
     OtherExit { lease: String },
     /// A release has failed. It is repeated until the client is closed, and the proxy stays taken meanwhile.
     NotReleased { lease: String, problem: String },
+    /// The program has counted far more responses than it has asked for turns, so its requests do not keep the pace.
+    SkipsTurns { lease: String },
 }
 
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Retrying { problem } => write!(f, "the request failed, retrying: {problem}"),
+            Self::SkipsTurns { lease } => write!(
+                f,
+                "the requests through lease {lease} do not keep the pace of the site: call proxy() before each request, or \
+                 set keeps_pace to Some(false)"
+            ),
             Self::SessionMoved { message } => write!(f, "SessionMoved: {message}"),
             Self::NotRenewed { lease, problem } => {
                 write!(f, "cannot renew lease {lease}, retrying: {problem}")

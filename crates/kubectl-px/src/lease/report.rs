@@ -87,7 +87,7 @@ impl Report {
                 ThenFlag::Replace => AfterReport::Replace,
                 ThenFlag::Release => AfterReport::Release,
             }),
-            binding: None,
+            ..LeaseReportSpec::default()
         };
         let client = session.leases();
         client

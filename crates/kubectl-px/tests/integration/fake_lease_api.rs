@@ -111,6 +111,9 @@ async fn create(
     lease["metadata"]["uid"] = json!(format!("uid-{number}"));
     lease["metadata"]["resourceVersion"] = json!(number.to_string());
     lease["spec"]["schemes"] = json!(["http"]);
+    // This fake knows no pacing, like the servers before 0.3.0.
+    let spec = lease["spec"].as_object_mut().expect("a spec");
+    spec.remove("keepsPace");
     if api.ttl_seconds > 0 {
         lease["spec"]["ttlSeconds"] = json!(api.ttl_seconds);
     }

@@ -100,3 +100,30 @@ async fn a_replaced_lease_waits_for_as_long_as_the_server_lets_it() {
     let has_other = |state: &LeaseState| state.grant().is_some_and(|grant| *grant != first);
     assert!(timeout(TIMEOUT, states.wait_for(has_other)).await.is_ok());
 }
+
+#[tokio::test]
+async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit() {
+    let fake = FakeLeaseApi::start(Behaviour::default()).await;
+    let spec = ProxyLeaseSpec {
+        target: Some("shop.example.com".to_owned()),
+        ..ProxyLeaseSpec::default()
+    };
+    let lease = fake.client().hold(spec).await.unwrap();
+    let proxy = lease.proxy().await.unwrap();
+    let replaced = lease.replace(&proxy, ReportResult::RateLimited);
+    replaced.await.unwrap();
+    lease.release().await;
+    let api = fake.api.lock();
+    assert_eq!(api.creates[0].0["spec"]["keepsPace"], true);
+    let binding = json!({"proxyUID": "u", "token": 1});
+    let report = json!({"result": "RateLimited", "then": "Replace", "binding": binding});
+    assert_eq!(api.reports, [report]);
+}
+
+#[tokio::test]
+async fn a_lease_for_a_command_announces_no_pace() {
+    let fake = FakeLeaseApi::start(Behaviour::default()).await;
+    let held = finish(fake.hold(&["--target=shop.example.com", "--", "true"])).await;
+    assert_eq!(held.code, Some(0), "{held:?}");
+    assert_eq!(fake.api.lock().creates[0].0["spec"].get("keepsPace"), None);
+}

@@ -1,0 +1,59 @@
+//! Spaces the requests of all leases for a site that has a ceiling. Each lease keeps its own rate, but without the gate they
+//! could all start a request in the same moment.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crawl_api::pace::Rate;
+
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    /// The share of the ceiling that each lease has, by a number that identifies the lease.
+    shares: BTreeMap<u64, Rate>,
+    last_start: Option<Duration>,
+}
+
+impl Gate {
+    pub(super) fn set_share(&mut self, lease: u64, share: Option<Rate>) {
+        match share {
+            Some(rate) => self.shares.insert(lease, rate),
+            None => self.shares.remove(&lease),
+        };
+    }
+
+    fn interval(&self) -> Duration {
+        let total = Rate(self.shares.values().map(|rate| rate.0).sum());
+        total.interval().unwrap_or_default()
+    }
+
+    /// The earliest time at which the next request may start.
+    pub(super) fn next_start(&self) -> Duration {
+        let after = |last: Duration| last.saturating_add(self.interval());
+        self.last_start.map_or(Duration::ZERO, after)
+    }
+
+    /// A request starts. Timers are always a little late, so a tenth of an interval is made up for.
+    pub(super) fn start(&mut self, now: Duration) {
+        let earliest = now.saturating_sub(self.interval() / 10);
+        self.last_start = Some(self.next_start().max(earliest));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leases_of_a_site_start_their_requests_at_the_sum_of_their_rates() {
+        let ms = Duration::from_millis;
+        let mut gate = Gate::default();
+        gate.set_share(1, Some(Rate(4.0)));
+        gate.set_share(2, Some(Rate(6.0)));
+        for (now, next) in [(1010, 1100), (1105, 1200), (5000, 5090)] {
+            gate.start(ms(now));
+            assert_eq!(gate.next_start(), ms(next));
+        }
+        gate.set_share(2, None);
+        assert_eq!(gate.next_start(), ms(5240));
+    }
+}

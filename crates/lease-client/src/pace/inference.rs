@@ -1,0 +1,64 @@
+//! Concludes from the calls of a program what has become of its requests.
+//!
+//! Programs ask for the proxy before each request, and report failures. Few count their successes. So each turn counts as a
+//! success when the next one is taken, and each failure takes one success back.
+
+#[derive(Debug, Default)]
+pub(crate) struct Inference {
+    turns: u64,
+    /// The responses that the program has counted or reported.
+    responses: u64,
+    /// The failures for which no success has been taken back yet.
+    failures: u64,
+    has_skipped_turns: bool,
+}
+
+impl Inference {
+    /// Returns whether an earlier request now counts as a success.
+    pub(crate) fn record_turn(&mut self) -> bool {
+        self.turns += 1;
+        let is_success = self.turns > 1 && self.failures == 0;
+        self.failures = self.failures.saturating_sub(1);
+        is_success
+    }
+
+    /// Returns `true` once, when it becomes clear that the program does not ask for a turn before each request. A turn may
+    /// have two responses, such as a redirect and its target.
+    pub(crate) fn record_results(&mut self, responses: u64, failures: u64) -> bool {
+        self.responses += responses;
+        self.failures += failures;
+        self.responses > 2 * self.turns && !std::mem::replace(&mut self.has_skipped_turns, true)
+    }
+
+    pub(crate) fn keeps_time(&self) -> bool {
+        !self.has_skipped_turns
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_turn_is_a_success_unless_a_failure_follows() {
+        let mut inference = Inference::default();
+        assert_eq!(
+            [(); 3].map(|()| inference.record_turn()),
+            [false, true, true]
+        );
+        for _ in 0..5 {
+            assert!(!inference.record_results(1, 1));
+            assert!(!inference.record_turn());
+        }
+        assert!(inference.record_turn() && inference.keeps_time());
+    }
+
+    #[test]
+    fn a_program_that_asks_only_once_keeps_no_time() {
+        let mut inference = Inference::default();
+        inference.record_turn();
+        let noticed = [(); 4].map(|()| inference.record_results(1, 0));
+        assert_eq!(noticed, [false, false, true, false]);
+        assert!(!inference.keeps_time());
+    }
+}

@@ -1,0 +1,18 @@
+//! Keeps the rate that the server gives a lease for its site.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`timekeeper`] | the rule for one exit: when a request may start, and what to report when. It is pure |
+//! | [`gate`] | the rule for all leases of a site under a ceiling. It is pure, too |
+//! | [`pacer`] | lets requests wait for their turn by these rules |
+//! | [`inference`] | concludes from the calls of a program what has become of its requests |
+
+mod gate;
+mod inference;
+mod pacer;
+mod timekeeper;
+
+pub(crate) use self::inference::Inference;
+pub use self::pacer::Pacer;
+pub(crate) use self::pacer::{PendingReport, Sites};
+pub use self::timekeeper::{Outlook, RateRefusal, Turn};

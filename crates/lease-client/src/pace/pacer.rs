@@ -1,0 +1,408 @@
+//! Lets the requests of one exit wait for their turn, in the order in which they came.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crawl_api::lease_report::LeaseReportStatus;
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport};
+use parking_lot::Mutex;
+use runtime_kit::Clock;
+use tokio::sync::{Notify, watch};
+
+use super::gate::Gate;
+use super::timekeeper::{Outlook, RateRefusal, Timekeeper, Turn};
+
+/// The sites for which a client and its clones hold leases, by their registrable domain.
+#[derive(Default)]
+pub(crate) struct Sites {
+    sites: HashMap<String, Weak<Site>>,
+    last_number: u64,
+}
+
+/// What the leases for one site share.
+#[derive(Default)]
+struct Site {
+    pacers: Mutex<Vec<Weak<Pacer>>>,
+    /// It is locked after the timekeeper of a lease, and never before.
+    gate: Mutex<Gate>,
+    gate_queue: tokio::sync::Mutex<()>,
+    gate_changed: Notify,
+}
+
+impl Sites {
+    /// Creates the pacer for a proxy that a lease has just got.
+    pub(crate) fn add(
+        &mut self,
+        domain: &str,
+        clock: Arc<dyn Clock>,
+        can_pause: bool,
+    ) -> Arc<Pacer> {
+        self.sites.retain(|_, site| site.strong_count() > 0);
+        let site = self.sites.get(domain).and_then(Weak::upgrade);
+        let site = site.unwrap_or_default();
+        self.sites.insert(domain.to_owned(), Arc::downgrade(&site));
+        self.last_number += 1;
+        let pacer = Arc::new(Pacer {
+            domain: domain.to_owned(),
+            number: self.last_number,
+            can_pause,
+            timekeeper: Mutex::new(Timekeeper::new(clock.elapsed())),
+            clock,
+            site,
+            is_closed: AtomicBool::new(false),
+            queue: tokio::sync::Mutex::new(()),
+            changed: watch::Sender::new(()),
+            answer: watch::Sender::new((Turn::default(), LeaseReportStatus::default())),
+        });
+        {
+            let mut pacers = pacer.site.pacers.lock();
+            pacers.retain(|other| other.strong_count() > 0);
+            pacers.push(Arc::downgrade(&pacer));
+        }
+        pacer
+    }
+}
+
+/// Keeps the pace of one [`Grant`](crate::Grant). The held lease sends the reports for it.
+///
+/// Only programs that have called [`LeaseClient::with_manual_turns`](crate::LeaseClient::with_manual_turns) need it.
+pub struct Pacer {
+    domain: String,
+    /// Identifies it at the gate.
+    number: u64,
+    can_pause: bool,
+    clock: Arc<dyn Clock>,
+    site: Arc<Site>,
+    timekeeper: Mutex<Timekeeper>,
+    is_closed: AtomicBool,
+    /// The request whose turn is next holds it.
+    queue: tokio::sync::Mutex<()>,
+    changed: watch::Sender<()>,
+    /// The answer to the latest report of a refusal, with the turn that follows the pause of that refusal.
+    answer: watch::Sender<(Turn, LeaseReportStatus)>,
+}
+
+/// A report on its way.
+pub(crate) struct PendingReport {
+    pub(crate) counts: PaceReport,
+    pub(crate) refusal: Option<RateRefusal>,
+    turn: Turn,
+}
+
+/// Counts a request as waiting, until it starts or its future is dropped.
+struct Waiting<'a>(&'a Pacer);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.timekeeper.lock().end_wait();
+    }
+}
+
+impl Pacer {
+    /// The registrable domain whose requests it paces.
+    pub fn domain(&self) -> &str {
+        &self.domain
+    }
+
+    /// Whether a refusal for rate pauses this exit. A gateway has no exit that could pause.
+    pub fn can_pause(&self) -> bool {
+        self.can_pause
+    }
+
+    /// Returns a turn if a request may start now. The request must then start at once.
+    pub fn try_turn(&self) -> Option<Turn> {
+        let mut timekeeper = self.timekeeper.lock();
+        if timekeeper.has_waiters() || self.is_closed() {
+            return None;
+        }
+        self.start(&mut timekeeper)
+    }
+
+    /// Waits until a request may start. Returns `None` if the lease does not have this proxy any more.
+    pub async fn wait_for_turn(&self) -> Option<Turn> {
+        if let Some(turn) = self.try_turn() {
+            return Some(turn);
+        }
+        let mut changes = self.changed.subscribe();
+        let is_report_due = {
+            let mut timekeeper = self.timekeeper.lock();
+            let before = timekeeper.report_time();
+            timekeeper.begin_wait(self.clock.elapsed());
+            timekeeper.report_time() != before
+        };
+        let _waiting = Waiting(self);
+        if is_report_due {
+            self.changed.send_replace(());
+        }
+        let _first = self.queue.lock().await;
+        while !self.is_closed() {
+            let next_start = self.timekeeper.lock().next_start();
+            let wait = next_start.saturating_sub(self.clock.elapsed());
+            if !wait.is_zero() {
+                tokio::select! {
+                    () = self.clock.sleep(wait) => {},
+                    _ = changes.changed() => {},
+                }
+            } else if let Some(turn) = self.pass_gate().await {
+                return Some(turn);
+            }
+        }
+        None
+    }
+
+    /// Returns `None` if the lease has been paused, slowed down or closed meanwhile.
+    async fn pass_gate(&self) -> Option<Turn> {
+        let _first = self.site.gate_queue.lock().await;
+        loop {
+            let gate_changed = self.site.gate_changed.notified();
+            {
+                let mut timekeeper = self.timekeeper.lock();
+                if self.is_closed() || timekeeper.next_start() > self.clock.elapsed() {
+                    return None;
+                }
+                if let Some(turn) = self.start(&mut timekeeper) {
+                    return Some(turn);
+                }
+            }
+            let next_start = self.site.gate.lock().next_start();
+            tokio::select! {
+                () = self.clock.sleep(next_start.saturating_sub(self.clock.elapsed())) => {},
+                () = gate_changed => {},
+            }
+        }
+    }
+
+    fn start(&self, timekeeper: &mut Timekeeper) -> Option<Turn> {
+        let now = self.clock.elapsed();
+        if now < timekeeper.next_start() {
+            return None;
+        }
+        if timekeeper.share_of_ceiling().is_some() {
+            let mut gate = self.site.gate.lock();
+            if now < gate.next_start() {
+                return None;
+            }
+            gate.start(now);
+        }
+        Some(timekeeper.start(now))
+    }
+
+    /// The request of this turn has got a response that was no refusal.
+    pub fn record_success(&self, turn: Turn) {
+        self.timekeeper.lock().record_success(turn);
+    }
+
+    /// Requests go through this exit without a turn of their own, such as those in a TLS tunnel. The server then learns no
+    /// rate from this exit's reports.
+    pub fn record_uncounted_requests(&self) {
+        self.timekeeper.lock().record_uncounted_requests();
+    }
+
+    /// Pauses the exit at once, and has the refusal reported. Returns `false` if the request was on its way when the last
+    /// pause began, which makes it part of the same refusal.
+    pub fn record_refusal(&self, turn: Turn, refusal: RateRefusal) -> bool {
+        let now = self.clock.elapsed();
+        let is_new = self.timekeeper.lock().record_refusal(turn, refusal, now);
+        self.changed.send_replace(());
+        is_new
+    }
+
+    /// The turn of the request that has started last.
+    pub fn latest_turn(&self) -> Turn {
+        self.timekeeper.lock().latest_turn()
+    }
+
+    /// Waits for the server's answer to the latest refusal. If the report fails, the answer says that it was not counted.
+    pub async fn wait_for_answer(&self) -> LeaseReportStatus {
+        let turn = self.timekeeper.lock().present_turn();
+        let mut answers = self.answer.subscribe();
+        let answer = answers.wait_for(|(answered, _)| *answered >= turn || self.is_closed());
+        let answer = answer.await.ok().filter(|answer| answer.0 >= turn);
+        answer.map(|answer| answer.1.clone()).unwrap_or_default()
+    }
+
+    /// Returns `None` if nothing holds requests back.
+    pub fn outlook(&self) -> Option<Outlook> {
+        self.timekeeper.lock().outlook(self.clock.elapsed())
+    }
+
+    /// Signals each new pace and each pause.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// Waits for the end of the pause, but not for longer than a pause may last without a cooldown.
+    pub(crate) async fn wait_for_end_of_pause(&self, at_least: Duration) {
+        let (began, mut changes) = (self.clock.elapsed(), self.changes());
+        while !self.is_closed() {
+            let end = self.timekeeper.lock().paused_until();
+            let end = end.clamp(began + at_least, began + MAX_PAUSE);
+            tokio::select! {
+                () = self.clock.sleep(end.saturating_sub(self.clock.elapsed())) => return,
+                _ = changes.changed() => {},
+            }
+        }
+    }
+
+    pub(crate) fn has_pace(&self) -> bool {
+        self.timekeeper.lock().has_pace()
+    }
+
+    /// Takes over the pace that the server has sent. If it is the first one, the other leases for the site ask for theirs.
+    pub(crate) fn adopt(&self, pace: Option<Pace>) {
+        let now = self.clock.elapsed();
+        let is_first = {
+            let mut timekeeper = self.timekeeper.lock();
+            let is_first = pace.is_some() && !timekeeper.has_pace();
+            timekeeper.adopt(pace, now);
+            self.update_gate(&timekeeper);
+            is_first
+        };
+        self.changed.send_replace(());
+        if is_first {
+            let pacers = self.site.pacers.lock().clone();
+            let others = pacers.iter().filter_map(Weak::upgrade);
+            for other in others.filter(|other| !other.has_pace()) {
+                other.timekeeper.lock().report_by(now);
+                other.changed.send_replace(());
+            }
+        }
+    }
+
+    fn update_gate(&self, timekeeper: &Timekeeper) {
+        let share = timekeeper.share_of_ceiling().filter(|_| !self.is_closed());
+        self.site.gate.lock().set_share(self.number, share);
+        self.site.gate_changed.notify_waiters();
+    }
+
+    /// Waits until a report is due. Returns `false` if the lease does not have this proxy any more.
+    pub(crate) async fn wait_for_report_time(&self) -> bool {
+        let mut changes = self.changes();
+        while !self.is_closed() {
+            let due = self.timekeeper.lock().report_time();
+            let wait = due.map(|due| due.saturating_sub(self.clock.elapsed()));
+            if wait == Some(Duration::ZERO) {
+                return true;
+            }
+            tokio::select! {
+                () = self.clock.sleep(wait.unwrap_or_default()), if wait.is_some() => {},
+                _ = changes.changed() => {},
+            }
+        }
+        false
+    }
+
+    /// Whether the server should get a last report before the lease is released.
+    pub(crate) fn has_something_to_report(&self) -> bool {
+        let timekeeper = self.timekeeper.lock();
+        timekeeper.has_pace() || timekeeper.report_time().is_some()
+    }
+
+    pub(crate) fn begin_report(&self) -> PendingReport {
+        let mut timekeeper = self.timekeeper.lock();
+        let (counts, refusal) = timekeeper.take_report(self.clock.elapsed());
+        PendingReport {
+            counts,
+            refusal,
+            turn: timekeeper.present_turn(),
+        }
+    }
+
+    pub(crate) fn retry_report_after(&self, delay: Duration) {
+        let retry_at = self.clock.elapsed() + delay;
+        self.timekeeper.lock().record_failed_report(retry_at);
+    }
+
+    pub(crate) fn report_again(&self, refusal: RateRefusal) {
+        self.timekeeper.lock().report_again(refusal);
+    }
+
+    pub(crate) fn end_report(&self, report: &PendingReport, status: LeaseReportStatus) {
+        if report.refusal.is_some() {
+            self.answer.send_replace((report.turn, status));
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    /// The lease does not have this proxy any more, so no further request gets a turn.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.update_gate(&self.timekeeper.lock());
+        self.changed.send_replace(());
+        self.answer.send_modify(|_| {});
+    }
+}
+
+impl fmt::Debug for Pacer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Pacer({})", self.domain)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use crawl_api::pace::Rate;
+    use futures::FutureExt;
+    use jiff::Timestamp;
+    use runtime_kit::SteppedClock;
+
+    use super::*;
+
+    fn share_of_ceiling(rate: f64) -> Pace {
+        let mut pace = Pace::default();
+        (pace.requests_per_second, pace.under_ceiling) = (Some(Rate(rate)), true);
+        pace.report_after_milliseconds = 60_000;
+        pace
+    }
+
+    fn pacers<const COUNT: usize>(domains: [&str; COUNT]) -> (SteppedClock, [Arc<Pacer>; COUNT]) {
+        let (clock, mut sites) = (SteppedClock::new(Timestamp::UNIX_EPOCH), Sites::default());
+        let pacers = domains.map(|domain| sites.add(domain, Arc::new(clock.clone()), true));
+        (clock, pacers)
+    }
+
+    #[tokio::test]
+    async fn under_a_ceiling_two_leases_do_not_start_requests_together() {
+        let (clock, pacers) = pacers(["a.example"; 2]);
+        for pacer in &pacers {
+            pacer.adopt(Some(share_of_ceiling(1.0)));
+        }
+        clock.advance(Duration::from_secs(1));
+        assert!(pacers[0].try_turn().is_some());
+        let mut second = pin!(pacers[1].wait_for_turn());
+        assert_eq!((&mut second).now_or_never(), None);
+        clock.advance(Duration::from_millis(500));
+        assert!(second.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn a_wait_ends_with_a_later_pace_or_with_the_grant() {
+        let (_clock, [pacer]) = pacers(["a.example"]);
+        pacer.adopt(Some(share_of_ceiling(0.0)));
+        let mut first = pin!(pacer.wait_for_turn());
+        assert_eq!((&mut first).now_or_never(), None);
+        pacer.adopt(None);
+        assert_eq!(pacer.try_turn(), None, "an earlier request waits");
+        pacer.record_refusal(first.await.unwrap(), RateRefusal::default());
+        let mut second = pin!(pacer.wait_for_turn());
+        assert_eq!((&mut second).now_or_never(), None);
+        pacer.close();
+        assert_eq!(second.await, None);
+    }
+
+    #[tokio::test]
+    async fn the_first_pace_for_a_site_makes_its_other_leases_report() {
+        let (_clock, pacers) = pacers(["a.example", "a.example", "b.example"]);
+        pacers[0].adopt(Some(share_of_ceiling(1.0)));
+        let is_due = pacers.map(|pacer| pacer.wait_for_report_time().now_or_never());
+        assert_eq!(is_due, [None, Some(true), None]);
+    }
+}

@@ -1,0 +1,312 @@
+//! When a request may start through one exit, and what to tell the server. All times are arguments, from a monotonic clock.
+
+use std::time::Duration;
+
+use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit, pause_after};
+
+/// Stands for the interval of a rate of 0. A later pace ends the wait.
+const ENDLESS: Duration = Duration::from_hours(365 * 24);
+/// What happened before a gap of this length says nothing about the limit that a site refuses for now.
+const IDLE_GAP: Duration = Duration::from_secs(10);
+/// The limits of the API.
+const MAX_SUCCESSES: u32 = 1_000_000_000;
+const MAX_RETRY_AFTER_SECONDS: u32 = 86_400;
+
+/// The permission to start one request. Two turns of an exit are equal if no pause has begun between them, and
+/// otherwise the later one is greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Turn {
+    earlier_pauses: u32,
+}
+
+impl Turn {
+    /// Whether the site had refused a request through this exit before.
+    pub fn follows_pause(self) -> bool {
+        self.earlier_pauses > 0
+    }
+}
+
+/// A site has refused a request for its rate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RateRefusal {
+    /// The status code of the response.
+    pub http_status: Option<u16>,
+    /// Its header `Retry-After`.
+    pub retry_after_seconds: Option<u32>,
+    /// The lease keeps its exit even if the refusals outlast the pauses.
+    pub(crate) keeps_exit: bool,
+}
+
+impl RateRefusal {
+    /// A refusal with this status code and `Retry-After`, as far as they are known.
+    pub fn new(http_status: Option<u16>, retry_after_seconds: Option<u32>) -> Self {
+        Self {
+            http_status: http_status.filter(|status| (100..=599).contains(status)),
+            retry_after_seconds: retry_after_seconds
+                .map(|seconds| seconds.min(MAX_RETRY_AFTER_SECONDS)),
+            keeps_exit: false,
+        }
+    }
+
+    /// Returns a refusal if a response is one: it has the status 429, or 503 with `Retry-After`.
+    pub fn of_response(http_status: u16, retry_after_seconds: Option<u32>) -> Option<Self> {
+        (http_status == 429 || (http_status == 503 && retry_after_seconds.is_some()))
+            .then(|| Self::new(Some(http_status), retry_after_seconds))
+    }
+
+    /// Whether the site asks for a longer pause than an exit makes without a cooldown.
+    pub(crate) fn needs_cooldown(self) -> bool {
+        self.retry_after() > Some(MAX_PAUSE)
+    }
+
+    fn retry_after(self) -> Option<Duration> {
+        let seconds = self.retry_after_seconds?;
+        Some(Duration::from_secs(seconds.into()))
+    }
+
+    pub(crate) fn to_report(self) -> LeaseReportSpec {
+        LeaseReportSpec {
+            result: ReportResult::RateLimited,
+            http_status: self.http_status,
+            retry_after_seconds: self.retry_after_seconds,
+            ..LeaseReportSpec::default()
+        }
+    }
+}
+
+/// When the next requests can start through an exit, for a program that chooses between exits. The times are those of
+/// [`Clock::elapsed`](runtime_kit::Clock::elapsed).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outlook {
+    /// No request starts before this time, because of a pause or a rate of 0.
+    pub stopped_until: Duration,
+    /// When a further request could start, after those that wait already.
+    pub next_turn: Duration,
+    /// The time between two requests.
+    pub interval: Duration,
+    /// The limit is one for all exits together, so more leases would not be faster.
+    pub is_shared_by_exits: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Timekeeper {
+    pace: Option<Pace>,
+    granted_at: Duration,
+    last_start: Option<Duration>,
+    latest_turn: Turn,
+    waiting: u32,
+
+    paused_until: Duration,
+    pauses: u32,
+    refusals_in_a_row: u32,
+
+    /// The beginning of the time that the next report covers, and what has happened since.
+    since: Option<Duration>,
+    successes: u32,
+    held_back: bool,
+    refusal: Option<RateRefusal>,
+    /// Requests go through this exit that nobody counts, so the server must not learn a rate from our numbers.
+    has_uncounted_requests: bool,
+
+    report_at: Option<Duration>,
+    /// `heldBack` of the last report, if there was one.
+    reported_held_back: Option<bool>,
+    /// After a failed report, the next one is not sent before this time.
+    retry_at: Duration,
+}
+
+impl Timekeeper {
+    pub(super) fn new(now: Duration) -> Self {
+        Self {
+            granted_at: now,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_pace(&self) -> bool {
+        self.pace.is_some()
+    }
+
+    /// Takes over what the server has sent. With `None`, the site has no limit any more.
+    pub(super) fn adopt(&mut self, pace: Option<Pace>, now: Duration) {
+        let after = |milliseconds: u32| now + Duration::from_millis(milliseconds.into());
+        if let Some(pace) = &pace {
+            let due = after(pace.report_after_milliseconds);
+            self.report_by(due);
+            if pace.pause_milliseconds > 0 {
+                self.paused_until = self.paused_until.max(after(pace.pause_milliseconds));
+            }
+        }
+        self.pace = pace;
+    }
+
+    /// This lease's share of the ceiling, if the site has one.
+    pub(super) fn share_of_ceiling(&self) -> Option<Rate> {
+        let pace = self.pace.as_ref().filter(|pace| pace.under_ceiling)?;
+        pace.requests_per_second
+    }
+
+    fn interval(&self) -> Duration {
+        let rate = self.pace.as_ref().and_then(|pace| pace.requests_per_second);
+        rate.map_or(Duration::ZERO, |rate| {
+            rate.interval().unwrap_or(ENDLESS).min(ENDLESS)
+        })
+    }
+
+    /// The earliest time at which the next request may start.
+    pub(super) fn next_start(&self) -> Duration {
+        let interval = self.interval();
+        let waits_at_first = interval == ENDLESS || self.share_of_ceiling().is_some();
+        let previous = self
+            .last_start
+            .or_else(|| waits_at_first.then_some(self.granted_at));
+        let spaced = previous.map_or(Duration::ZERO, |previous| previous + interval);
+        spaced.max(self.paused_until)
+    }
+
+    pub(super) fn paused_until(&self) -> Duration {
+        self.paused_until
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        self.waiting > 0
+    }
+
+    /// Returns `None` if nothing holds requests back.
+    pub(super) fn outlook(&self, now: Duration) -> Option<Outlook> {
+        if self.pace.is_none() && self.paused_until <= now {
+            return None;
+        }
+        let (interval, next_start) = (self.interval(), self.next_start());
+        let limit = self.pace.as_ref().and_then(|pace| pace.limited_by);
+        Some(Outlook {
+            stopped_until: if interval == ENDLESS {
+                next_start
+            } else {
+                self.paused_until
+            },
+            next_turn: next_start.max(now) + interval * self.waiting,
+            interval,
+            is_shared_by_exits: !limit.is_none_or(RateLimit::yields_to_more_exits),
+        })
+    }
+
+    /// A request has to wait. [`Self::end_wait`] must follow.
+    pub(super) fn begin_wait(&mut self, now: Duration) {
+        self.waiting += 1;
+        self.held_back = true;
+        if self.has_pace() && self.reported_held_back != Some(true) {
+            self.report_by(now);
+        }
+    }
+
+    pub(super) fn end_wait(&mut self) {
+        self.waiting -= 1;
+    }
+
+    /// A request starts. The caller has checked [`Self::next_start`].
+    pub(super) fn start(&mut self, now: Duration) -> Turn {
+        let reports_regularly = self.has_pace() && self.reported_held_back.is_some();
+        let was_idle = self.last_start.is_none_or(|last| now > last + IDLE_GAP);
+        if self.since.is_none() || (was_idle && !reports_regularly) {
+            (self.since, self.successes) = (Some(now), 0);
+        }
+        (self.last_start, self.latest_turn) = (Some(now), self.present_turn());
+        self.latest_turn
+    }
+
+    pub(super) fn latest_turn(&self) -> Turn {
+        self.latest_turn
+    }
+
+    /// The turn that a request would get now.
+    pub(super) fn present_turn(&self) -> Turn {
+        Turn {
+            earlier_pauses: self.pauses,
+        }
+    }
+
+    pub(super) fn record_uncounted_requests(&mut self) {
+        self.has_uncounted_requests = true;
+    }
+
+    pub(super) fn record_success(&mut self, turn: Turn) {
+        self.successes = (self.successes + 1).min(MAX_SUCCESSES);
+        if turn == self.present_turn() {
+            self.refusals_in_a_row = 0;
+        }
+    }
+
+    /// Pauses the exit. Returns `false` if the request was on its way when the last pause began, and so belongs to the
+    /// refusal that has caused that pause.
+    pub(super) fn record_refusal(
+        &mut self,
+        turn: Turn,
+        refusal: RateRefusal,
+        now: Duration,
+    ) -> bool {
+        let asked = refusal.retry_after();
+        let needs_cooldown = refusal.needs_cooldown() && self.paused_until <= now + MAX_PAUSE;
+        let is_new = turn == self.present_turn() || needs_cooldown;
+        let pause = if is_new {
+            self.pauses += 1;
+            self.refusals_in_a_row += 1;
+            self.refusal = Some(refusal);
+            self.report_by(now);
+            Some(pause_after(self.refusals_in_a_row, asked))
+        } else {
+            asked
+        };
+        if let Some(pause) = pause {
+            self.paused_until = self.paused_until.max(now + pause);
+        }
+        is_new
+    }
+
+    /// Puts a refusal into the next report once more.
+    pub(super) fn report_again(&mut self, refusal: RateRefusal) {
+        self.refusal.get_or_insert(refusal);
+    }
+
+    /// Makes a report due at this time at the latest.
+    pub(super) fn report_by(&mut self, time: Duration) {
+        self.report_at = Some(self.report_at.map_or(time, |due| due.min(time)));
+    }
+
+    /// When the next report is due. A lease whose site has never refused has none.
+    pub(super) fn report_time(&self) -> Option<Duration> {
+        self.report_at.map(|due| due.max(self.retry_at))
+    }
+
+    /// Returns the counts for a report and the refusal that it is about, and begins to count anew. [`Self::adopt`] or
+    /// [`Self::record_failed_report`] must follow.
+    pub(super) fn take_report(&mut self, now: Duration) -> (PaceReport, Option<RateRefusal>) {
+        let mut report = PaceReport::default();
+        if let Some(pace) = &self.pace {
+            (report.serial, report.requests_per_second) =
+                (Some(pace.serial), pace.requests_per_second);
+        }
+        report.successes = std::mem::take(&mut self.successes);
+        report.held_back = std::mem::replace(&mut self.held_back, self.waiting > 0);
+        if let Some(since) = self.since.replace(now)
+            && !self.has_uncounted_requests
+        {
+            let covered = now.saturating_sub(since).as_millis().max(1);
+            report.milliseconds = covered.try_into().unwrap_or(u64::MAX);
+        }
+        (self.report_at, self.reported_held_back) = (None, Some(report.held_back));
+        (report, self.refusal.take())
+    }
+
+    /// The counts of that report are lost, and the present pace stays.
+    pub(super) fn record_failed_report(&mut self, retry_at: Duration) {
+        self.retry_at = retry_at;
+        self.report_by(retry_at);
+    }
+}
+
+#[cfg(test)]
+mod tests;
