@@ -3,6 +3,7 @@
 mod bans;
 mod failures;
 mod full_pool;
+mod pacing;
 mod rust_client;
 mod setup;
 mod spreading;

@@ -19,12 +19,14 @@ use crate::log::Sink;
 #[non_exhaustive]
 pub struct Config {
     /// What leases ask for. A user name overrides pool, session and target. `wait_seconds` is how long a connection waits for
-    /// a proxy.
+    /// a proxy, and for its turn. `keeps_pace: Some(false)` turns pacing off.
     pub lease: ProxyLeaseSpec,
     /// The password that clients must send. With `None`, any will do.
     pub password: Option<String>,
     /// How many leases a site gets at most, for clients without session and site.
     pub leases_per_site: usize,
+    /// The same while connections wait for the pace of the site, and more exits would help.
+    pub leases_per_paced_site: usize,
     /// Whether each connection without a session gets the next exit of its site, instead of the least busy one.
     pub rotates: bool,
     /// A lease without connections is released after this time.
@@ -52,6 +54,7 @@ impl Config {
             },
             password: None,
             leases_per_site: 4,
+            leases_per_paced_site: 16,
             rotates: false,
             release_after: Duration::from_secs(30),
             max_connections: 16_384,

@@ -4,6 +4,7 @@
 //! 429, which crawlers take for a ban.
 
 use std::fmt::{self, Write};
+use std::time::Duration;
 
 use crawl_api::lease::denial::{LeaseDenial, Reason};
 use http::StatusCode;
@@ -43,6 +44,7 @@ kinds! {
     TooManySessions: SERVICE_UNAVAILABLE, "connection_limit_reached";
     NoProxyAvailable: SERVICE_UNAVAILABLE, "destination_unavailable";
     QuotaExceeded: SERVICE_UNAVAILABLE, "connection_limit_reached";
+    PaceExceeded: SERVICE_UNAVAILABLE, "connection_limit_reached";
     LeaseRefused: SERVICE_UNAVAILABLE, "proxy_configuration_error";
     LeaseAPIUnavailable: SERVICE_UNAVAILABLE, "proxy_internal_error";
     ProxyUnreachable: SERVICE_UNAVAILABLE, "destination_unavailable";
@@ -115,6 +117,18 @@ impl Refusal {
         self.causes
             .extend(Some(name).filter(|name| !name.is_empty()));
         self
+    }
+
+    /// The header has whole seconds, so the time is rounded up.
+    pub(crate) fn with_retry_after(mut self, time: Duration) -> Self {
+        self.retry_after = (time.as_secs() + 1).try_into().ok();
+        self
+    }
+
+    /// Whether a `ProxySite` blocks the site.
+    pub(crate) fn is_blocked(&self) -> bool {
+        let denial = self.denial.as_ref();
+        denial.is_some_and(|denial| denial.is_permanent() && denial.has(Reason::SiteBlocked))
     }
 
     pub(crate) fn has_cause(&self, cause: &str) -> bool {

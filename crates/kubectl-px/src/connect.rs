@@ -67,7 +67,7 @@ pub(crate) struct Connect {
     #[arg(long)]
     check: bool,
 
-    /// How long a connection waits for a free proxy. Default: 20s.
+    /// How long a connection waits for a free proxy, and for its turn on a site with a pace. Default: 20s.
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_wait)]
     wait: Option<u32>,
 
@@ -79,7 +79,8 @@ pub(crate) struct Connect {
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_limit)]
     release_after: Option<Duration>,
 
-    /// Leases for each site at most, for clients without session and site. Default: 4, and 16 with --rotate.
+    /// Leases for each site at most, for clients without session and site. Default: 4, and 16 with --rotate or while
+    /// connections wait for the pace of the site.
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     leases_per_site: Option<usize>,
 
@@ -121,6 +122,10 @@ pub(crate) struct ForwardingFlags {
     #[arg(long, value_enum, value_name = "POLICY", ignore_case = true)]
     session_policy: Option<SessionPolicyFlag>,
 
+    /// Keep no pace: do not wait for the rate of a site, and let a report of RateLimited start a cooldown instead of a pause.
+    #[arg(long)]
+    no_pace: bool,
+
     /// Print a line of JSON to standard error for each connection, with its exit, site, bytes and outcome.
     #[arg(long)]
     log_connections: bool,
@@ -146,6 +151,7 @@ impl ForwardingFlags {
             SessionPolicyFlag::Preferred => SessionPolicy::Preferred,
             SessionPolicyFlag::Required => SessionPolicy::Required,
         });
+        config.lease.keeps_pace = self.no_pace.then_some(false);
         if self.log_connections {
             config.log_connections(print_to_stderr);
         }
@@ -296,7 +302,9 @@ impl Connect {
         lease.wait_seconds = self.wait.map_or(lease.wait_seconds, u32::cast_signed);
         lease.ttl_seconds = self.ttl.map_or(lease.ttl_seconds, u32::cast_signed);
         config.release_after = self.release_after.unwrap_or(config.release_after);
-        config.leases_per_site = self.leases_per_site.unwrap_or(config.leases_per_site);
+        if let Some(count) = self.leases_per_site {
+            (config.leases_per_site, config.leases_per_paced_site) = (count, count);
+        }
         config.max_connections = self.max_connections.unwrap_or(config.max_connections);
         config.max_sessions = self.max_sessions.unwrap_or(config.max_sessions);
         config.handshake_timeout = self.handshake_timeout.unwrap_or(config.handshake_timeout);

@@ -19,6 +19,8 @@ struct Client<'a> {
     sites: Vec<SocketAddr>,
     /// The exit of each request, and the earlier exit if the forwarder has announced a move.
     exits: Mutex<Vec<(String, Option<String>)>>,
+    /// The exit of each request to its first site.
+    shop_exits: Mutex<Vec<String>>,
 }
 
 impl<'a> Client<'a> {
@@ -28,6 +30,7 @@ impl<'a> Client<'a> {
             user: user.to_owned(),
             sites: sites.to_vec(),
             exits: Mutex::default(),
+            shop_exits: Mutex::default(),
         }
     }
 
@@ -48,24 +51,27 @@ impl<'a> Client<'a> {
             let tunnel = opened.unwrap_or_else(|head| panic!("{}: {head}", self.user));
             // The request takes some time, so that leases are busy when others want them.
             tokio::time::sleep(Duration::from_millis(50)).await;
+            if *site == self.sites[0] {
+                self.shop_exits.lock().push(tunnel.exit.clone());
+            }
             self.exits.lock().push((tunnel.exit, tunnel.moved_from));
         }
     }
 
     fn last_exit(&self) -> String {
-        self.exits.lock().last().unwrap().0.clone()
+        self.shop_exits.lock().last().unwrap().clone()
     }
 }
 
-/// Waits until each client has completed two further requests, the last one on none of these exits.
+/// Waits until each client has completed two further requests to the shop, the last one on none of these exits.
 async fn wait_for_all(clients: &[Client<'_>], left: &[&str]) {
     let before: Vec<_> = clients
         .iter()
-        .map(|client| client.exits.lock().len())
+        .map(|client| client.shop_exits.lock().len())
         .collect();
     wait_for("further requests of each client", async || {
         let has_gone_on = |(client, before): (&Client<'_>, &usize)| {
-            let requests = client.exits.lock().len();
+            let requests = client.shop_exits.lock().len();
             requests >= before + 2 && !left.contains(&client.last_exit().as_str())
         };
         clients.iter().zip(&before).all(has_gone_on).then_some(())
@@ -85,9 +91,9 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
     .await;
     let (first, second) = (fleet.forwarder(&[]).await, fleet.forwarder(&[]).await);
     let sites = join_all((1..=6).map(site)).await;
-    let (shop, others) = (&sites[..1], &sites[1..]);
+    let shop = &sites[..1];
     let accounts = (0..8).map(|number| Client::new(&first, &format!("account-{number}"), shop));
-    let crawls = [&first, &first, &second].map(|forwarder| Client::new(forwarder, "-", others));
+    let crawls = [&first, &first, &second].map(|forwarder| Client::new(forwarder, "-", &sites));
     let clients: Vec<_> = accounts.chain(crawls).collect();
     let accounts = &clients[..8];
 
@@ -101,8 +107,7 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
 
         let banned = accounts[0].last_exit();
         first.post(&accounts[0].user, "/report").await.unwrap();
-        wait_for_all(accounts, &[&drained, &banned]).await;
-        wait_for_all(&clients, &[&drained]).await;
+        wait_for_all(&clients, &[&drained, &banned]).await;
         is_done.store(true, Ordering::Relaxed);
         [drained, banned]
     };

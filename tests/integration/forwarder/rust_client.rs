@@ -5,8 +5,17 @@
 #[path = "../../released/0.2.0/lease_client.rs"]
 mod released_0_2_0;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
 use kube::ResourceExt;
-use lease_client::{Error, LeaseClient, LeaseState, ProxyLeaseSpec, ReportResult};
+use lease_client::{
+    Error, LeaseClient, LeaseReportSpec, LeaseState, Notice, ProxyLeaseSpec, ReportResult, Traffic,
+};
+use parking_lot::Mutex;
+use runtime_kit::SystemClock;
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::setup::Fleet;
@@ -76,4 +85,106 @@ async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind
         .unwrap();
     client.close().await;
     assert!(fleet.leases().await.is_empty());
+}
+
+fn spec_for(target: &str) -> ProxyLeaseSpec {
+    ProxyLeaseSpec {
+        target: Some(target.to_owned()),
+        wait_seconds: 60,
+        ..ProxyLeaseSpec::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for_too_long() {
+    let fleet = Fleet::start("rust-client-pace", |_| {}).await;
+    let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace);
+    let lease = client.hold(spec_for("shop.example.com")).await.unwrap();
+    let first = lease.proxy().await.unwrap();
+    let mut latest = Arc::clone(&first);
+    let has_rate = || {
+        let outlook = first.pacer().unwrap().outlook();
+        outlook.is_some_and(|outlook| !outlook.interval.is_zero())
+    };
+    let crawl = async {
+        while !has_rate() {
+            for _ in 0..10 {
+                latest = lease.proxy().await.unwrap();
+            }
+            let reports = [(); 2].map(|()| lease.replace(&latest, ReportResult::RateLimited));
+            for status in join_all(reports).await {
+                assert_eq!(status.unwrap().rest_until, None);
+            }
+        }
+    };
+    timeout(TIMEOUT, crawl).await.unwrap();
+    let latest = lease.proxy().await.unwrap();
+    assert_eq!((&latest, fleet.cooldowns().as_str()), (&first, ""));
+
+    let for_an_hour = LeaseReportSpec {
+        result: ReportResult::RateLimited,
+        retry_after_seconds: Some(3600),
+        ..LeaseReportSpec::default()
+    };
+    let status = timeout(TIMEOUT, lease.report(&latest, for_an_hour)).await;
+    assert!(status.unwrap().unwrap().rest_until.is_some());
+    let second = timeout(TIMEOUT, lease.proxy()).await.unwrap().unwrap();
+    assert_ne!(second.exit_ip, first.exit_ip);
+    client.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_that_keeps_no_time_gets_a_cooldown_and_another_exit() {
+    let fleet = Fleet::start("rust-client-no-pace", |_| {}).await;
+    let notices = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&notices);
+    let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace)
+        .on_notice(move |notice| seen.lock().push(notice));
+    let turned_off = ProxyLeaseSpec {
+        keeps_pace: Some(false),
+        ..spec_for("a.example")
+    };
+    for spec in [turned_off, spec_for("b.example")] {
+        let lease = client.hold(spec).await.unwrap();
+        let first = lease.proxy().await.unwrap();
+        lease.count(Traffic {
+            ok: 100,
+            ..Traffic::default()
+        });
+        let status = lease.replace(&first, ReportResult::RateLimited).await;
+        assert!(status.unwrap().rest_until.is_some());
+        assert_ne!(lease.proxy().await.unwrap().exit_ip, first.exit_ip);
+    }
+    let is_warning = |notice: &&Notice| matches!(notice, Notice::SkipsTurns { .. });
+    assert_eq!(notices.lock().iter().filter(is_warning).count(), 1);
+    client.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_leases_share_a_ceiling_until_the_site_is_blocked() {
+    let fleet = Fleet::start("rust-client-ceiling", |_| {}).await;
+    let ceiling = json!({"maxRequestsPerSecond": 20});
+    fleet.limit_site("example.com", ceiling).await;
+    let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace);
+    let clock = SystemClock::shared();
+    let crawl = async || {
+        let lease = client.hold(spec_for("shop.example.com")).await.unwrap();
+        for _ in 0..20 {
+            lease.proxy().await.unwrap();
+        }
+        lease
+    };
+    let leases = timeout(TIMEOUT, join_all([crawl(), crawl()]))
+        .await
+        .unwrap();
+    // A slow machine only makes it take longer.
+    assert!(clock.elapsed() >= Duration::from_millis(1900));
+
+    let block = r#"--patch={"spec": {"blocked": true}}"#;
+    fleet.kubectl(&["patch", "proxysite", "example.com", "--type=merge", block]);
+    for lease in leases {
+        let lost = timeout(TIMEOUT, lease.lost()).await.unwrap();
+        assert!(lost.to_string().contains("SiteBlocked"), "{lost}");
+    }
+    client.close().await;
 }

@@ -10,6 +10,7 @@ use crawl_api::lease::ProxyLease;
 use crawl_api::pool::{ProxyPool, ProxyPoolSpec};
 use crawl_api::proxy::{Auth, Proxy};
 use crawl_api::proxy_endpoint::ProxyEndpoint;
+use crawl_api::site::ProxySite;
 use devcluster::{Cluster, Process};
 use kube::Api;
 use kube::api::ListParams;
@@ -137,6 +138,27 @@ impl Fleet {
             (self.leases().await.len() == count).then_some(())
         })
         .await;
+    }
+
+    /// The exit of each cooldown, followed by a semicolon.
+    pub(super) fn cooldowns(&self) -> String {
+        let exits = "-o=jsonpath={range .items[*]}{.spec.exitIP};{end}";
+        self.kubectl(&["get", "proxycooldowns", exits])
+    }
+
+    pub(super) async fn limit_site(&self, name: &str, spec: serde_json::Value) {
+        let sites = Api::namespaced(self.env.client.clone(), self.env.namespace);
+        let site = ProxySite::new(name, serde_json::from_value(spec).unwrap());
+        create(&sites, &site).await;
+    }
+
+    pub(super) fn learned_rate(&self, site: SocketAddr) -> Option<f64> {
+        let (name, rate) = (
+            site.ip().to_string(),
+            "-o=jsonpath={.status.learnedRequestsPerSecond}",
+        );
+        let learned = self.kubectl(&["get", "proxysite", &name, "--ignore-not-found", rate]);
+        learned.parse().ok()
     }
 
     pub(super) async fn proxies(&self) -> Vec<Proxy> {
@@ -288,6 +310,12 @@ impl Forwarder {
             Some(self.open(user, site).await).filter(|tunnel| tunnel.exit != exit)
         })
         .await
+    }
+
+    /// Sends a request of plain HTTP, and returns the head of the response.
+    pub(super) async fn get(&self, user: &str, site: SocketAddr) -> String {
+        let response = self.send(user, &format!("GET http://{site}/")).await;
+        response.map_or_else(|head| head, |(head, _)| head)
     }
 
     pub(super) async fn post(&self, user: &str, path: &str) -> Result<(), String> {

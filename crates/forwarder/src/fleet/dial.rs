@@ -13,8 +13,9 @@ use nix::errno::Errno;
 use proxy_dial::{Connection, Fault};
 use tokio::time::timeout;
 
+use super::pace::take_turn;
 use super::shared::Fleet;
-use super::usage::{Caller, Usage, choose_exit, lease_has_ended};
+use super::usage::{Caller, Usage, lease_has_ended};
 use crate::destination::Destination;
 use crate::plan::{self, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
@@ -87,7 +88,9 @@ impl Attempt for Tunnel {
         grant: &Grant,
         to: &Destination,
     ) -> Result<Connection, Failure> {
-        dial_proxy(usage, grant, Some(to)).await
+        let tunnel = dial_proxy(usage, grant, Some(to)).await?;
+        usage.record_tunnel();
+        Ok(tunnel)
     }
 
     fn may_repeat(&self) -> bool {
@@ -112,7 +115,7 @@ pub(crate) async fn connect<A: Attempt>(
         retry: None,
     };
     let (key, began_at) = (caller.route_key(fleet, to), fleet.clock.elapsed());
-    let (refusal, exit) = match choose_exit(fleet, &key, connection).await {
+    let (refusal, exit) = match take_turn(fleet, &key, connection).await {
         Err(refusal) => (refusal, None),
         Ok(mut usage) => {
             let result = fail_over(&mut usage, &key, connection, attempt).await;
@@ -162,7 +165,7 @@ async fn fail_over<A: Attempt>(
             retry,
             ..connection
         };
-        *usage = match Box::pin(choose_exit(&usage.fleet, key, again)).await {
+        *usage = match Box::pin(take_turn(&usage.fleet, key, again)).await {
             Ok(next) if !failed_paths.contains(&next.visit.lease) => next,
             Err(no_lease) if blame == Blame::Lease => return Err(no_lease),
             Ok(_) | Err(_) => return Err(refusal),

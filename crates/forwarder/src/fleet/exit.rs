@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::{Grant, HeldLease, ProxyLeaseSpec};
+use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec, Turn};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::cooldowns::Cooldown;
@@ -26,6 +27,8 @@ struct View {
     banned: Vec<Option<String>>,
     /// The sites whose tunnels must close for other reasons.
     closed: Vec<Option<String>>,
+    /// The tunnels with this or an earlier turn must close, because the exit pauses.
+    closed_turn: Option<Turn>,
 }
 
 impl View {
@@ -41,6 +44,9 @@ pub(crate) struct Exit {
     pub(super) spec: ProxyLeaseSpec,
     /// [`EXIT_HEADER`], and [`EXIT_IP_HEADER`] if the address is known.
     pub(super) headers: Vec<(&'static str, String)>,
+    pub(super) pacer: Option<Arc<Pacer>>,
+    /// The turn of the tunnel that has ended last, once the exit has paused.
+    pub(super) ended_tunnel: Mutex<Option<Turn>>,
     view: watch::Sender<View>,
 }
 
@@ -54,23 +60,33 @@ impl Exit {
         let mut headers = vec![(EXIT_HEADER, identity.name())];
         headers.extend(identity.ip.clone().map(|ip| (EXIT_IP_HEADER, ip)));
         headers.retain(|(_, value)| is_header_value(value));
+        let pacer = grant.pacer().cloned();
         let view = View {
             grant,
             is_draining: false,
             is_gone: false,
             banned: Vec::new(),
             closed: Vec::new(),
+            closed_turn: None,
         };
         Self {
             lease,
             spec,
             headers,
+            pacer,
+            ended_tunnel: Mutex::default(),
             view: watch::Sender::new(view),
         }
     }
 
     pub(crate) fn grant(&self) -> Arc<Grant> {
         Arc::clone(&self.view.borrow().grant)
+    }
+
+    /// The pacer of the lease, if this registrable domain is its site.
+    pub(super) fn pacer_for(&self, domain: &str) -> Option<&Pacer> {
+        let pacer = self.pacer.as_deref();
+        pacer.filter(|pacer| pacer.domain() == domain)
     }
 
     pub(super) fn update(&self, grant: &Arc<Grant>, is_draining: bool, cooldowns: &[Cooldown]) {
@@ -100,13 +116,20 @@ impl Exit {
         });
     }
 
-    /// Returns when the tunnels to one of these sites must close.
-    pub(super) async fn closed_for(&self, domain: &str, site: Option<&str>) {
-        let mut view = self.view.subscribe();
-        drop(
-            view.wait_for(|view| view.closes(Some(domain)) || view.closes(site))
-                .await,
-        );
+    /// Closes the paced tunnels that have this turn or an earlier one.
+    pub(super) fn close_tunnels_up_to(&self, turn: Turn) {
+        self.view
+            .send_modify(|view| view.closed_turn = view.closed_turn.max(Some(turn)));
+    }
+
+    /// Returns when a tunnel must close that has this turn, or belongs to one of these sites.
+    pub(super) async fn closed_for(&self, domain: &str, site: Option<&str>, turn: Option<Turn>) {
+        let closes = |view: &View| {
+            view.closes(Some(domain))
+                || view.closes(site)
+                || (turn.is_some() && turn <= view.closed_turn)
+        };
+        drop(self.view.subscribe().wait_for(closes).await);
     }
 
     /// Returns when all connections must close, or the exit was dropped.

@@ -1,5 +1,7 @@
 //! Creates the leases that the plan asks for, and tells the plan what becomes of them.
 
+use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,6 +115,7 @@ async fn add_exit(
         if let Some(id) = state.record_grant(request, Arc::clone(&identity), status, now)
             && let Some(lease) = unclaimed.0.take()
         {
+            state.update_pace(id, grant.pacer().and_then(|pacer| pacer.outlook()));
             let exit = Arc::new(Exit::new(lease, spec, grant, &identity));
             table.exits.insert(id, Arc::clone(&exit));
             tokio::spawn(follow(Arc::clone(fleet), id, exit, outdated));
@@ -150,6 +153,7 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
     let binding = exit.grant().binding.clone();
     let (mut states, mut changes) = (exit.lease.watch(), fleet.cooldowns.changes());
     let mut published = None;
+    let mut paces = pin!(follow_pace(&fleet, id, &exit));
     loop {
         let state = states.borrow_and_update().clone();
         let Some(grant) = state.grant().filter(|grant| grant.binding == binding) else {
@@ -178,6 +182,7 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
         let until_next_end = next_end.map(|end| end.saturating_sub(fleet.clock.elapsed()));
         tokio::select! {
             () = exit.gone() => break,
+            never = &mut paces => match never {},
             _ = states.changed() => {},
             _ = changes.changed() => {},
             () = fleet.clock.sleep(until_next_end.unwrap_or_default()), if next_end.is_some() => {},
@@ -186,6 +191,18 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
     fleet.clock.sleep(GRACE).await;
     exit.close_tunnels(None);
     fleet.table.lock().exits.remove(&id);
+}
+
+/// Tells the plan about each new pace and each pause of an exit.
+async fn follow_pace(fleet: &Fleet, id: LeaseId, exit: &Exit) -> Infallible {
+    if let Some(pacer) = &exit.pacer {
+        let mut changes = pacer.changes();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            fleet.publish_pace(id, pacer);
+        }
+    }
+    std::future::pending().await
 }
 
 /// A lease has given up its exit after `Replace`. Its route keeps it, and gets the next proxy that the server gives it.

@@ -11,6 +11,7 @@
 //! | [`leases`] | creates leases, and follows them until they end |
 //! | [`task`] | runs the plan, and carries out its effects |
 //! | [`usage`] | gives a connection its exit |
+//! | [`pace`] | lets a connection wait for its turn, and pauses exits |
 //! | [`dial`] | connects, assigns the blame for a failure, and tries another exit |
 //! | [`report`](mod@report) | reports bans |
 
@@ -18,6 +19,7 @@ mod cooldowns;
 mod dial;
 mod exit;
 mod leases;
+mod pace;
 mod report;
 mod shared;
 mod task;
@@ -26,6 +28,7 @@ mod waiters;
 
 pub(crate) use self::dial::{Attempt, Failure, Tunnel, connect, dial_proxy};
 pub(crate) use self::exit::{EXIT_HEADER, EXIT_IP_HEADER, Exit, MOVED_HEADER};
+pub(crate) use self::pace::TunnelProgress;
 pub(crate) use self::report::{Report, report};
 pub(crate) use self::shared::Fleet;
 pub(crate) use self::task::run;

@@ -1,12 +1,13 @@
-//! A client reports a ban, or wants another exit.
+//! A client reports a ban or a refusal for rate, or wants another exit.
 
 use std::sync::Arc;
 
 use crawl_api::target;
-use lease_client::{AfterReport, LeaseReportSpec};
+use lease_client::{AfterReport, LeaseReportSpec, RateRefusal, ReportResult};
 use serde_json::{Value, json};
 
 use super::leases::{await_replacement, to_monotonic};
+use super::pace::pause_for_report;
 use super::shared::Fleet;
 use super::usage::{Caller, choose_exit};
 use crate::plan::{Connection, LeaseId, ReportedConnection, SiteCooldown};
@@ -33,7 +34,8 @@ impl Drop for Reporting<'_> {
     }
 }
 
-/// Returns the body of the response. If the API does not take the report, nothing changes.
+/// Returns the body of the response. If the API does not take the report, nothing changes, except that an exit
+/// pauses anyway.
 pub(crate) async fn report(
     fleet: &Arc<Fleet>,
     mut caller: Caller,
@@ -73,7 +75,7 @@ pub(crate) async fn report(
         (present, table.exits.get(&visit.lease).cloned())
     };
     let _reporting = present.as_ref().map(|(id, _)| Reporting(fleet, *id));
-    let (result, replaces) = (
+    let (result, mut replaces) = (
         report.spec.result,
         report.spec.then == Some(AfterReport::Replace),
     );
@@ -82,9 +84,21 @@ pub(crate) async fn report(
         binding: Some(visit.exit.binding.clone()),
         ..report.spec
     };
-    let status = match &present {
-        Some((_, exit)) => exit.lease.report(&exit.grant(), spec).await?,
-        None => fleet.leases.report(&visit.exit.lease, spec).await?,
+    let status = if let Some((id, exit)) = &present {
+        let pacer = domain.as_deref().and_then(|domain| exit.pacer_for(domain));
+        match pacer.filter(|pacer| result == ReportResult::RateLimited && pacer.can_pause()) {
+            Some(pacer) => {
+                let refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
+                let is_new = pause_for_report(fleet, *id, exit, pacer, refusal);
+                let mut status = pacer.wait_for_answer().await;
+                status.counted &= is_new;
+                replaces = status.rest_until.is_some();
+                status
+            },
+            None => exit.lease.report(&exit.grant(), spec).await?,
+        }
+    } else {
+        fleet.leases.report(&visit.exit.lease, spec).await?
     };
     fleet.monitor.count_report(result);
     if let Some(until) = &status.rest_until {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::LeaseClient;
+use lease_client::{LeaseClient, Pacer};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 use tokio::sync::{Notify, oneshot};
@@ -63,11 +63,13 @@ impl Fleet {
             wait: config.wait(),
             release_after: config.release_after,
             leases_per_site: config.leases_per_site,
+            leases_per_paced_site: config.leases_per_paced_site,
             max_sessions: config.max_sessions,
             rotates: config.rotates,
         };
         let notices = Arc::clone(&log);
         let leases = LeaseClient::new(client.clone(), namespace)
+            .with_manual_turns()
             .with_clock(Arc::clone(&clock))
             .on_notice(move |notice| {
                 let text = notice.to_string();
@@ -99,6 +101,11 @@ impl Fleet {
         let result = change(&mut self.table.lock(), self.clock.elapsed());
         self.wake.notify_one();
         result
+    }
+
+    /// Tells the plan when the next turn of a lease comes.
+    pub(super) fn publish_pace(&self, id: LeaseId, pacer: &Pacer) {
+        self.table.lock().state.update_pace(id, pacer.outlook());
     }
 
     /// Counts a refusal, and warns of it. Many clients show neither its reason nor its message.

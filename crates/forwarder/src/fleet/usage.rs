@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use lease_client::Traffic;
+use lease_client::{Traffic, Turn};
 use tokio::sync::oneshot;
 
 use super::exit::{Exit, MOVED_HEADER, is_header_value};
@@ -38,6 +38,8 @@ pub(crate) struct Usage {
     pub(super) visit: Arc<Visit>,
     /// The exit has failed before, for this destination or for all.
     pub(super) has_failed_before: bool,
+    /// It is set if the connection keeps the pace of its lease.
+    pub(super) turn: Option<Turn>,
     moved_from: Option<Arc<ExitIdentity>>,
     has_response: AtomicBool,
     /// It is set once the connection is open, if there is a log or metrics.
@@ -71,8 +73,8 @@ pub(super) async fn choose_exit(
     connection: Connection<'_>,
 ) -> Result<Usage, Refusal> {
     let mut place = {
-        let mut table = fleet.table.lock();
         let now = fleet.clock.elapsed();
+        let mut table = fleet.table.lock();
         match table.state.add_connection(key, connection, now)? {
             Arrival::Admitted {
                 admission,
@@ -134,6 +136,7 @@ impl Usage {
             fleet: Arc::clone(fleet),
             visit,
             has_failed_before,
+            turn: None,
             moved_from,
             has_response: AtomicBool::new(false),
             record: None,
@@ -165,7 +168,7 @@ impl Usage {
     pub(crate) async fn closed(&self) {
         let visit = &self.visit;
         self.exit
-            .closed_for(&visit.to.domain, visit.site.as_deref())
+            .closed_for(&visit.to.domain, visit.site.as_deref(), self.turn)
             .await;
     }
 

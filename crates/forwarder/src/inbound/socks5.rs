@@ -38,7 +38,7 @@ pub(super) fn refusal(step: Step, refusal: &Refusal) -> Vec<u8> {
     match step {
         Step::Greeting => vec![VERSION, NO_METHOD],
         Step::Password => vec![PASSWORD_VERSION, 1],
-        Step::Request if refusal.is_about_host() => reply(2).into(),
+        Step::Request if refusal.is_about_host() || refusal.is_blocked() => reply(2).into(),
         Step::Request if refusal.kind == Kind::TargetUnreachable => reply(4).into(),
         Step::Request if refusal.kind == Kind::TargetTimeout => reply(6).into(),
         Step::Request if refusal.has_cause(UNKNOWN_COMMAND) => reply(7).into(),

@@ -207,6 +207,9 @@ impl Attempt for Forwarding {
             return Err(no_response(&problem));
         }
         let is_error_page = proxy.is_some() && is_error_page(status, fields);
+        if !is_error_page {
+            usage.record_response(status, fields);
+        }
         upstream.is_new = false;
         let outcome = Outcome::Response(Box::new((response, upstream)));
         if is_error_page {

@@ -68,8 +68,9 @@ pub(super) struct Choice<'a> {
     pub(super) fitness: Fitness,
 }
 
-/// A route that spreads its connections takes the least busy lease, and equal ones in turn. With rotation, only the turn
-/// counts. A session stays on its detour for a site, and other routes use their latest lease.
+/// A route that spreads its connections takes the lease whose pace allows the connection first. Among equal ones it takes the
+/// least busy one, and then the one that it has not used for the longest time. With rotation it does not matter how busy they
+/// are. A session stays on its detour for a site, and other routes use their latest lease.
 pub(super) fn choose<'a>(
     state: &'a State,
     route: &'a Route,
@@ -88,18 +89,54 @@ pub(super) fn choose<'a>(
     let spreads = state.settings.spreads(&route.key);
     choices.min_by_key(|Choice { id, lease, fitness }| {
         if !spreads {
-            (*fitness, usize::from(!lease.is_detour), u64::MAX - id.0)
-        } else if state.settings.rotates {
-            (*fitness, 0, lease.last_turn)
-        } else {
-            (*fitness, lease.open_connections, lease.last_turn)
+            let is_main = usize::from(!lease.is_detour);
+            return (*fitness, Duration::ZERO, is_main, u64::MAX - id.0);
         }
+        let load = if state.settings.rotates {
+            0
+        } else {
+            lease.open_connections
+        };
+        (
+            *fitness,
+            lease.wait_for_turn(to, now),
+            load,
+            lease.last_turn,
+        )
     })
 }
 
-/// Whether a route should ask for a spare lease now. It gets one lease for each connection that it has had, up to the limit.
+/// Whether connections wait for the pace of a route's exits, and a further exit would make them faster.
+pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool {
+    let paces = || {
+        let leases = state.leases_in(&route.leases).map(|(_, lease)| lease);
+        let healthy = leases.filter(|lease| lease.is_healthy());
+        healthy.map(|lease| lease.pace.unwrap_or_default())
+    };
+    route.is_paced
+        && paces().all(|pace| now < pace.next_turn && !pace.is_shared_by_exits)
+        && paces().any(|pace| now + pace.interval < pace.next_turn)
+}
+
+/// A route gets one lease for each connection that it has had, up to a limit that depends on the pace of its site.
+fn count_wanted_leases(state: &State, route: &Route, now: Duration) -> usize {
+    let settings = &state.settings;
+    let has_limit_for_all_exits = || {
+        let mut leases = state.leases_in(&route.leases);
+        leases.any(|(_, lease)| lease.pace.is_some_and(|pace| pace.is_shared_by_exits))
+    };
+    let limit = if is_held_back(state, route, now) {
+        settings.leases_per_paced_site.max(settings.leases_per_site)
+    } else if route.is_paced && !settings.rotates && has_limit_for_all_exits() {
+        1
+    } else {
+        settings.leases_per_site
+    };
+    route.total_connections.min(limit)
+}
+
+/// Whether a route should ask for a spare lease now.
 pub(super) fn is_growth_due(state: &State, route: &Route, now: Duration) -> bool {
-    let wanted = route.total_connections.min(state.settings.leases_per_site);
     let is_contested = || {
         let mut pools = state.waiting_tenants.iter();
         pools.any(|(pool, _)| route.key.selection.pool.as_ref() == Some(pool))
@@ -111,7 +148,7 @@ pub(super) fn is_growth_due(state: &State, route: &Route, now: Duration) -> bool
     state.settings.spreads(&route.key)
         && route.requests.is_empty()
         && route.next_growth.is_none_or(|next| next <= now)
-        && working().count() < wanted
+        && working().count() < count_wanted_leases(state, route, now)
         && (working().any(|(_, lease)| lease.is_healthy()) || !route.borrowed.is_empty())
         && (now < route.used_at + GROWTH_TIME || state.waiting_in(route.id).next().is_some())
         && !is_contested()

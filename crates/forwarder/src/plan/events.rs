@@ -74,10 +74,12 @@ impl State {
         let allowance = if self.settings.rotates { 1 } else { 2 };
         let chosen = self.routes.get(&route_id).and_then(|route| {
             let choice = choose(self, route, connection.to, now)?;
-            let waits_for_spare = choice.lease.total_connections >= allowance
+            let grows = is_growth_due(self, route, now);
+            // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
+            let waits_for_spare = (grows || !route.requests.is_empty())
+                && choice.lease.total_connections >= allowance
                 && expects_spare_lease(self, route, now);
-            (choice.fitness.is_good() && !waits_for_spare)
-                .then(|| (choice.id, is_growth_due(self, route, now)))
+            (choice.fitness.is_good() && !waits_for_spare).then_some((choice.id, grows))
         });
         if let Some((lease, needs_plan)) = chosen
             && let Some(admission) = self.admit(route_id, lease, connection, now)
@@ -131,6 +133,7 @@ impl State {
         lease.open_connections += 1;
         lease.total_connections += 1;
         lease.last_turn = turn;
+        lease.reserve_turn(to, now);
         let mut moved_from = None;
         if route.has_session() {
             let mut visits = route.visits.iter().map(|record| &record.visit);
@@ -265,6 +268,7 @@ impl State {
             exit,
             status,
             site: site.map(str::to_owned),
+            pace: None,
             is_detour: request.purpose == Purpose::Detour,
             is_in_contact: true,
             is_retired: false,
@@ -292,6 +296,10 @@ impl State {
         if request.purpose == Purpose::Spare {
             let route = request.route;
             self.remove_request(id);
+            // The block of a site revokes its own leases, but not those that it has borrowed.
+            if let Some(route) = self.routes.get_mut(&route).filter(|_| refusal.is_blocked()) {
+                route.borrowed.clear();
+            }
             return self.pause_growth(route, now);
         }
         request.step = Step::Denied;

@@ -6,6 +6,9 @@ use std::time::Duration;
 use crawl_api::endpoint::Scheme;
 use crawl_api::lease::LeasedProxy;
 use crawl_api::lease_report::LeaseBinding;
+use lease_client::Outlook;
+
+use crate::destination::Destination;
 
 /// Identifies one grant of a proxy. A lease that gets another proxy also gets another ID, and later grants have greater ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,6 +69,8 @@ pub(super) struct Lease {
     pub(super) status: ExitStatus,
     /// The registrable domain of its target.
     pub(super) site: Option<String>,
+    /// It is set while a rate or a pause holds back the connections to its site.
+    pub(super) pace: Option<Outlook>,
     /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
     pub(super) is_detour: bool,
     /// Whether the last request to the API about this lease has succeeded.
@@ -106,6 +111,24 @@ impl Lease {
             .map(|cooldown| cooldown.until)
             .filter(|until| now < *until)
             .max()
+    }
+
+    fn is_for_site_of(&self, to: &Destination) -> bool {
+        self.site.as_deref() == Some(&to.domain)
+    }
+
+    /// For about how long a further connection would wait for its turn.
+    pub(super) fn wait_for_turn(&self, to: &Destination, now: Duration) -> Duration {
+        let pace = self.pace.as_ref().filter(|_| self.is_for_site_of(to));
+        pace.map_or(Duration::ZERO, |pace| pace.next_turn.saturating_sub(now))
+    }
+
+    /// A connection takes the next turn, so the one after it comes an interval later.
+    pub(super) fn reserve_turn(&mut self, to: &Destination, now: Duration) {
+        if let Some(mut pace) = self.pace.filter(|_| self.is_for_site_of(to)) {
+            pace.next_turn = pace.next_turn.max(now).saturating_add(pace.interval);
+            self.pace = Some(pace);
+        }
     }
 
     /// For how long it has had no connection, or `None` if it has one.

@@ -12,7 +12,7 @@
 //! | [`room`] | which lease gives way to somebody who waits |
 //! | [`requests`] | the next step of a request for a lease |
 //! | [`upkeep`] | releases leases that are no longer needed |
-//! | [`events`], [`reports`] | what happens outside, and how it changes the state |
+//! | [`events`], [`reports`], [`pace`] | what happens outside, and how it changes the state |
 //! | [`settle`] | `plan` itself, and how its actions change the state |
 
 mod action;
@@ -20,6 +20,7 @@ mod choice;
 mod connections;
 mod events;
 mod lease;
+mod pace;
 mod reports;
 mod request;
 mod requests;

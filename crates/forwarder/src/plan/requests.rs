@@ -139,7 +139,7 @@ fn find_lenders(
         Some(refusal) => refusal.kind == Kind::LeaseAPIUnavailable,
         None => now >= wait.since + SHORT_WAIT,
     };
-    if !route.key.is_shared() || !(is_full || has_no_api) {
+    if !route.key.is_shared() || route.is_paced || !(is_full || has_no_api) {
         return None;
     }
     if is_full

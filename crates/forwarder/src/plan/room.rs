@@ -284,6 +284,7 @@ fn find_alternative(
         return Some(Alternative::OwnLease);
     }
     let can_borrow = route.key.is_shared()
+        && !route.is_paced
         && state.all_leases().any(|(id, owner, other)| {
             owner.key.selection == route.key.selection && stays(id, other)
         });

@@ -87,6 +87,8 @@ pub(super) struct Route {
     pub(super) leases: Vec<LeaseId>,
     /// Leases of other shared routes, which it uses while it has no good one of its own.
     pub(super) borrowed: Vec<LeaseId>,
+    /// Its site has a pace. It then borrows no leases, because those of other sites would not keep that pace.
+    pub(super) is_paced: bool,
     pub(super) requests: Vec<RequestId>,
     /// The latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -112,6 +114,7 @@ impl Route {
             key,
             leases: Vec::new(),
             borrowed: Vec::new(),
+            is_paced: false,
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crawl_api::lease::ProxyLeaseSpec;
 
 use super::action::Action;
-use super::choice::choose;
+use super::choice::{choose, is_held_back};
 use super::connections::plan_connections;
 use super::events::{Admission, LINGER};
 use super::lease::LeaseId;
@@ -117,11 +117,12 @@ impl State {
                     request.spec.target = Some(request.to.host.clone());
                     (request.refusal, request.wait.denial) = (None, None);
                 }
-                self.order(id, 0)
+                self.order(id, 0, now)
             },
             Action::Queue(id) => {
                 self.requests.get_mut(&id)?.step = Step::Queued;
-                self.order(id, self.settings.lease.wait_seconds.max(MIN_QUEUE_SECONDS))
+                let wait_seconds = self.settings.lease.wait_seconds.max(MIN_QUEUE_SECONDS);
+                self.order(id, wait_seconds, now)
             },
             Action::Check(waiter) => self.check(waiter, now),
             Action::Borrow(id, lenders) => {
@@ -222,7 +223,7 @@ impl State {
             return None;
         }
         let id = self.add_request(request);
-        self.order(id, 0)
+        self.order(id, 0, now)
     }
 
     fn build_spec(&self, route: &Route, purpose: Purpose, to: &Destination) -> ProxyLeaseSpec {
@@ -253,18 +254,18 @@ impl State {
         spec
     }
 
-    fn order(&self, id: RequestId, wait_seconds: i32) -> Option<Effect> {
+    fn order(&self, id: RequestId, wait_seconds: i32, now: Duration) -> Option<Effect> {
         let request = self.requests.get(&id)?;
+        let route = self.routes.get(&request.route)?;
         // The first lease of a route takes any proxy, because a failed one is better than none.
-        let has_lease = !self.routes.get(&request.route)?.leases.is_empty();
-        let is_choosy = has_lease && request.spec.session.is_none();
+        let is_choosy = !route.leases.is_empty() && request.spec.session.is_none();
         let unwanted = self.failed_proxies.keys().filter(|_| is_choosy);
         let order = LeaseOrder {
             spec: ProxyLeaseSpec {
                 wait_seconds,
                 ..request.spec.clone()
             },
-            is_spare: request.purpose == Purpose::Spare,
+            is_spare: request.purpose == Purpose::Spare && !is_held_back(self, route, now),
             session_proxy: request.wait.session_proxy.clone(),
             unwanted_proxies: unwanted.cloned().collect(),
         };

@@ -20,6 +20,7 @@ pub(crate) struct Settings {
     pub(crate) wait: Duration,
     pub(crate) release_after: Duration,
     pub(crate) leases_per_site: usize,
+    pub(crate) leases_per_paced_site: usize,
     pub(crate) max_sessions: usize,
     pub(crate) rotates: bool,
 }

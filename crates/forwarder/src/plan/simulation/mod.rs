@@ -8,9 +8,11 @@ mod world;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Duration;
 
 use crawl_api::lease::ProxyLeaseSpec;
 use crawl_api::lease::denial::Reason;
+use lease_client::Outlook;
 use rand::RngExt;
 
 use self::server::{Lease, Server};
@@ -355,4 +357,44 @@ fn during_an_outage_new_sites_use_the_leases_that_there_are() {
         world.is_api_down = false;
         world.finish();
     }
+}
+
+/// Twenty clients crawl a site whose leases get one turn a second, in a pool of ten exits.
+fn paced_crawl(is_shared_by_exits: bool) -> World {
+    let mut world = World::new(0, Server::new(10, 2), &[settings()]);
+    let mut pace = Outlook::default();
+    (pace.interval, pace.is_shared_by_exits) = (Duration::from_secs(1), is_shared_by_exits);
+    world.pace = Some(pace);
+    for _ in 0..20 {
+        world.add_client(0, shop_crawler());
+    }
+    world.run(10);
+    world
+}
+
+#[test]
+fn a_crawl_that_waits_for_its_pace_gets_more_exits_only_if_they_help() {
+    for (is_shared_by_exits, leases) in [(false, 10), (true, 1)] {
+        let world = paced_crawl(is_shared_by_exits);
+        assert_eq!(world.server.leases.len(), leases);
+        world.finish();
+    }
+}
+
+#[test]
+fn connections_avoid_an_exit_that_pauses() {
+    let mut world = World::new(0, sample_pool(), &[settings()]);
+    world.add_client(0, shop_crawler());
+    world.run(5);
+    let mut pause = Outlook::default();
+    pause.next_turn = world.now + Duration::from_secs(10);
+    let state = &mut world.forwarders[0].state;
+    let paused = *state.leases.keys().next().unwrap();
+    state.update_pace(paused, Some(pause));
+    for exits in [2, 3] {
+        world.clients[0].exits.clear();
+        world.run(9);
+        assert_eq!(count_exits(&world.clients[0].exits), exits);
+    }
+    world.finish();
 }

@@ -9,6 +9,7 @@ use crawl_api::endpoint::Scheme;
 use crawl_api::lease::denial::Reason;
 use crawl_api::lease::{LeasedProxy, PoolRef, ProxyLeaseSpec};
 use crawl_api::lease_report::LeaseBinding;
+use lease_client::Outlook;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -40,6 +41,7 @@ pub(super) fn settings() -> Settings {
         wait: Duration::from_secs(20),
         release_after: Duration::from_secs(30),
         leases_per_site: 4,
+        leases_per_paced_site: 16,
         max_sessions: 1000,
         rotates: false,
     }
@@ -86,7 +88,9 @@ pub(super) struct World {
     pub(super) now: Duration,
     pub(super) server: Server,
     pub(super) is_api_down: bool,
-    latency: Duration,
+    pub(super) latency: Duration,
+    /// The pace that new leases get. The clients do not wait for it.
+    pub(super) pace: Option<Outlook>,
     pub(super) forwarders: Vec<Forwarder>,
     pub(super) clients: Vec<Client>,
     is_stopping: bool,
@@ -108,6 +112,7 @@ impl World {
             now: Duration::ZERO,
             server,
             is_api_down: false,
+            pace: None,
             forwarders: forwarders.collect(),
             clients: Vec::new(),
             is_stopping: false,
@@ -348,6 +353,7 @@ impl World {
             };
             let (exit, status) = (build_identity(number, proxy), build_status(server, proxy));
             if let Some(lease) = forwarder.state.record_grant(id, exit, status, now) {
+                forwarder.state.update_pace(lease, self.pace);
                 forwarder.requested.remove(&id);
                 forwarder.held.insert(lease, number);
             }

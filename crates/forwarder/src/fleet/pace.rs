@@ -1,0 +1,239 @@
+//! Lets connections wait for their turn, and tells the pacer of their exit how the site has answered.
+//!
+//! The rule itself is in lease-client. Only connections to the site of a lease are paced: a lease without a target has no
+//! pace, and neither have the other hosts of a page.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, StatusCode, header};
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use lease_client::{Pacer, RateRefusal, Turn};
+
+use super::exit::Exit;
+use super::shared::Fleet;
+use super::usage::{Usage, choose_exit};
+use crate::destination::Destination;
+use crate::plan::{Connection, LeaseId, Retry, RouteKey};
+use crate::refusal::{Kind, Refusal};
+
+/// A connection waits at least this long for its turn, also with `--wait=0`.
+const MIN_WAIT: Duration = Duration::from_secs(10);
+/// How often a connection that waits for its turn looks for an exit whose turn comes sooner.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// A TLS handshake and one request take fewer answers of the site than this.
+const ANSWERS_OF_SEVERAL_REQUESTS: u8 = 5;
+
+/// Chooses the exit for a connection, and returns when it is the connection's turn there.
+pub(super) async fn take_turn(
+    fleet: &Arc<Fleet>,
+    key: &RouteKey,
+    mut connection: Connection<'_>,
+) -> Result<Usage, Refusal> {
+    let mut deadline = None;
+    loop {
+        let mut usage = choose_exit(fleet, key, connection).await?;
+        let Some(pacer) = usage.exit.pacer_for(&connection.to.domain) else {
+            return Ok(usage);
+        };
+        usage.turn = if let Some(turn) = pacer.try_turn() {
+            Some(turn)
+        } else {
+            let deadline = *deadline.get_or_insert_with(|| fleet.clock.elapsed() + max_wait(fleet));
+            let waited = Box::pin(wait_for_turn(&usage, pacer, connection.to, deadline)).await;
+            fleet.publish_pace(usage.visit.lease, pacer);
+            waited?
+        };
+        if usage.turn.is_some() {
+            return Ok(usage);
+        }
+        connection.retry.get_or_insert(Retry::ProxyUnsuitable);
+    }
+}
+
+fn max_wait(fleet: &Fleet) -> Duration {
+    fleet.settings.wait.max(MIN_WAIT)
+}
+
+/// Returns `None` if the connection should choose its exit again.
+async fn wait_for_turn(
+    usage: &Usage,
+    pacer: &Pacer,
+    to: &Destination,
+    deadline: Duration,
+) -> Result<Option<Turn>, Refusal> {
+    let fleet = &usage.fleet;
+    let turn = async {
+        let turn = pacer.wait_for_turn().await;
+        if turn.is_none() {
+            // Until then the plan would choose the same lease again.
+            usage.exit.gone().await;
+        }
+        turn
+    };
+    let (mut turn, mut worsened) = (pin!(turn), pin!(usage.exit.worsened()));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut worsened => return Ok(None),
+            turn = &mut turn => return Ok(turn),
+            () = fleet.clock.sleep(LOOK_INTERVAL) => {},
+        }
+        let now = fleet.clock.elapsed();
+        if now >= deadline {
+            return Err(refuse_for_pace(fleet, pacer, now));
+        }
+        let table = fleet.table.lock();
+        if table.state.should_choose_again(&usage.visit, to, now) {
+            return Ok(None);
+        }
+    }
+}
+
+fn refuse_for_pace(fleet: &Fleet, pacer: &Pacer, now: Duration) -> Refusal {
+    let (site, limit) = (pacer.domain(), max_wait(fleet));
+    let stopped_until = pacer.outlook().unwrap_or_default().stopped_until;
+    let refusal = Kind::PaceExceeded.because(format!(
+        "the pace of {site} has left no turn for this connection within {}s: open fewer connections at a time, or raise \
+         --wait. kubectl get proxysites shows the limit",
+        limit.as_secs()
+    ));
+    refusal.with_retry_after(stopped_until.saturating_sub(now).min(limit))
+}
+
+/// Pauses an exit because a client has reported a refusal for rate. Returns `false` if that refusal was known already.
+///
+/// We cannot hold back requests inside the tunnels that are open, so these are closed.
+pub(super) fn pause_for_report(
+    fleet: &Fleet,
+    id: LeaseId,
+    exit: &Exit,
+    pacer: &Pacer,
+    refusal: RateRefusal,
+) -> bool {
+    let turn = pacer.latest_turn();
+    let is_new = pacer.record_refusal(turn, refusal);
+    fleet.publish_pace(id, pacer);
+    exit.close_tunnels_up_to(turn);
+    is_new
+}
+
+impl Usage {
+    fn paced(&self) -> Option<(&Pacer, Turn)> {
+        self.exit.pacer.as_deref().zip(self.turn)
+    }
+
+    /// The site has answered a request of plain HTTP.
+    pub(crate) fn record_response(&self, status: StatusCode, fields: &HeaderMap) {
+        let Some((pacer, turn)) = self.paced() else {
+            return;
+        };
+        let retry_after = if status.is_success() {
+            None
+        } else {
+            read_retry_after(fields, self.fleet.clock.now())
+        };
+        match RateRefusal::of_response(status.as_u16(), retry_after) {
+            None => pacer.record_success(turn),
+            Some(refusal) if pacer.can_pause() => {
+                pacer.record_refusal(turn, refusal);
+                // The client's next request must already avoid this exit.
+                self.fleet.publish_pace(self.visit.lease, pacer);
+            },
+            Some(_) => {},
+        }
+    }
+
+    /// A tunnel has been opened. If the client has ended an earlier one without a report, that one was a success.
+    pub(super) fn record_tunnel(&self) {
+        if let Some((pacer, turn)) = self.paced() {
+            pacer.record_uncounted_requests();
+            if turn.follows_pause() && self.exit.ended_tunnel.lock().take() == Some(turn) {
+                pacer.record_success(turn);
+            }
+        }
+    }
+}
+
+/// Looks for a sign that the site accepts requests again after a pause, because no client reports that. Without one, the
+/// pauses would grow until the exit gets a cooldown.
+pub(crate) struct TunnelProgress<'a> {
+    usage: &'a Usage,
+    has_sent: bool,
+    answers: u8,
+}
+
+impl<'a> TunnelProgress<'a> {
+    pub(crate) fn new(usage: &'a Usage) -> Self {
+        Self {
+            usage,
+            has_sent: true,
+            answers: 0,
+        }
+    }
+
+    fn after_pause(&self) -> Option<(&'a Pacer, Turn)> {
+        self.usage.paced().filter(|(_, turn)| turn.follows_pause())
+    }
+
+    pub(crate) fn count(&mut self, sent: usize, received: usize) {
+        self.usage.count(sent, received);
+        self.has_sent |= sent > 0;
+        if received > 0 && std::mem::take(&mut self.has_sent) {
+            self.answers = self.answers.saturating_add(1);
+            if self.answers == ANSWERS_OF_SEVERAL_REQUESTS
+                && let Some((pacer, turn)) = self.after_pause()
+            {
+                pacer.record_success(turn);
+            }
+        }
+    }
+}
+
+impl Drop for TunnelProgress<'_> {
+    fn drop(&mut self) {
+        if let Some((_, turn)) = self.after_pause().filter(|_| self.answers > 0) {
+            *self.usage.exit.ended_tunnel.lock() = Some(turn);
+        }
+    }
+}
+
+/// `Retry-After` is a number of seconds or a date. A date is compared with the site's own clock if it has sent that.
+fn read_retry_after(fields: &HeaderMap, now: Timestamp) -> Option<u32> {
+    let text = |name| Some(fields.get(name)?.to_str().ok()?.trim());
+    let date = |text| DateTimeParser::new().parse_timestamp(text).ok();
+    let value = text(header::RETRY_AFTER)?;
+    if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Some(value.parse().unwrap_or(u32::MAX));
+    }
+    let sent_at = text(header::DATE).and_then(date).unwrap_or(now);
+    let seconds = date(value)?.duration_since(sent_at).as_secs().max(0);
+    Some(seconds.try_into().unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_a_number_or_a_date() {
+        let now = "2026-03-02T10:15:00Z".parse().unwrap();
+        let site_time = "Mon, 02 Mar 2026 10:15:20 GMT";
+        for (value, date, seconds) in [
+            ("7", None, Some(7)),
+            ("99999999999", None, Some(u32::MAX)),
+            ("Mon, 02 Mar 2026 10:15:30 GMT", None, Some(30)),
+            ("Mon, 02 Mar 2026 10:15:30 GMT", Some(site_time), Some(10)),
+            ("Mon, 02 Mar 2026 10:14:00 GMT", None, Some(0)),
+            ("-1", None, None),
+            ("", None, None),
+        ] {
+            let mut fields = HeaderMap::new();
+            fields.insert(header::RETRY_AFTER, value.parse().unwrap());
+            fields.extend(date.map(|date: &str| (header::DATE, date.parse().unwrap())));
+            assert_eq!(read_retry_after(&fields, now), seconds, "{value}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Sites that limit the rate of their clients, ceilings and blocks.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use axum::extract::ConnectInfo;
+use axum::response::IntoResponse;
+use futures::future::join_all;
+use http::StatusCode;
+use parking_lot::Mutex;
+use runtime_kit::SystemClock;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+use super::setup::{Fleet, Forwarder, site};
+use crate::support::{TIMEOUT, wait_for};
+
+const ALLOWED_RATE: f64 = 4.0;
+
+/// Starts a web server that allows each address [`ALLOWED_RATE`] requests a second, and as many at once.
+async fn limited_site(number: u8) -> SocketAddr {
+    let listener = TcpListener::bind((Ipv4Addr::new(127, 0, 9, number), 0));
+    let listener = listener.await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let clock = SystemClock::shared();
+    let buckets = Arc::new(Mutex::new(HashMap::<IpAddr, (f64, f64)>::new()));
+    let respond = async move |ConnectInfo(client): ConnectInfo<SocketAddr>| {
+        let (now, mut buckets) = (clock.elapsed().as_secs_f64(), buckets.lock());
+        let (tokens, at) = buckets.entry(client.ip()).or_insert((ALLOWED_RATE, now));
+        (*tokens, *at) = (ALLOWED_RATE.min(*tokens + (now - *at) * ALLOWED_RATE), now);
+        if *tokens < 1.0 {
+            return (StatusCode::TOO_MANY_REQUESTS, [("Retry-After", "1")]).into_response();
+        }
+        *tokens -= 1.0;
+        StatusCode::OK.into_response()
+    };
+    let router = axum::Router::new().fallback(respond);
+    let service = router.into_make_service_with_connect_info::<SocketAddr>();
+    tokio::spawn(async move { axum::serve(listener, service).await });
+    address
+}
+
+/// Crawls with six requests at a time until the site has refused some, and then accepts 40 in a row. Returns the exits.
+async fn crawl_until_it_fits(forwarder: &Forwarder, user: &str, site: SocketAddr) -> Vec<String> {
+    let (refusals, in_a_row) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let exits = Mutex::new(Vec::new());
+    let work = async || {
+        while refusals.load(Ordering::Relaxed) == 0 || in_a_row.load(Ordering::Relaxed) < 40 {
+            let head = forwarder.get(user, site).await;
+            if head.starts_with("HTTP/1.1 429") {
+                refusals.fetch_add(1, Ordering::Relaxed);
+                in_a_row.store(0, Ordering::Relaxed);
+            } else {
+                assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+                in_a_row.fetch_add(1, Ordering::Relaxed);
+            }
+            let mut lines = head.lines();
+            let exit = lines.find_map(|line| line.strip_prefix("Px-Exit-Ip: "));
+            exits.lock().push(exit.unwrap().to_owned());
+        }
+    };
+    let crawl = join_all((0..6).map(|_| work()));
+    timeout(2 * TIMEOUT, crawl).await.unwrap();
+    let mut exits = exits.into_inner();
+    exits.sort();
+    exits.dedup();
+    exits
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_stays() {
+    let fleet = Fleet::start("forwarder-pace", |pool| pool.replicas = 5).await;
+    let forwarder = fleet.forwarder(&[]).await;
+    let (shop, other) = (limited_site(1).await, limited_site(2).await);
+    let account = format!("session=a,site={}", other.ip());
+    let (of_crawl, of_account) = tokio::join!(
+        crawl_until_it_fits(&forwarder, "-", shop),
+        crawl_until_it_fits(&forwarder, &account, other)
+    );
+    assert_eq!((of_crawl.len(), of_account.len()), (5, 1));
+    assert_eq!(fleet.cooldowns(), "");
+    let learned = wait_for("a learned rate", async || fleet.learned_rate(shop)).await;
+    assert!(learned < 2.0 * ALLOWED_RATE, "{learned}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_about_a_tunnel_pauses_its_exit_and_teaches_no_rate() {
+    let fleet = Fleet::start("forwarder-pace-report", |_| {}).await;
+    let (forwarder, shop, other) = (fleet.forwarder(&[]).await, site(1).await, site(2).await);
+    let user = format!("session=a,site={}", shop.ip());
+    let mut to_other = forwarder.open(&user, other).await;
+    let report = "/report?result=RateLimited&httpStatus=429";
+    for _ in 0..2 {
+        let mut tunnel = forwarder.open(&user, shop).await;
+        assert_eq!(tunnel.exit, to_other.exit);
+        for result in join_all((0..3).map(|_| forwarder.post(&user, report))).await {
+            result.unwrap();
+        }
+        tunnel.wait_until_closed().await;
+    }
+    assert!(to_other.works().await);
+    assert_eq!(fleet.cooldowns(), "");
+    assert_eq!(fleet.learned_rate(shop), None);
+
+    forwarder.open(&user, shop).await;
+    let for_an_hour = format!("{report}&retryAfterSeconds=3600");
+    forwarder.post(&user, &for_an_hour).await.unwrap();
+    assert_ne!(forwarder.open(&user, shop).await.exit, to_other.exit);
+    assert_eq!(fleet.cooldowns(), format!("{};", to_other.exit));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
+    let fleet = Fleet::start("forwarder-no-pace", |_| {}).await;
+    let cases = [
+        (1, &["--no-pace"][..], "site=127.0.9.1"),
+        (2, &[], "account-7"),
+    ];
+    for (number, flags, user) in cases {
+        let (forwarder, shop) = (fleet.forwarder(flags).await, site(number).await);
+        let first = forwarder.open(user, shop).await.exit;
+        let report = forwarder.post(user, "/report?result=RateLimited");
+        report.await.unwrap();
+        assert_ne!(forwarder.open(user, shop).await.exit, first);
+        assert_eq!(fleet.cooldowns().matches(';').count(), usize::from(number));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_that_gets_no_turn_under_a_ceiling_is_told_so() {
+    let fleet = Fleet::start("forwarder-ceiling", |_| {}).await;
+    let (forwarder, shop) = (fleet.forwarder(&["--wait=0"]).await, site(1).await);
+    let ceiling = json!({"maxRequestsPerSecond": 0.01});
+    fleet.limit_site(&shop.ip().to_string(), ceiling).await;
+    let head = forwarder.assert_refuses("-", shop, "PaceExceeded").await;
+    assert!(head.contains("kubectl get proxysites"), "{head}");
+    assert_eq!(fleet.leases().await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_closes_the_tunnels_to_its_site_and_refuses_new_ones() {
+    let fleet = Fleet::start("forwarder-block", |_| {}).await;
+    let (forwarder, shop, other) = (fleet.forwarder(&[]).await, site(1).await, site(2).await);
+    let mut to_shop = forwarder.open("-", shop).await;
+    let mut to_other = forwarder.open("-", other).await;
+    let name = shop.ip().to_string();
+    fleet.limit_site(&name, json!({"blocked": true})).await;
+    to_shop.wait_until_closed().await;
+    for user in ["-", &format!("session=a,site={name}")] {
+        let reason = "NoProxyAvailable SiteBlocked";
+        let head = forwarder.assert_refuses(user, shop, reason).await;
+        assert!(head.contains("ProxySite"), "{head}");
+    }
+    assert!(to_other.works().await);
+}
