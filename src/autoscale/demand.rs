@@ -70,8 +70,6 @@ impl Demand {
         } else {
             (scaling.largest_target_wanted, 0)
         };
-        let for_leases =
-            (f64::from(status.active) + f64::from(self.unserved())) / self.leases_per_proxy();
         let for_busiest_site =
             f64::from(largest_target) / f64::from(status.max_leases_per_target.max(1));
         // Leases do not move. So one can wait although the sums fit: the free slots are on exits that its site has already.
@@ -84,9 +82,25 @@ impl Demand {
         } else {
             0
         };
-        for_leases
+        self.proxies_for_leases()
             .max(for_busiest_site)
             .max(with_cooldown.max(for_waiting).into())
+    }
+
+    /// The proxies for the leases of all sites together, with the spare slots that `targetPerReplica` asks for.
+    fn proxies_for_leases(&self) -> f64 {
+        let leases = f64::from(self.status.active) + f64::from(self.unserved());
+        let with_spare_slots = leases / self.leases_per_proxy();
+        let only_limited_wait = self.status.at_site_limit.is_some() && self.unserved() == 0;
+        match self.leases_per_member {
+            // The leases that wait at the limit of their site would take the spare slots of each new proxy. They would then
+            // count as active, and the pool would grow again.
+            Some(slots) if slots > 0 && only_limited_wait => {
+                let without_spare_slots = leases / f64::from(slots);
+                with_spare_slots.min(without_spare_slots.max(self.status.leasable.into()))
+            },
+            Some(_) | None => with_spare_slots,
+        }
     }
 
     /// Leases without a proxy for which the pool grows.
@@ -155,11 +169,14 @@ impl Demand {
             (self.unserved(), self.explain_unserved(growth))
         } else if in_cooldown > 0 {
             (in_cooldown, self.explain_cooldown())
+        } else if let Some(leases) = status.at_site_limit {
+            let cause = "the site has reached its ceiling, or its limit for all addresses together, so more proxies would not help: see kubectl get proxysites";
+            (leases, (c::REASON_AT_SITE_LIMIT, cause.to_owned()))
         } else if let Some(leases) = status.need_own_exit {
             let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
             (leases, (c::REASON_NEED_OWN_EXIT, cause.to_owned()))
         } else {
-            let cause = "the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
+            let cause = "the site is blocked, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
             (
                 status.fit_no_proxy?,
                 (c::REASON_FIT_NO_PROXY, cause.to_owned()),

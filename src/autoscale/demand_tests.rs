@@ -66,6 +66,39 @@ fn leases_that_wait_for_a_cooldown_add_no_proxies() {
     assert_eq!(proxies(&demand), "10");
 }
 
+/// Four exits serve one site that is at its limit. Nine more leases wait for it, and `others` for other sites.
+fn at_site_limit(active: i32, others: i32) -> Demand {
+    let for_scaling = json!({
+        "waiting": others, "denied": 0, "deniedInCooldown": 0, "largestTargetWanted": active, "largestTargetWantedWithCooldown": active,
+    });
+    demand(&json!({
+        "active": active, "waiting": 9 + others, "atSiteLimit": 9, "leasable": 4, "maxLeasesPerTarget": active / 4,
+        "largestTargetWanted": active + 9, "largestTargetWantedWithCooldown": active + 9, "forScaling": for_scaling,
+    }))
+}
+
+#[test]
+fn leases_at_the_limit_of_their_site_add_no_proxies() {
+    // With 12 active leases, each proxy has more than targetPerReplica. A new one would get three of those that wait.
+    for (active, count_cooldown) in [(4, false), (4, true), (12, false)] {
+        let mut demand = at_site_limit(active, 0);
+        demand.count_cooldown = count_cooldown;
+        assert_eq!(proxies(&demand), "4", "{active} active");
+        let condition = demand.leases_served(Growth::Reached(4));
+        assert_eq!(condition.reason, "AtSiteLimit");
+        assert!(condition.message.starts_with("9 leases have no proxy"));
+    }
+}
+
+#[test]
+fn the_limit_of_one_site_does_not_keep_the_pool_from_growing_for_another() {
+    assert_eq!(proxies(&at_site_limit(4, 1)), "5");
+    let demand = at_site_limit(12, 4);
+    assert_eq!(proxies(&demand), "8");
+    let condition = demand.leases_served(Growth::Adding);
+    assert_eq!(condition.reason, "ProxiesStarting");
+}
+
 #[test]
 fn a_proxy_counts_for_no_more_leases_than_it_accepts() {
     let mut demand = demand(&json!({"active": 5, "waiting": 15, "notLeasable": {"Cordoned": 1}}));

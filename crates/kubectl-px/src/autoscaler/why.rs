@@ -369,6 +369,13 @@ mod tests {
             ),
             (
                 json!({}),
+                json!({"observedGeneration": 3, "targetReplicas": 1, "desiredReplicas": 1, "conditions": [
+                    condition("LeasesServed", "False", "AtSiteLimit", "more proxies would not help"),
+                ]}),
+                "Deployment shop has 1 replica. Crawlers wait for proxies.\n\nATTENTION\nAtSiteLimit: more proxies would not help\n",
+            ),
+            (
+                json!({}),
                 json!({"observedGeneration": 2, "targetReplicas": 1}),
                 "The operator has not seen the last change yet.",
             ),
