@@ -173,7 +173,8 @@ enum PxCommand {
     Drain(Box<DrainFlags>),
     /// Let the exits of proxies rest for a site.
     ///
-    /// Allows no new leases for the site. Existing leases stay.
+    /// Allows no new leases for the site. Existing leases stay, and exits that are created later
+    /// are not covered. To keep all exits from a site, set spec.blocked in its ProxySite.
     #[command(after_help = COOL_EXAMPLES)]
     Cool(Box<Cool>),
     /// End the cooldowns of proxies, also those after bans.
@@ -185,6 +186,9 @@ enum PxCommand {
     #[command(after_help = TOP_EXAMPLES)]
     Top(Box<Top>),
     /// Show which proxies of a pool can be leased for a site, and why not the others.
+    ///
+    /// With --target, it also says what limits the rate of the crawl, and whether more exits would
+    /// help.
     #[command(after_help = WHY_EXAMPLES)]
     Why(Box<Why>),
     /// Create instances again after many were deleted.

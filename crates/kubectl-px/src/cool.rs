@@ -7,6 +7,7 @@ use std::time::Duration;
 use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownSpec};
 use crawl_api::lease::LEASE_GROUP;
 use crawl_api::proxy::Proxy;
+use crawl_api::{site, target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
@@ -77,6 +78,15 @@ impl Cool {
                 })
                 .await?;
             print(&format!("{} created\n", qualified_name(&created)))?;
+        }
+        if self.selection.is_group()
+            && let Some(Ok(domain)) = self.target.as_deref().map(target::registrable)
+        {
+            print_to_stderr(&format!(
+                "These cooldowns cover only the exits that exist now. To keep later ones from the site too, set \
+                 spec.blocked in the ProxySite {}, see docs/pacing.md.",
+                site::name_of(&domain)
+            ));
         }
         Ok(())
     }

@@ -44,6 +44,19 @@ impl Error {
         matches!(self, Self::Request(kube::Error::Api(status)) if is_object_missing(status))
     }
 
+    /// Whether the server does not have the kind at all, for example because it is older.
+    pub(crate) fn is_resource_missing(&self) -> bool {
+        self.has_code(404) && !self.is_object_missing()
+    }
+
+    pub(crate) fn is_forbidden(&self) -> bool {
+        self.has_code(403)
+    }
+
+    fn has_code(&self, code: u16) -> bool {
+        matches!(self, Self::Request(kube::Error::Api(status)) if status.code == code)
+    }
+
     /// Adds to a failed request what kubectl's messages contain: `server` as host and port, the
     /// verb, and the resource.
     pub(crate) fn in_request(self, server: &str, verb: &str, resource: &str) -> Self {

@@ -17,6 +17,7 @@ mod listing;
 mod resume;
 mod selection;
 mod session;
+mod site_limits;
 mod table;
 mod terminal;
 mod top;

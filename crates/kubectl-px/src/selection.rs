@@ -32,6 +32,11 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// Whether the flags describe a group, which can get further proxies later.
+    pub(crate) fn is_group(&self) -> bool {
+        self.names.is_empty()
+    }
+
     pub(crate) async fn read(&self, session: &Session) -> Result<Vec<Proxy>, Error> {
         if !self.names.is_empty() {
             let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! `kubectl px why`: whether a lease could get each proxy of a pool, and why not.
+//! `kubectl px why`: whether a lease could get each proxy of a pool, why not, and what limits the crawl of its site.
 
 use std::process::ExitCode;
 
@@ -12,6 +12,7 @@ use kube::api::PostParams;
 use crate::error::Error;
 use crate::lease::flags::{SchemeFlag, scheme};
 use crate::session::{KubeFlags, Session};
+use crate::site_limits::SiteLimits;
 use crate::table::render_table;
 use crate::terminal::{exit_code, print};
 
@@ -61,7 +62,9 @@ impl Why {
             target: self.target.clone(),
             schemes: self.schemes.iter().copied().map(scheme).collect(),
         };
-        print(&render(&review(&session, spec).await?))
+        let status = review(&session, spec.clone()).await?;
+        let limits = SiteLimits::read(&session, &spec).await;
+        print(&render(&status, &limits))
     }
 }
 
@@ -78,7 +81,7 @@ pub(crate) async fn review(
     Ok(answer.await?.status.unwrap_or_default())
 }
 
-fn render(status: &LeaseReviewStatus) -> String {
+fn render(status: &LeaseReviewStatus, limits: &SiteLimits) -> String {
     let rows: Vec<_> = status
         .proxies
         .iter()
@@ -102,9 +105,20 @@ fn render(status: &LeaseReviewStatus) -> String {
             (&reason.reason, reason.proxies, single_line(&reason.message));
         text.extend([format!("{proxies} {reason}: {message}\n")]);
         if let Some(reason) = Reason::named(reason) {
-            text.extend([format!("  {}.\n", reason.remedy())]);
+            let remedy = limits.remedy(reason).unwrap_or_else(|| reason.remedy());
+            text.extend([format!("  {remedy}.\n")]);
         }
     }
+    let explanation = limits.explain();
+    if !explanation.conclusions.is_empty() {
+        text.push('\n');
+    }
+    for (name, facts) in explanation.sites {
+        text.extend([format!("ProxySite {}:\n", single_line(&name))]);
+        text.extend(facts.iter().map(|fact| format!("  {fact}\n")));
+    }
+    let conclusions = explanation.conclusions.iter();
+    text.extend(conclusions.map(|sentence| format!("{}\n", single_line(sentence))));
     text
 }
 
@@ -113,6 +127,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::site_limits::tests::site;
 
     #[test]
     fn each_proxy_has_a_row_and_each_reason_an_explanation() {
@@ -127,7 +142,7 @@ mod tests {
         });
         let status = serde_json::from_value(status).expect("a status");
         assert_eq!(
-            render(&status),
+            render(&status, &SiteLimits::default()),
             "PROXY   VERDICT      UNTIL\n\
              eu-1    Free\n\
              eu-2    InCooldown   2030-01-01T00:00:00Z\n\
@@ -136,5 +151,25 @@ mod tests {
              1 InCooldown: the exit IP rests\n  \
              Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive.\n"
         );
+    }
+
+    #[test]
+    fn a_crawl_at_its_ceiling_is_not_told_to_add_proxies() {
+        let reason = json!({"reason": "AtTargetCapacity", "proxies": 3, "message": "taken"});
+        let status = serde_json::from_value(json!({"free": 0, "reasons": [reason]})).unwrap();
+        let site = site(
+            "fleet",
+            &json!({"maxRequestsPerSecond": 20}),
+            &json!({"limitedBy": "Ceiling", "leases": 3, "requestsPerSecond": 19.5}),
+        );
+        let text = render(&status, &SiteLimits::of(vec![site]));
+        let end = "3 AtTargetCapacity: taken\n  \
+             Wait for a lease to end. More proxies would not make this crawl faster.\n\
+             \n\
+             ProxySite fleet/example.com:\n  \
+             The ceiling is 20 requests a second for the whole fleet.\n  \
+             Crawlers send 19.5 requests a second now, and the site refuses 0% of them.\n\
+             The crawl is held back by the ceiling for the whole fleet in the ProxySite. More exits would not help.\n";
+        assert!(text.ends_with(end), "{text}");
     }
 }

@@ -1,6 +1,7 @@
 //! Everything that the dashboard asks the API server.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -8,11 +9,13 @@ use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions::REASON_SUCCESSFUL_RESCALE;
 use crawl_api::cooldown::ProxyCooldown;
 use crawl_api::lease::ProxyLease;
+use crawl_api::lease::denial::Reason;
 use crawl_api::lease_demand::LeaseDemand;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
+use crawl_api::site::ProxySite;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use runtime_kit::{Clock, SystemClock};
@@ -21,16 +24,18 @@ use serde_json::{Value, json};
 use super::history::History;
 use super::leases::{self, Question};
 use super::overview;
+use super::rates::RateHistory;
 use super::source::{Access, Cached, Part, Reader, Source};
 use crate::doctor::{Finding, read_api_service, read_leader};
 use crate::error::Error;
 use crate::session::Session;
+use crate::site_limits::SiteLimits;
 use crate::why;
 
 /// Without `--request-timeout`. An API that hangs must not stop the rest of the page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the replicas are recorded while no page is open.
+/// How often replicas and rates are recorded while no page is open.
 const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The fleet at one time.
@@ -44,6 +49,7 @@ pub(super) struct Snapshot {
     pub(super) endpoints: Rc<Part<ProxyEndpoint>>,
     pub(super) metrics: Rc<Part<ProxyMetrics>>,
     pub(super) cooldowns: Rc<Part<ProxyCooldown>>,
+    pub(super) sites: Rc<Part<ProxySite>>,
     pub(super) pending: Rc<Part<ProxyLease>>,
     pub(super) api_service: Rc<Finding>,
     pub(super) leader: Rc<Finding>,
@@ -61,14 +67,17 @@ impl Snapshot {
     }
 
     /// What lease-apiserver serves, by resource.
-    pub(super) fn lease_parts(&self) -> [(&'static str, &Access); 5] {
-        [
+    pub(super) fn lease_parts(&self) -> Vec<(&'static str, &Access)> {
+        let mut parts = vec![
             ("leasedemands", &self.demands.access),
             ("proxyendpoints", &self.endpoints.access),
             ("proxymetrics", &self.metrics.access),
             ("proxycooldowns", &self.cooldowns.access),
+            ("proxysites", &self.sites.access),
             ("proxyleases", &self.pending.access),
-        ]
+        ];
+        parts.retain(|(_, access)| **access != Access::NotServed);
+        parts
     }
 }
 
@@ -76,6 +85,7 @@ pub(super) struct Cluster {
     reader: Reader,
     operator_namespace: String,
     history: RefCell<History>,
+    rate_history: RefCell<RateHistory>,
     pools: Source<ProxyPool>,
     proxies: Source<Proxy>,
     scalers: Source<AutoScaler>,
@@ -84,6 +94,7 @@ pub(super) struct Cluster {
     endpoints: Source<ProxyEndpoint>,
     metrics: Source<ProxyMetrics>,
     cooldowns: Source<ProxyCooldown>,
+    sites: Source<ProxySite>,
     pending: Source<ProxyLease>,
     leases: Source<ProxyLease>,
     api_service: Cached<Finding>,
@@ -106,6 +117,7 @@ impl Cluster {
             },
             operator_namespace,
             history: RefCell::default(),
+            rate_history: RefCell::default(),
             pools: Source::all(),
             proxies: Source::all(),
             scalers: Source::all(),
@@ -114,6 +126,7 @@ impl Cluster {
             endpoints: Source::all(),
             metrics: Source::all(),
             cooldowns: Source::all(),
+            sites: Source::optional(),
             pending: Source::with_fields("status.phase=Pending"),
             leases: Source::all(),
             api_service: Cached::new(),
@@ -140,19 +153,33 @@ impl Cluster {
         json!({"access": part.access, "leases": rows, "unreadable": part.unreadable})
     }
 
+    /// The traffic over time of the sites with these UIDs.
+    pub(super) fn rates<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Value {
+        let history = self.rate_history.borrow();
+        let samples: BTreeMap<_, _> = uids.map(|uid| (uid, history.samples(uid))).collect();
+        json!(samples)
+    }
+
     pub(super) async fn why(&self, question: Question) -> Value {
         let mut session = self.reader.session.clone();
         session.namespace = question.namespace;
-        match why::review(&session, question.spec).await {
-            Ok(review) => json!({"review": review}),
+        match why::review(&session, question.spec.clone()).await {
+            Ok(review) => {
+                let limits = SiteLimits::read(&session, &question.spec).await;
+                let reasons = Reason::ALL.iter();
+                let remedies: BTreeMap<_, _> = reasons
+                    .filter_map(|reason| Some((reason.name(), limits.remedy(*reason)?)))
+                    .collect();
+                json!({"review": review, "limits": limits.explain(), "remedies": remedies})
+            },
             Err(error) if is_about_question(&error) => json!({"invalid": error.to_string()}),
             Err(error) => json!({"access": Access::of_error(&error)}),
         }
     }
 
-    pub(super) async fn record_replicas(self: Rc<Self>) {
+    pub(super) async fn record_history(self: Rc<Self>) {
         loop {
-            self.read_scalers().await;
+            tokio::join!(self.read_scalers(), self.read_sites());
             tokio::time::sleep(RECORD_INTERVAL).await;
         }
     }
@@ -163,6 +190,14 @@ impl Cluster {
             self.history.borrow_mut().record(&scalers.objects, time);
         }
         scalers
+    }
+
+    async fn read_sites(&self) -> Rc<Part<ProxySite>> {
+        let sites = self.sites.get(&self.reader).await;
+        if let Access::Read { time, .. } = sites.access {
+            self.rate_history.borrow_mut().record(&sites.objects, time);
+        }
+        sites
     }
 
     async fn snapshot(&self) -> Snapshot {
@@ -179,6 +214,7 @@ impl Cluster {
             endpoints,
             metrics,
             cooldowns,
+            sites,
             pending,
             api_service,
             leader,
@@ -191,6 +227,7 @@ impl Cluster {
             self.endpoints.get(reader),
             self.metrics.get(reader),
             self.cooldowns.get(reader),
+            self.read_sites(),
             self.pending.get(reader),
             self.api_service.get(clock, api_service),
             self.leader.get(clock, leader),
@@ -205,6 +242,7 @@ impl Cluster {
             endpoints,
             metrics,
             cooldowns,
+            sites,
             pending,
             api_service,
             leader,

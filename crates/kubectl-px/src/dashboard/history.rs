@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::Event;
 use kube::ResourceExt;
 use serde::Serialize;
 
-/// For each AutoScaler.
-const MAX_SAMPLES: usize = 500;
+/// For each AutoScaler, and for each site.
+pub(super) const MAX_SAMPLES: usize = 500;
 
 /// The numbers from `time` until the next sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -10,6 +10,7 @@ mod overview;
 mod pools;
 mod problems;
 mod proxies;
+mod rates;
 mod server;
 mod shortage;
 mod sites;
@@ -83,7 +84,7 @@ impl Dashboard {
             "Open this URL. Whoever has it sees what you may see. Ctrl-C ends the dashboard.",
         );
         print(&format!("http://{address}/{}/\n", server.token()))?;
-        spawn_local(cluster.record_replicas());
+        spawn_local(cluster.record_history());
         server.serve(listener).await
     }
 }

@@ -7,13 +7,14 @@ use serde_json::{Value, json};
 
 use super::cluster::Snapshot;
 use super::history::{self, History};
-use super::{key, leases, pools, problems, proxies, sites};
+use super::{key, leases, pools, problems, proxies, rates, sites};
 use crate::autoscaler::why;
 
 pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let waiters = leases::waiters(&snapshot.pending.objects);
     let proxies = proxies::rows(snapshot);
     let sites = sites::rows(&proxies);
+    let rates = rates::rows(&snapshot.sites.objects);
     let pools = pools::rows(snapshot, &waiters, &sites);
     let access = snapshot
         .own_parts()
@@ -24,10 +25,11 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     json!({
         "now": snapshot.now,
         "access": access.collect::<BTreeMap<_, _>>(),
-        "problems": problems::find(snapshot, &pools, &sites, &waiters),
+        "problems": problems::find(snapshot, &pools, &sites, &rates, &waiters),
         "pools": pools,
         "proxies": proxies,
         "sites": sites,
+        "rates": rates,
         "waiters": waiters,
         "scalers": scalers.collect::<Vec<_>>(),
     })

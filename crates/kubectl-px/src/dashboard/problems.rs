@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::cluster::Snapshot;
 use super::leases::{Question, Waiters};
 use super::pools::PoolRow;
+use super::rates::{self, RateRow};
 use super::sites::{self, SiteRow};
 use super::source::Access;
 use super::{count, key, shortage};
@@ -42,7 +43,7 @@ impl Problem {
         }
     }
 
-    fn of_finding(title: impl Into<String>, finding: Finding) -> Self {
+    pub(super) fn of_finding(title: impl Into<String>, finding: Finding) -> Self {
         Self {
             remedy: finding.remedy,
             ..Self::new(finding.level, title, finding.message)
@@ -70,6 +71,7 @@ pub(super) fn find(
     snapshot: &Snapshot,
     pools: &[PoolRow],
     sites: &[SiteRow],
+    rates: &[RateRow],
     waiters: &[Waiters],
 ) -> Vec<Problem> {
     let mut problems = unavailable(snapshot);
@@ -77,7 +79,9 @@ pub(super) fn find(
     problems.extend(sites::problems(sites, snapshot.now));
     for pool in pools {
         problems.extend(shortage::problems(pool, sites, &snapshot.scalers.access));
+        problems.extend(shortage::at_site_limit(pool, rates));
     }
+    problems.extend(rates::problems(&snapshot.sites.objects));
     let groups = waiters.iter().filter_map(|group| uncounted(group, pools));
     problems.extend(groups.take(MAX_WAITING_GROUPS));
     for scaler in &snapshot.scalers.objects {
@@ -92,7 +96,7 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
     let (own, leases) = (snapshot.own_parts(), snapshot.lease_parts());
     let message = |access: &Access| match access {
         Access::Unavailable { message } => Some(message.clone()),
-        Access::Read { .. } | Access::Forbidden { .. } => None,
+        Access::Read { .. } | Access::Forbidden { .. } | Access::NotServed => None,
     };
     // Forbidden parts say nothing about a server: kube-apiserver refuses them without asking it.
     let outage = |parts: &[(&str, &Access)]| {

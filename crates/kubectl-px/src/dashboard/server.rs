@@ -25,15 +25,17 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &str); 13] = [
+const FILES: [(&str, &str, &str); 15] = [
     ("", HTML, include_str!("page/index.html")),
     ("icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("style.css", "text/css", include_str!("page/style.css")),
     ("app.js", SCRIPT, include_str!("page/app.js")),
+    ("chart.js", SCRIPT, include_str!("page/chart.js")),
     ("dom.js", SCRIPT, include_str!("page/dom.js")),
     ("leases.js", SCRIPT, include_str!("page/leases.js")),
     ("overview.js", SCRIPT, include_str!("page/overview.js")),
     ("proxies.js", SCRIPT, include_str!("page/proxies.js")),
+    ("rates.js", SCRIPT, include_str!("page/rates.js")),
     ("reasons.js", SCRIPT, include_str!("page/reasons.js")),
     ("scalers.js", SCRIPT, include_str!("page/scalers.js")),
     ("sites.js", SCRIPT, include_str!("page/sites.js")),
@@ -116,10 +118,12 @@ impl Server {
             reply.headers_mut().insert(header::ALLOW, allowed);
             return reply;
         }
+        let query = request.uri.query().unwrap_or_default();
         match path {
             "api/overview" => json(&self.cluster.overview().await),
             "api/leases" => json(&self.cluster.leases().await),
-            "api/why" => match Question::of_query(request.uri.query().unwrap_or_default()) {
+            "api/rates" => json(&self.cluster.rates(query.split('&'))),
+            "api/why" => match Question::of_query(query) {
                 Ok(question) => json(&self.cluster.why(question).await),
                 Err(problem) => refuse(StatusCode::BAD_REQUEST, &problem),
             },

@@ -8,9 +8,13 @@ use crawl_api::lease_demand::LeaseDemandStatus;
 use super::count;
 use super::pools::PoolRow;
 use super::problems::Problem;
+use super::rates::RateRow;
 use super::sites::SiteRow;
 use super::source::Access;
 use crate::doctor::Level;
+
+/// The view Rates has all of them.
+const MAX_NAMED_SITES: usize = 3;
 
 /// `scalers` tells whether a pool without an AutoScaler really has none.
 pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> Vec<Problem> {
@@ -42,8 +46,8 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
         unfit(
             pool,
             demand.fit_no_proxy,
-            "No proxy allows the site, has one of the schemes, or can keep the exit of a session.",
-            "Correct the lease, or allowedTargets and deniedTargets of the pool. More proxies would not help",
+            "No proxy allows the site, has one of the schemes, or can keep the exit of a session. A blocked site has this effect, too.",
+            "Correct the lease, allowedTargets and deniedTargets of the pool, or the ProxySite. More proxies would not help",
         ),
         unfit(
             pool,
@@ -54,6 +58,39 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
     ];
     let found = found.into_iter().flatten();
     found.map(|problem| problem.why(pool.why.clone())).collect()
+}
+
+/// The leases that have no proxy, and whose sites would get no more requests if they had one.
+pub(super) fn at_site_limit(pool: &PoolRow, rates: &[RateRow]) -> Option<Problem> {
+    let leases = pool.demand.as_ref()?.at_site_limit;
+    let leases = count(leases.filter(|leases| *leases > 0)?, "lease");
+    let title = format!(
+        "The limit of a site holds back {leases} in pool {}",
+        name(pool)
+    );
+    // The object of a tenant counts only if its crawlers are those that wait.
+    let namespaces = [&pool.namespace, &pool.why.namespace];
+    let rates = rates
+        .iter()
+        .filter(|row| namespaces.contains(&&row.namespace));
+    let causes = rates.filter_map(|row| {
+        let limit = row
+            .limited_by
+            .filter(|limit| !limit.yields_to_more_exits())?;
+        Some(format!(
+            "The crawl of {} is held back by {}.",
+            row.site,
+            limit.meaning()
+        ))
+    });
+    let mut cause = causes.take(MAX_NAMED_SITES).collect::<Vec<_>>().join(" ");
+    if cause.is_empty() {
+        cause
+            .push_str("The site has reached its ceiling, or its limit for all addresses together.");
+    }
+    let remedy = "Run fewer crawlers for the site, or raise its ceiling if you have set one. More proxies would not help";
+    let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
+    Some(problem.view("rates", "").why(pool.why.clone()))
 }
 
 /// The leases without a proxy that a larger pool would help.

@@ -50,12 +50,14 @@ pub(super) enum Access {
     Unavailable {
         message: String,
     },
+    /// The server is older than the resource, which is no fault.
+    NotServed,
 }
 
 impl Access {
     pub(super) fn of_error(error: &Error) -> Self {
         let message = error.to_string();
-        if is_forbidden(error) {
+        if error.is_forbidden() {
             Self::Forbidden { message }
         } else {
             Self::Unavailable { message }
@@ -66,10 +68,6 @@ impl Access {
     pub(super) fn covers(&self, namespace: &str) -> bool {
         matches!(self, Self::Read { only, .. } if only.as_ref().is_none_or(|only| only == namespace))
     }
-}
-
-fn is_forbidden(error: &Error) -> bool {
-    matches!(error, Error::Request(kube::Error::Api(status)) if status.code == 403)
 }
 
 /// The objects of one resource. There are none unless `access` is `Read`.
@@ -105,6 +103,7 @@ impl<T> Cached<T> {
 
 pub(super) struct Source<K> {
     params: ListParams,
+    is_optional: bool,
     last: Cached<Part<K>>,
     all_forbidden_until: Cell<Duration>,
 }
@@ -119,8 +118,17 @@ where
     pub(super) fn all() -> Self {
         Self {
             params: ListParams::default().limit(PAGE_SIZE),
+            is_optional: false,
             last: Cached::new(),
             all_forbidden_until: Cell::default(),
+        }
+    }
+
+    /// For a resource that older servers do not have.
+    pub(super) fn optional() -> Self {
+        Self {
+            is_optional: true,
+            ..Self::all()
         }
     }
 
@@ -133,7 +141,11 @@ where
     pub(super) async fn get(&self, reader: &Reader) -> Rc<Part<K>> {
         let read = Box::pin(async {
             self.read(reader).await.unwrap_or_else(|error| Part {
-                access: Access::of_error(&error),
+                access: if self.is_optional && error.is_resource_missing() {
+                    Access::NotServed
+                } else {
+                    Access::of_error(&error)
+                },
                 objects: Vec::new(),
                 unreadable: Vec::new(),
             })
@@ -146,7 +158,7 @@ where
         if reader.all_namespaces && clock.elapsed() >= self.all_forbidden_until.get() {
             let all = Api::all(session.client.clone());
             match self.list(reader, all, None).await {
-                Err(error) if is_forbidden(&error) => {
+                Err(error) if error.is_forbidden() => {
                     let until = clock.elapsed() + FORBIDDEN_FOR;
                     self.all_forbidden_until.set(until);
                 },

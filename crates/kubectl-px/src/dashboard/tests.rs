@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -10,6 +10,7 @@ use super::cluster::Snapshot;
 use super::history::History;
 use super::leases::{self, Question};
 use super::overview;
+use super::rates::RateHistory;
 use super::source::{Access, Part};
 use crate::doctor::{Finding, Level};
 
@@ -64,6 +65,7 @@ fn fleet() -> Snapshot {
         endpoints: part((1..=4).map(endpoint)),
         metrics: part([]),
         cooldowns: part([]),
+        sites: part([]),
         pending: part([]),
         api_service: Rc::clone(&fine),
         leader: fine,
@@ -197,6 +199,12 @@ fn a_shortage_names_the_limit_that_is_reached() {
             "no suitable proxy for 1 lease | No proxy allows the site",
         ),
         (
+            json!({"active": 4, "waiting": 9, "largestTargetWanted": 13, "atSiteLimit": 9, "forScaling": {
+                "waiting": 0, "denied": 0, "deniedInCooldown": 0, "largestTargetWanted": 4, "largestTargetWantedWithCooldown": 4,
+            }}),
+            "The limit of a site holds back 9 leases in pool fleet/eu | The site has reached its ceiling",
+        ),
+        (
             json!({"needOwnExit": 1}),
             "no suitable proxy for 1 lease | A session",
         ),
@@ -206,6 +214,75 @@ fn a_shortage_names_the_limit_that_is_reached() {
         let found = problems(&snapshot);
         assert!(found.len() == 1 && found[0].contains(words), "{found:?}");
     }
+}
+
+#[test]
+fn a_site_at_its_limit_is_named_and_so_is_a_ceiling_that_leases_escape() {
+    let ceiling = json!({"maxRequestsPerSecond": 5});
+    let mut snapshot = fleet();
+    snapshot.demands = part([demand(&json!({"atSiteLimit": 1}))]);
+    snapshot.sites = part([
+        object(
+            "a.example",
+            &json!({}),
+            &json!({"limitedBy": "SitePerExit"}),
+        ),
+        object("b.example", &json!({}), &json!({"limitedBy": "SiteTotal"})),
+        object(
+            "c.example",
+            &ceiling,
+            &json!({"leases": 2, "unpacedLeases": 2}),
+        ),
+    ]);
+    assert_eq!(
+        problems(&snapshot),
+        [
+            "The limit of a site holds back 1 lease in pool fleet/eu | \
+             The crawl of b.example is held back by the site's limit for all addresses together.",
+            "Leases escape the ceiling of c.example | \
+             fleet/c.example has a ceiling, but 2 leases keep no pace, so no rate and no ceiling binds them",
+        ]
+    );
+}
+
+#[test]
+fn a_server_without_proxysites_is_no_problem() {
+    let mut snapshot = fleet();
+    snapshot.sites = without(&Access::NotServed);
+    let page = overview::render(&snapshot, &History::default());
+    assert_eq!(page["problems"], json!([]));
+    assert_eq!(page["access"].get("proxysites"), None);
+}
+
+#[test]
+fn the_counters_of_a_site_become_requests_a_second() {
+    let time = |second| at(0) + SignedDuration::from_secs(second);
+    let mut history = RateHistory::default();
+    for (second, successes, refusals) in [
+        (0, 1000, 50),
+        (300, 1000, 50),
+        (600, 1000, 50),
+        (610, 1200, 60),
+        (611, 1200, 60),
+        (620, 1200, 60),
+        (700, 0, 0),
+    ] {
+        let status = json!({"successes": successes, "refusals": refusals, "requestsPerSecond": 7});
+        let sites = part([object("a.example", &json!({}), &status)]);
+        history.record(&sites.objects, time(second));
+    }
+    let expected = [
+        (0, 0.0, 0.0),
+        (600, 20.0, 1.0),
+        (610, 10.0, 0.5),
+        (620, 0.0, 0.0),
+    ];
+    let expected = expected.map(|(second, successes, refusals)| {
+        json!({"time": time(second), "rate": 7.0, "successes": successes, "refusals": refusals})
+    });
+    assert_eq!(json!(history.samples("a.example")), json!(expected));
+    history.record(&[], time(800));
+    assert!(history.samples("a.example").is_empty());
 }
 
 #[test]
@@ -231,7 +308,7 @@ fn an_outage_is_told_once_and_names_what_is_down() {
         ["The proxymetrics cannot be read | 503"]
     );
     (snapshot.demands, snapshot.endpoints) = (without(&down), without(&down));
-    snapshot.cooldowns = without(&down);
+    (snapshot.cooldowns, snapshot.sites) = (without(&down), without(&Access::NotServed));
     snapshot.pending = without(&Access::Forbidden {
         message: String::new(),
     });

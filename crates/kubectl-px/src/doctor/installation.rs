@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy};
 use crawl_api::proxy_endpoint::ProxyEndpoint;
+use crawl_api::site::ProxySite;
 use crawl_api::{conditions as c, names};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -24,6 +25,7 @@ use super::next_step::{
 use crate::error::Error;
 use crate::listing::Listing;
 use crate::session::Session;
+use crate::site_limits::escaped_ceiling;
 
 pub(crate) async fn check(
     session: &Session,
@@ -46,6 +48,10 @@ pub(crate) async fn check(
     let unreadable = unreadable.chain(pools.unreadable.iter().map(ToString::to_string));
     findings.extend(unreadable.map(unreadable_object));
     findings.extend(check_fleet(&proxies.readable, &pools.readable));
+    // An older server has no ProxySites, and the finding "store" reports a server that fails.
+    if let Ok((sites, _)) = list_readable::<ProxySite>(session).await {
+        findings.extend(sites.readable.iter().filter_map(escaped_ceiling));
+    }
     findings.extend(check_operator(operator_url).await);
     Ok(findings)
 }
@@ -114,9 +120,7 @@ where
     let list = session.request("list", async || cluster.list(&params).await);
     match list.await {
         Ok(list) => Ok((Listing::of(list), true)),
-        Err(Error::Request(kube::Error::Api(status))) if status.code == 403 => {
-            Ok((session.list(&params).await?, false))
-        },
+        Err(error) if error.is_forbidden() => Ok((session.list(&params).await?, false)),
         Err(error) => Err(error),
     }
 }

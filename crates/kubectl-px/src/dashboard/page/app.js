@@ -4,6 +4,7 @@ import { h, show } from "./dom.js";
 import { leases } from "./leases.js";
 import { overview, problemSummary } from "./overview.js";
 import { proxies } from "./proxies.js";
+import { rates, ratesRequest } from "./rates.js";
 import { scalers } from "./scalers.js";
 import { sites } from "./sites.js";
 import { why, whyRequest, whySubmitted } from "./why.js";
@@ -12,11 +13,12 @@ import { duration, href, hrefWith, isRead, route } from "./widgets.js";
 const POLL_MILLISECONDS = 3000;
 const STALE_MILLISECONDS = 30_000;
 
-// `request` gives the URL of what a view needs besides the overview.
+// `request` gives the URL of what a view needs besides the overview. It may depend on the overview and the filter.
 const VIEWS = new Map([
   ["overview", { title: "Overview", render: overview }],
   ["proxies", { title: "Proxies", render: proxies }],
   ["sites", { title: "Sites", render: sites }],
+  ["rates", { title: "Rates", render: rates, request: ratesRequest }],
   ["leases", { title: "Leases", render: leases, request: () => "api/leases" }],
   ["scalers", { title: "AutoScalers", render: scalers }],
   ["why", { title: "Why no proxy?", render: why, request: whyRequest }],
@@ -53,7 +55,7 @@ const [main, extra] = [new Feed(), new Feed()];
 function poll() {
   if (document.hidden) return;
   main.load("api/overview");
-  extra.load(currentView().request?.());
+  extra.load(currentView().request?.(main.data));
   render();
 }
 
@@ -79,6 +81,8 @@ function scope({ cluster, access, now }, isStale) {
 }
 
 function render() {
+  const request = currentView().request?.(main.data);
+  if (request !== extra.url) extra.load(request);
   const [view, data, stale] = [currentView(), main.data, staleness()];
   const tab = ([name, { title }]) => h("a", { href: href(name), "aria-current": title === view.title && "page" }, title);
   show(byId("tabs"), [...VIEWS].map(tab));

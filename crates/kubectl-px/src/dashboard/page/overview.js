@@ -6,7 +6,7 @@ import { badge, bar, card, count, empty, fullName, href, isRead, link, missing, 
 
 const FIRST_PROBLEMS = 5;
 const FIRST_EXITS = 8;
-const DETAILS = { proxies: "Proxies", sites: "Exits by site", leases: "Leases", scalers: "AutoScaler" };
+const DETAILS = { proxies: "Proxies", sites: "Exits by site", rates: "Rates", leases: "Leases", scalers: "AutoScaler" };
 
 export function overview(data) {
   const hasCells = data.sites.length > 0;
@@ -73,13 +73,14 @@ function pools(data) {
   const { proxypools, leasedemands, autoscalers } = data.access;
   if (!data.pools.length) return empty("There are no pools", proxypools, leasedemands);
   const ofDemand = (cell) => (pool) => (pool.demand ? cell(pool.demand) : missing(leasedemands, pool.namespace));
-  const unserved = ({ forScaling, needOwnExit = 0, fitNoProxy = 0, ...older }) => {
+  const unserved = ({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, ...older }) => {
     // Servers before version 0.3.0 have these numbers at the top level.
     const { waiting, denied, deniedInCooldown } = forScaling ?? older;
     const groups = [
       [waiting, "waiting"],
       [denied, "denied"],
       [deniedInCooldown, "waiting for cooldowns"],
+      [atSiteLimit, "at the limit of their site"],
       [needOwnExit + fitNoProxy, "without a suitable proxy"],
     ].filter(([leases]) => leases > 0);
     return groups.length ? h("div.chips", groups.map(([leases, text]) => badge("bad", `${number(leases)} ${text}`))) : h("span.muted", "0");

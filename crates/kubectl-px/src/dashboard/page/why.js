@@ -73,11 +73,12 @@ function verdict(data, answer) {
   const hint = site
     ? "If your crawler still gets none, its session may need its own exit, or its pod may have too many leases."
     : "Name the site: cooldowns and maxLeasesPerTarget apply to each site.";
+  const remedy = (reason) => (Object.hasOwn(answer.remedies, reason) ? `${answer.remedies[reason]}.` : REMEDIES.get(reason));
   const reasonColumns = [
     { title: "Proxies", kind: "nowrap", cell: (row) => [bar(row.proxies, total, "warn"), number(row.proxies)] },
     { title: "Reason", kind: "name", cell: (row) => row.reason },
     { title: "Meaning", cell: (row) => row.message },
-    { title: "What to do", cell: (row) => REMEDIES.get(row.reason) ?? none() },
+    { title: "What to do", cell: (row) => remedy(row.reason) ?? none() },
   ];
   const name = (row) => fullName(row.proxy);
   const proxyColumns = [
@@ -88,8 +89,14 @@ function verdict(data, answer) {
   return [
     h(`div.problem.${free ? "good" : "bad"}`, { role: "status" }, h("div", h("h3", headline), free > 0 && h("p", hint))),
     h("div", reasons.length > 0 && table(reasonColumns, reasons, (row) => row.reason)),
+    limits(answer.limits),
     h("div.spaced", proxies.length > 0 && longTable(proxyColumns, proxies, name)),
   ];
+}
+
+function limits({ sites, conclusions }) {
+  const site = ([name, facts]) => h("p", link("rates", name, `ProxySite ${name}`), `: ${facts.join(" ")}`);
+  return h(conclusions.length ? "div.spaced" : "div", conclusions.map((sentence) => h("p", h("strong", sentence))), sites.map(site));
 }
 
 function waiters({ waiters: groups, access }) {

@@ -1,0 +1,41 @@
+// Numbers over time, drawn as steps.
+
+import { h } from "./dom.js";
+
+const MIN_SPAN_MILLISECONDS = 5 * 60_000;
+const [WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM] = [640, 190, 36, 628, 14, 166];
+
+/**
+ * Draws a line for each of the `fields` of the samples, the last on top. A sample holds from its `time` until the next one.
+ * `levels` are marked on the axis, the first if two are too close. The largest of them is the top of the chart.
+ */
+export function chart({ samples, fields, levels, now, description }) {
+  const start = Math.min(now - MIN_SPAN_MILLISECONDS, ...samples.map((sample) => Date.parse(sample.time) - 10_000));
+  const top = Math.max(...levels);
+  const x = (time) => (LEFT + ((RIGHT - LEFT) * (time - start)) / (now - start)).toFixed(1);
+  const y = (value) => BOTTOM - ((BOTTOM - TOP) * value) / top;
+  // There is a gap where the number is unknown.
+  const steps = (field) => {
+    const parts = samples.map((sample, index) => {
+      if (sample[field] === null) return "";
+      const end = samples[index + 1] ? Date.parse(samples[index + 1].time) : now;
+      const move = Number.isFinite(samples[index - 1]?.[field]) ? "L" : "M";
+      return `${move}${x(Date.parse(sample.time))} ${y(sample[field])}H${x(end)}`;
+    });
+    return h(`svg:path.${field}`, { d: parts.join("") });
+  };
+  const label = (attributes, text) => h("svg:text", attributes, text);
+  const isClear = (value, others) => others.every((other) => Math.abs(y(value) - y(other)) > 12);
+  const marked = levels.filter((value, index) => isClear(value, levels.slice(0, index)));
+  const level = (value) => [
+    h("svg:line", { x1: LEFT, x2: RIGHT, y1: y(value), y2: y(value) }),
+    label({ x: LEFT - 6, y: y(value) + 4, "text-anchor": "end" }, value),
+  ];
+  const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
+  const tick = (anchor, index) => {
+    const time = start + ((now - start) * index) / 2;
+    return label({ x: x(time), y: HEIGHT - 6, "text-anchor": anchor }, clock(time));
+  };
+  const attributes = { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": description };
+  return h("svg:svg.chart", attributes, marked.map(level), ["start", "middle", "end"].map(tick), fields.map(steps));
+}

@@ -1,0 +1,310 @@
+//! Says in words what limits the crawl of a site, from its `ProxySite` objects. `why`, `doctor` and the dashboard use it.
+
+use std::collections::BTreeSet;
+
+use crawl_api::lease::denial::{Reason, Shortage};
+use crawl_api::lease_review::LeaseReviewSpec;
+use crawl_api::pace::{Rate, RateLimit};
+use crawl_api::site::{self, LearnedFor, ProxySite};
+use crawl_api::target;
+use kube::ResourceExt;
+use runtime_kit::plural::{count, count_with};
+use serde::Serialize;
+
+use crate::doctor::{Finding, Level};
+use crate::error::Error;
+use crate::session::Session;
+
+/// The objects that apply to a lease: that of its own namespace, and that of the namespace of its pool.
+#[derive(Debug, Default)]
+pub(crate) struct SiteLimits {
+    /// The registrable domain. It is `None` if the lease has no target, or the server has no `ProxySite` objects yet.
+    domain: Option<String>,
+    sites: Vec<ProxySite>,
+    /// A sentence for each object that could not be read.
+    unknown: Vec<String>,
+}
+
+/// What is known about the limits of a site, in sentences.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Explanation {
+    /// The name of each object, and its facts.
+    pub(crate) sites: Vec<(String, Vec<String>)>,
+    /// What follows from all of them.
+    pub(crate) conclusions: Vec<String>,
+}
+
+impl SiteLimits {
+    /// Reads the objects for a lease in the session's namespace. What cannot be read is explained, and is no error.
+    pub(crate) async fn read(session: &Session, lease: &LeaseReviewSpec) -> Self {
+        let Some(Ok(domain)) = lease.target.as_deref().map(target::registrable) else {
+            return Self::default();
+        };
+        let name = site::name_of(&domain);
+        let pool = lease.pool_ref.as_ref();
+        let of_pool = pool.and_then(|pool| pool.namespace.as_ref());
+        let namespaces: BTreeSet<_> = of_pool.into_iter().chain([&session.namespace]).collect();
+        let mut limits = Self {
+            domain: Some(domain),
+            ..Self::default()
+        };
+        for namespace in namespaces {
+            let mut session = session.clone();
+            session.namespace.clone_from(namespace);
+            match session.get(&name).await {
+                Ok(site) => limits.sites.push(site),
+                Err(error) if error.is_object_missing() => {},
+                Err(error) if error.is_resource_missing() => return Self::default(),
+                Err(error) => limits.unknown.push(unknown(namespace, &name, &error)),
+            }
+        }
+        limits
+    }
+
+    pub(crate) fn explain(&self) -> Explanation {
+        let verdict = match &self.domain {
+            Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites)),
+            Some(domain) if self.unknown.is_empty() => Some(format!(
+                "No limit is known for {domain}, because it has no ProxySite."
+            )),
+            Some(_) | None => None,
+        };
+        let sites = self.sites.iter();
+        Explanation {
+            sites: sites.map(|site| (full_name(site), facts(site))).collect(),
+            conclusions: verdict.into_iter().chain(self.unknown.clone()).collect(),
+        }
+    }
+
+    /// The remedy that replaces [`Reason::remedy`] where that would advise more proxies or slots in vain.
+    pub(crate) fn remedy(&self, reason: Reason) -> Option<&'static str> {
+        let asks_for_more = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
+        let is_in_vain = limit(&self.sites).is_some_and(|limit| !limit.yields_to_more_exits());
+        (asks_for_more && is_in_vain)
+            .then_some("Wait for a lease to end. More proxies would not make this crawl faster")
+    }
+}
+
+#[cfg(test)]
+impl SiteLimits {
+    pub(crate) fn of(sites: Vec<ProxySite>) -> Self {
+        Self {
+            domain: Some("example.com".to_owned()),
+            sites,
+            unknown: Vec::new(),
+        }
+    }
+}
+
+fn unknown(namespace: &str, name: &str, error: &Error) -> String {
+    if error.is_forbidden() {
+        format!(
+            "You may not read ProxySites in namespace {namespace}. If {name} has a ceiling there, more exits may not help."
+        )
+    } else {
+        format!("ProxySite {namespace}/{name} cannot be read: {error}")
+    }
+}
+
+fn full_name(site: &ProxySite) -> String {
+    let namespace = site.namespace().unwrap_or_default();
+    format!("{namespace}/{}", site.name_any())
+}
+
+pub(crate) fn is_blocked(site: &ProxySite) -> bool {
+    site.spec.blocked == Some(true)
+}
+
+/// The limit that holds the crawl back now. If the objects differ, one that more exits do not raise decides.
+pub(crate) fn limit<'a>(sites: impl IntoIterator<Item = &'a ProxySite>) -> Option<RateLimit> {
+    let limits = sites.into_iter();
+    let limits = limits.filter_map(|site| site.status.as_ref()?.limited_by);
+    limits.min_by_key(|limit| limit.yields_to_more_exits())
+}
+
+/// Says what holds the crawl back, and whether more exits would help.
+pub(crate) fn verdict<'a>(sites: impl IntoIterator<Item = &'a ProxySite> + Copy) -> String {
+    if sites.into_iter().any(is_blocked) {
+        return "No lease is granted while the site is blocked, so more exits would not help."
+            .to_owned();
+    }
+    let Some(limit) = limit(sites) else {
+        return "No limit holds the crawl back now.".to_owned();
+    };
+    let has_ceiling = |site: &ProxySite| site.spec.max_requests_per_second.is_some();
+    let advice = if !limit.yields_to_more_exits() {
+        "More exits would not help"
+    } else if sites.into_iter().any(has_ceiling) {
+        "More exits would help, up to the ceiling for the whole fleet"
+    } else {
+        "More exits would help"
+    };
+    format!("The crawl is held back by {}. {advice}.", limit.meaning())
+}
+
+/// A sentence for each thing that the owner has set or the server has found.
+pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
+    let (spec, status) = (&site.spec, site.status.clone().unwrap_or_default());
+    let block = is_blocked(site).then(|| "The site is blocked.".to_owned());
+    let ceiling = |rate: Option<Rate>, scope: &str| {
+        rate.map(|rate| format!("The ceiling is {} for {scope}.", per_second(rate.0)))
+    };
+    let learned = status.learned_requests_per_second.map(|rate| {
+        let scope = match status.learned_for {
+            Some(LearnedFor::AllExits) => "all exits together",
+            Some(LearnedFor::EachExit) | None => "each exit",
+        };
+        let rate = per_second(rounded(rate.0));
+        format!("The learned rate is {rate} for {scope}.")
+    });
+    let present = if status.leases == 0 {
+        Some("Nobody has a lease for the site now.".to_owned())
+    } else {
+        // The rate of leases that keep no pace is unknown.
+        (status.leases > status.unpaced_leases).then(|| {
+            format!(
+                "Crawlers send {} now, and the site refuses {}% of them.",
+                per_second(rounded(status.requests_per_second.0)),
+                rounded(status.refused_percent)
+            )
+        })
+    };
+    let facts = [
+        block,
+        ceiling(spec.max_requests_per_second, "the whole fleet"),
+        ceiling(spec.max_requests_per_second_per_exit, "each exit"),
+        learned,
+        present,
+        unpaced(site).map(|phrase| format!("{phrase}.")),
+    ];
+    facts.into_iter().flatten().collect()
+}
+
+fn unpaced(site: &ProxySite) -> Option<String> {
+    let status = site.status.as_ref();
+    let status = status.filter(|status| status.unpaced_leases > 0)?;
+    let leases = count_with(status.unpaced_leases, "lease keeps", "leases keep");
+    let them = if status.unpaced_leases == 1 {
+        "it"
+    } else {
+        "them"
+    };
+    Some(format!(
+        "{leases} no pace, so no rate and no ceiling binds {them}"
+    ))
+}
+
+/// Warns if the owner has set a ceiling, and some leases are not bound by it.
+pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
+    let spec = &site.spec;
+    spec.max_requests_per_second
+        .or(spec.max_requests_per_second_per_exit)?;
+    let message = format!("{} has a ceiling, but {}", full_name(site), unpaced(site)?);
+    let remedy = "find the leases for the site that lack spec.keepsPace, and upgrade their clients or switch their pacing \
+                  on, see docs/pacing.md";
+    Some(Finding::new(Level::Warn, "sites", message).remedy(remedy))
+}
+
+fn per_second(requests: f64) -> String {
+    format!("{} a second", count(requests, "request"))
+}
+
+/// Keeps three significant digits, and all digits before the point.
+pub(crate) fn rounded(number: f64) -> f64 {
+    let decimals = (2.0 - number.log10().floor()).clamp(0.0, 6.0);
+    let scale = 10_f64.powf(decimals).round();
+    (number * scale).round() / scale
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The object of example.com.
+    pub(crate) fn site(namespace: &str, spec: &Value, status: &Value) -> ProxySite {
+        let metadata = json!({"namespace": namespace, "name": "example.com"});
+        serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status}))
+            .unwrap()
+    }
+
+    #[test]
+    fn each_setting_and_each_finding_has_a_sentence() {
+        let spec = json!({"maxRequestsPerSecond": 20, "maxRequestsPerSecondPerExit": 1});
+        let status = json!({"learnedRequestsPerSecond": 0.033_333, "learnedFor": "EachExit", "leases": 5,
+            "unpacedLeases": 2, "requestsPerSecond": 19.7654, "refusedPercent": 0.0});
+        assert_eq!(
+            facts(&site("fleet", &spec, &status)),
+            [
+                "The ceiling is 20 requests a second for the whole fleet.",
+                "The ceiling is 1 request a second for each exit.",
+                "The learned rate is 0.0333 requests a second for each exit.",
+                "Crawlers send 19.8 requests a second now, and the site refuses 0% of them.",
+                "2 leases keep no pace, so no rate and no ceiling binds them.",
+            ]
+        );
+        assert_eq!(
+            facts(&site("fleet", &json!({"blocked": true}), &Value::Null)),
+            [
+                "The site is blocked.",
+                "Nobody has a lease for the site now."
+            ]
+        );
+    }
+
+    #[test]
+    fn more_exits_help_only_if_no_object_says_otherwise() {
+        let limited = |limit: Option<&str>| site("a", &json!({}), &json!({"limitedBy": limit}));
+        let set = |spec: Value| site("b", &spec, &Value::Null);
+        let per_exit = || limited(Some("SitePerExit"));
+        for (sites, end, is_in_vain) in [
+            (vec![limited(None)], "holds the crawl back now.", false),
+            (vec![per_exit()], "More exits would help.", false),
+            (
+                vec![per_exit(), set(json!({"maxRequestsPerSecond": 9}))],
+                "up to the ceiling for the whole fleet.",
+                false,
+            ),
+            (
+                vec![per_exit(), limited(Some("Ceiling"))],
+                "whole fleet in the ProxySite. More exits would not help.",
+                true,
+            ),
+            (
+                vec![limited(Some("SiteTotal"))],
+                "all addresses together. More exits would not help.",
+                true,
+            ),
+            (
+                vec![per_exit(), set(json!({"blocked": true}))],
+                "blocked, so more exits would not help.",
+                false,
+            ),
+        ] {
+            let verdict = verdict(&sites);
+            assert!(verdict.ends_with(end), "{verdict}");
+            let limits = SiteLimits::of(sites);
+            for reason in Reason::ALL {
+                let advice = reason.remedy().to_lowercase();
+                let asks_for_more =
+                    advice.contains("add proxies") || advice.contains("more proxies");
+                let is_replaced = limits.remedy(*reason).is_some();
+                assert_eq!(is_replaced, asks_for_more && is_in_vain, "{reason:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn unpaced_leases_are_a_problem_only_under_a_ceiling() {
+        let ceiling = json!({"maxRequestsPerSecondPerExit": 2});
+        let unpaced = json!({"leases": 3, "unpacedLeases": 1});
+        assert_eq!(escaped_ceiling(&site("a", &json!({}), &unpaced)), None);
+        assert_eq!(escaped_ceiling(&site("a", &ceiling, &json!({}))), None);
+        let finding = escaped_ceiling(&site("a", &ceiling, &unpaced)).unwrap();
+        assert_eq!(
+            finding.message,
+            "a/example.com has a ceiling, but 1 lease keeps no pace, so no rate and no ceiling binds it"
+        );
+    }
+}
