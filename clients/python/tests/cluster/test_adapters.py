@@ -14,11 +14,13 @@ from crawlee import Request
 from crawlee.crawlers import BasicCrawler, HttpCrawler
 from crawlee.storage_clients import MemoryStorageClient
 from crawlee.storages import RequestQueue
+from crawling.proxy_sites import apply_site
 from crawling.run import pages
-from crawling.system import cooldowns, wait_for
+from crawling.system import cooldowns, objects, wait_for
 from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, SECRETS
 
 from crawl_leases import ConfigurationError, NoProxyAvailable, PageRefused, alease
+from crawl_leases._api import Api
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
@@ -26,6 +28,7 @@ from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 each_library = pytest.mark.parametrize("library", ["requests", "httpx", "async httpx", "aiohttp", "crawlee"])
+TOO_MANY = (429, {"Retry-After": "1"}, "Slow down")
 
 
 def captcha(response):
@@ -37,21 +40,21 @@ async def async_captcha(response):
 
 
 @contextmanager
-def client(library, pool):
+def client(library, pool, **options):
     """Yields a function that sends a request, and returns the status code."""
     with asyncio.Runner() as runner:
         stack = AsyncExitStack()
         match library:
             case "requests":
-                session = LeaseSession(pool, rule=captcha)
+                session = LeaseSession(pool, rule=captcha, **options)
             case "httpx":
-                session = httpx.Client(transport=LeaseTransport(pool, verify=False, rule=captcha))
+                session = httpx.Client(transport=LeaseTransport(pool, verify=False, rule=captcha, **options))
             case "async httpx":
-                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, rule=captcha))
+                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, rule=captcha, **options))
             case "aiohttp":
-                session = lease_session(LeaseMiddleware(pool, rule=async_captcha))
+                session = lease_session(LeaseMiddleware(pool, rule=async_captcha, **options))
             case "crawlee":
-                session = LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha)
+                session = LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha, **options)
         blocks = library in ("requests", "httpx")
         session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
 
@@ -105,6 +108,42 @@ def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
     shop.ban_first(3)
     with client(library, pool) as fetch:
         assert fetch(shop.https) == 200
+
+
+@each_library
+def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop, monkeypatch):
+    renew, counted = Api.renew, []
+    monkeypatch.setattr(Api, "renew", lambda *arguments: counted.append(arguments[2]["bytes"]) or renew(*arguments))
+    shop.policy = lambda visit: TOO_MANY if len(shop.visits) == 1 else (200, {}, "x" * 1000)
+    with client(library, "one") as fetch:
+        assert fetch(shop.http) == 200
+    assert len(shop.visits) == 2 and cooldowns(shop) == set()
+    assert sum(counted) == 1000 + len(TOO_MANY[2])
+
+
+def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
+    shop.ban_first(1, TOO_MANY)
+    with LeaseSession("six", pace=False) as session:
+        assert session.get(shop.http).ok
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+
+
+def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
+    """The last request waits for longer than `wait`."""
+    monkeypatch.setattr("crawl_leases._adapter.MIN_REPLACE_SECONDS", 2)
+    apply_site(shop, maxRequestsPerSecond=4)
+    with ThreadPoolExecutor(16) as threads, LeaseSession("six", wait=0) as session:
+        assert session.get(shop.http).ok
+        assert all(response.ok for response in threads.map(session.get, pages(shop.http, 16)))
+        assert len(objects("proxyleases")) < 6
+    assert "waiting for a proxy" not in caplog.text
+
+
+def test_a_blocked_site_is_refused_at_once(shop):
+    apply_site(shop, blocked=True)
+    with LeaseSession("six") as session, pytest.raises(NoProxyAvailable, match="SiteBlocked"):
+        session.get(shop.http)
+    assert shop.visits == []
 
 
 @each_library

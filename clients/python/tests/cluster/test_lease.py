@@ -11,6 +11,10 @@ from typing import Any
 import pytest
 import requests
 from conftest import Leases, wait_for, wait_for_async
+from crawling.limits import Bucket
+from crawling.proxy_sites import apply_site, site_status
+from crawling.system import cooldowns
+from crawling.web import Site
 
 from crawl_leases import ApiError, LeaseError, NoProxyAvailable, Proxy, _background, alease, lease
 from crawl_leases._api import Api
@@ -41,6 +45,50 @@ def test_a_banned_exit_is_replaced(leases: Leases, site: str) -> None:
         assert proxy.exit_ip != first
         assert visitor(proxy, site) == proxy.exit_ip
         assert len(leases.all()) == 1
+
+
+def fetch_with_recipe(proxy: Proxy, url: str) -> int:
+    """The recipe "Bans" of docs/crawlers.md. Returns the last status code."""
+    for _ in range(5):
+        answer = requests.get(url, proxies=proxy.requests)
+        if answer.status_code == 403:
+            proxy.banned(status=403)
+        elif answer.status_code == 429:
+            proxy.rate_limited(answer.headers.get("Retry-After"), status=429)
+        else:
+            proxy.ok()
+            break
+    return answer.status_code
+
+
+def test_the_recipe_keeps_its_exit_at_a_rate_limit_and_the_server_learns_the_rate(shop: Site) -> None:
+    limit = Bucket(4, 2)
+    with limit.guarding(shop) as url, lease("six", target=shop.host) as proxy, ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(fetch_with_recipe, [proxy] * 24, [url] * 24)) == [200] * 24
+        assert wait_for("the rate", lambda: site_status(shop).get("learnedRequestsPerSecond"))
+    assert any(hit.was_refused for hit in limit.hits)
+    assert len(shop.addresses()) == 1 and cooldowns(shop) == set()
+
+
+@pytest.mark.parametrize(("options", "retry_after"), [({"pace": False}, 1), ({}, 3600)])
+def test_a_rate_limit_starts_a_cooldown_without_a_pace_or_if_it_lasts(
+    shop: Site, options: dict[str, Any], retry_after: int
+) -> None:
+    with lease("six", target=shop.host, **options) as proxy:
+        first = proxy.exit_ip
+        proxy.rate_limited(retry_after, status=429)
+        assert proxy.exit_ip != first
+    assert cooldowns(shop) == {first}
+
+
+def test_a_block_reaches_a_lease_that_keeps_a_ceiling(shop: Site) -> None:
+    apply_site(shop, maxRequestsPerSecond=20)
+    with lease("six", target=shop.host) as proxy:
+        assert fetch_with_recipe(proxy, shop.http) == 200
+        apply_site(shop, blocked=True)
+        with pytest.raises(NoProxyAvailable) as denied:
+            wait_for("the block", lambda: fetch_with_recipe(proxy, shop.http) != 200)
+    assert list(denied.value.causes) == ["SiteBlocked"]
 
 
 def test_one_ban_that_many_threads_report_replaces_one_exit(leases: Leases) -> None:
