@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import lru_cache
 
 from scrapy import Request
+from scrapy.exceptions import IgnoreRequest
 from scrapy.utils.httpobj import urlparse_cached
 from tldextract import TLDExtract
 
@@ -29,8 +30,12 @@ MAX_HOSTS = 10_000
 _split_domain = TLDExtract(suffix_list_urls=(), include_psl_private_domains=True)
 
 
-class UnusableProxies(ConfigurationError):
-    """No proxy of the pool can take this request, though they may take others."""
+class UnusableProxies(ConfigurationError, IgnoreRequest):
+    """No proxy of the pool can take this request, though they may take others. Scrapy logs no traceback."""
+
+
+class _BlockedSite(NoProxyAvailable, IgnoreRequest):
+    """Scrapy calls the errback, and logs no traceback."""
 
 
 class Targets:
@@ -42,7 +47,8 @@ class Targets:
         self._named_hosts: OrderedDict[tuple[str | None, str], None] = OrderedDict()
         #: The pools that have https:// proxies, which the download handler cannot use for https:// sites.
         self._pools_with_tls: set[str | None] = set()
-        self._has_explained = False
+        #: The pools and sites for which an error was logged.
+        self._explained: set[tuple[str | None, str | None]] = set()
 
     def wanted(self, request: Request, pool: str | None, account: str | None) -> Wanted:
         host = _host(request)
@@ -65,19 +71,28 @@ class Targets:
         return is_allowed or not self._name_host(request, wanted)
 
     def has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
-        """Whether `wanted` now returns a lease that this denial does not apply to."""
+        """Whether `wanted` now returns a lease that this denial does not apply to.
+
+        If the denial will hit many requests, it is logged once, and raised as an error that Scrapy does not log.
+        """
         if not isinstance(error, NoProxyAvailable):
             return False
+        if "SiteBlocked" in error.causes:
+            self._explain(wanted.pool, wanted.target, f"requests for {wanted.target} fail: {error}")
+            raise _BlockedSite(str(error), error.causes, error.retry_after) from None
         if error.causes.keys() == {"SchemeMismatch"} and wanted.schemes == ("http",):
             message = (
                 "the download handler cannot reach https:// sites through https:// proxies, and the pool has no "
                 "http:// proxy. Add one, or use a handler that can, such as Scrapy's HttpxDownloadHandler"
             )
-            if not self._has_explained:
-                self._has_explained = True
-                log.error("requests fail, because %s", message)
+            self._explain(wanted.pool, None, f"requests fail, because {message}")
             raise UnusableProxies(message) from None
         return "TargetNotAllowed" in error.causes and self._name_host(request, wanted)
+
+    def _explain(self, pool: str | None, site: str | None, message: str) -> None:
+        if (pool, site) not in self._explained:
+            self._explained.add((pool, site))
+            log.error("%s", message)
 
     def _name_host(self, request: Request, wanted: Wanted) -> bool:
         """Returns false if the lease names the host already, so that the server has checked it."""

@@ -410,6 +410,8 @@ def _control_request(request: Request) -> Request:
 
 async def _without_blocking(future: "Future[T]") -> T:
     """Awaits a future of the background loop, in whichever event loop Scrapy uses."""
+    if future.done():
+        return future.result()
     try:
         asyncio.get_running_loop()
     except RuntimeError:

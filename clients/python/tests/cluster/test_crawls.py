@@ -41,7 +41,8 @@ def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
     good = pages(shop.http, 10)
     forbidden = pages(shop.http, 100, "forbidden")
     urls = forbidden[:20] + good + forbidden[20:] + pages(shop.http, 3, "limited") + pages(shop.http, 3, "crash")
-    run = crawl(tmp_path, urls)
+    # With pacing, the last pages would wait for more than a minute.
+    run = crawl(tmp_path, urls, CRAWL_LEASES_PACE=False)
     assert run.parsed == set(good) and set(run.results) == set(urls)
     assert cooldowns(shop) == set()
     assert sum(visit.path == "/limited/0" for visit in shop.visits) == 6, "Scrapy adds no retries"

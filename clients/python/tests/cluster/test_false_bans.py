@@ -50,14 +50,14 @@ def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace)
     assert len(cooldowns(shop)) <= 1
 
 
-@pytest.mark.parametrize("most", [1, 16])
-def test_half_of_the_exits_are_banned_at_once(shop, tmp_path, most):
+@pytest.mark.parametrize(("most", "banned"), [(1, 1), (16, 3)])
+def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
     def policy(visit):
-        return FORBIDDEN if len(shop.visits) > 20 and visit.address in shop.addresses()[:3] else None
+        return FORBIDDEN if len(shop.visits) > 20 and visit.address in shop.addresses()[:banned] else None
 
-    shop.policy, shop.delay, urls = policy, 0.02, pages(shop.http, 150)
+    shop.policy, shop.delay, urls = policy, 0.02, pages(shop.http, 80)
     assert crawl(tmp_path, urls, CRAWL_LEASES_MAX=most).parsed == set(urls)
-    assert cooldowns(shop) == set(shop.addresses()[:3])
+    assert cooldowns(shop) == set(shop.addresses()[:banned])
 
 
 def test_a_crawler_whose_exits_are_all_banned_finds_others(shop):

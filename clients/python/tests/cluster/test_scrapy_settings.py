@@ -42,3 +42,12 @@ def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
     assert run.parsed == {f"http://{hosts[1]}/denies", f"http://{hosts[0]}/allows"}
     assert len(shop.visits) == 2 and len(run.results) == 4
     assert all("NoProxyAvailable" in result["error"] for result in run.results.values() if "error" in result)
+
+
+def test_a_blocked_site_causes_one_error_and_other_sites_go_on(web, shop, tmp_path):
+    apply_site(shop, blocked=True)
+    others = pages(web.site().http, 5)
+    run = crawl(tmp_path, pages(shop.http, 20) + others)
+    (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
+    assert shop.host in error and "Traceback" not in run.log
+    assert run.parsed == set(others) and len(run.results) == 25 and shop.visits == []
