@@ -5,6 +5,8 @@ import os
 import re
 import shutil
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
@@ -36,16 +38,41 @@ def lease(name, pool, **spec):
     return {"apiVersion": LEASES, "kind": "ProxyLease", "metadata": {"name": name}, "spec": spec}
 
 
-def report(name, result):
+def report(name, result, **spec):
     path = f"/apis/{LEASES}/namespaces/{NAMESPACE}/proxyleases/{name}/report"
-    kubectl(
+    return kubectl(
         "create",
         "--raw",
         path,
         "-f",
         "-",
-        send={"apiVersion": LEASES, "kind": "LeaseReport", "spec": {"result": result}},
+        send={"apiVersion": LEASES, "kind": "LeaseReport", "spec": {"result": result, **spec}},
     )
+
+
+def site(name, **spec):
+    return {"apiVersion": LEASES, "kind": "ProxySite", "metadata": {"name": name}, "spec": spec}
+
+
+@contextmanager
+def crawl(name):
+    """Reports as the holder of a lease who has more work than its pace allows."""
+    ended = threading.Event()
+
+    def keep_reporting():
+        kept = {}
+        while not ended.wait(1):
+            counts = {"successes": 2, "milliseconds": 1000, "heldBack": True}
+            pace = json.loads(report(name, "OK", pace=kept | counts))["status"]["pace"]
+            kept = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
+
+    with ThreadPoolExecutor() as executor:
+        reports = executor.submit(keep_reporting)
+        try:
+            yield
+        finally:
+            ended.set()
+            reports.result()
 
 
 @contextmanager
@@ -89,7 +116,7 @@ def page(browser):
 @pytest.fixture
 def cleanup():
     yield
-    kubectl("delete", "proxyleases,proxycooldowns", "--all", "--wait=false")
+    kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", "--wait=false")
 
 
 def problem(page, title):
@@ -149,6 +176,29 @@ def test_a_pool_is_too_small(page, url, cleanup):
         expect(page.get_by_role("article")).to_contain_text("TooManyReplicas")
     finally:
         kubectl("delete", "autoscaler/small", "proxypool/small", "--ignore-not-found", "--wait=false")
+
+
+def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
+    create(site("capped.example", maxRequestsPerSecond=2), site("closed.example", blocked=True))
+    create(
+        lease("paced", "eu", target="www.capped.example", keepsPace=True),
+        *(lease(f"unpaced-{n}", "eu", target="capped.example") for n in range(3)),
+    )
+    with crawl("paced"):
+        page.goto(url)
+        expect(problem(page, "holds back 1 lease")).to_contain_text("capped.example is held back by the ceiling")
+        problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Rates").click()
+        expect(page.get_by_role("article")).to_contain_text("More exits would not help")
+        expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ successes and 0 refusals"))).to_be_visible()
+        page.get_by_label("Filter", exact=True).fill("blocked")
+        expect(page.get_by_role("article")).to_contain_text("closed.example")
+
+        page.goto(f"{url}#why?namespace={NAMESPACE}&pool=eu&site=capped.example")
+        expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
+        why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
+        assert "The ceiling is 2 requests a second" in why and "add proxies" not in why.lower()
+        doctor = subprocess.run(["kubectl", "px", "doctor", "--kubeconfig", ADMIN], capture_output=True, text=True)
+        assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
 
 
 def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
