@@ -4,7 +4,7 @@ import asyncio
 import logging
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 
 import aiohttp
 import httpx
@@ -17,9 +17,9 @@ from crawlee.storages import RequestQueue
 from crawling.proxy_sites import apply_site
 from crawling.run import pages
 from crawling.system import cooldowns, objects, wait_for
-from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, SECRETS
+from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 
-from crawl_leases import ConfigurationError, NoProxyAvailable, PageRefused, alease
+from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
 from crawl_leases._api import Api
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
@@ -180,15 +180,15 @@ def test_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
 
 
 def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
-    shop.proxy_error, shop.delay = {EXITS[0]: 502}.get, 0.1
+    shop.proxy_error = {EXITS[0]: 502}.get
+    with ExitStack() as stack:
+        for exit in [stack.enter_context(lease("six", target=shop.host)).exit for _ in EXITS]:
+            if exit.exit_ip != EXITS[0]:
+                ban = {"result": "Banned", "binding": exit.binding}
+                _background.submit(Client().api().report(exit.lease_name, ban)).result()
+    assert cooldowns(shop) == set(EXITS[1:])
     with ThreadPoolExecutor(8) as threads, LeaseSession("six") as session:
-        wait_for(
-            "all exits", lambda: all(list(threads.map(session.get, pages(shop.http, 8)))) and len(shop.addresses()) == 5
-        )
-        shop.policy = lambda visit: FORBIDDEN
-        caplog.clear()
-        waiting = [threads.submit(session.get, url) for url in pages(shop.http, 8, "more")]
-        wait_for("all bans", lambda: cooldowns(shop) == set(EXITS[1:]))
+        waiting = [threads.submit(session.get, url) for url in pages(shop.http, 8)]
         wait_for("the reason", lambda: "InCooldown" in caplog.text)
         assert not any(page.done() for page in waiting)
 
