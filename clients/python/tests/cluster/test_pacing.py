@@ -62,11 +62,11 @@ def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_resta
     with limit.guarding(shop) as url, ExitStack() as stack:
 
         def start_session(name):
-            options = {"pool": "six", "ttl": 6, "max_leases": 2, "requests_per_proxy": 1}
+            options = {"pool": "six", "ttl": 10, "max_leases": 2, "requests_per_proxy": 1}
             return stack.enter_context(Crawler("requests", f"{url}/{name}", **options))
 
         def start_spider(name):
-            options = {"POOL": "six", "TTL": 6, "MAX": 2, "REQUESTS_PER_PROXY": 1}
+            options = {"POOL": "six", "TTL": 10, "MAX": 2, "REQUESTS_PER_PROXY": 1}
             settings = {f"CRAWL_LEASES_{key}": value for key, value in options.items()}
             return stack.enter_context(
                 Crawler("scrapy", f"{url}/{name}", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, **settings)
@@ -87,13 +87,15 @@ def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_resta
         wait_for_pages(limit, 10, "/fifth/")
         wait_for_pages(limit, 40)
         assert spider.lost + fourth.lost + fifth.lost == []
+    # The leases of the killed crawlers would stay in the list for another minute.
+    kubectl("delete", "proxyleases", "--all", "--wait=false")
     # Three processes run at a time. A stall of the machine can also delay one request of each exit into the period.
     assert most_within(10, limit.hits) <= 1.05 * ceiling * 10 + 3 + exits
 
 
 def test_a_block_stops_running_crawls_and_covers_later_exits(web, shop, two_exits, tmp_path):
     def denial(pool):
-        with pytest.raises(ApiError) as raised, lease(pool, target=shop.host, wait=30):
+        with pytest.raises(ApiError) as raised, lease(pool, target=shop.host, wait=0):
             pass
         return list(raised.value.causes)
 
@@ -104,10 +106,10 @@ def test_a_block_stops_running_crawls_and_covers_later_exits(web, shop, two_exit
             return error
 
     shop.delay, urls = 1, pages(shop.http, 300)
-    with LeaseSession(two_exits, max_leases=1) as session:
+    with LeaseSession(two_exits, max_leases=1, ttl=10) as session:
         assert session.get(shop.http).status_code == 200
         # The holders learn of the block when they renew their leases, at the latest.
-        with Run(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, CRAWL_LEASES_TTL=6) as run:
+        with Run(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, CRAWL_LEASES_TTL=10) as run:
             wait_for("a page", lambda: run.parsed)
             apply_site(shop, blocked=True)
         assert "SiteBlocked" in wait_for("the end of the session's lease", session_error).causes

@@ -34,7 +34,9 @@ class Crawler:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error: object, *_: object) -> None:
+        if error:
+            print(f"The crawler's log:\n{self.log[-3000:]}\nIts first lost pages: {self.lost[:3]}", file=sys.stderr)
         self.stop()
         self._folder.cleanup()
 
