@@ -19,8 +19,7 @@ use crate::allocator::model::request::LeaseRequest;
 /// Whether a lease may use a proxy now, or the first reason against it.
 pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<(), Reason> {
     let (request, info) = (lease.request, proxy.info);
-    let blocks = |name: &Arc<str>| *name == request.namespace || *name == info.namespace;
-    refuse_if(lease.blocked_by.iter().any(blocks), Reason::SiteBlocked)?;
+    refuse_if(lease.is_blocked, Reason::SiteBlocked)?;
     match &lease.exits {
         AcceptedExits::Any => {},
         AcceptedExits::Only(own) => refuse_if(!own.contains(&proxy.id), Reason::OtherExit)?,
@@ -92,8 +91,8 @@ pub(crate) fn may_serve(class: &LeaseClass, proxy: &ProxyFacts<'_>) -> bool {
 #[derive(Debug)]
 pub(crate) struct LeaseFacts<'a> {
     pub(crate) request: &'a LeaseRequest,
-    /// The namespaces whose `ProxySite` blocks its target.
-    pub(crate) blocked_by: Vec<Arc<str>>,
+    /// Whether a `ProxySite` of its namespace, or of that of its candidates, blocks its target.
+    pub(crate) is_blocked: bool,
     pub(crate) exits: AcceptedExits,
     /// Proxies on whose exit its session has a lease for the target. The site sees one identity, so the lease needs no
     /// further place there.

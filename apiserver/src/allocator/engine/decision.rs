@@ -30,7 +30,7 @@ impl State {
         if let Some(id) = self.choose(&lease) {
             return Some(Decision::Granted(id));
         }
-        if new.wait.is_zero() || lease.exits == AcceptedExits::Gone {
+        if new.wait.is_zero() || lease.exits == AcceptedExits::Gone || lease.is_blocked {
             return None;
         }
         if quotas::exceeds_selectors(request, || self.waiting.selectors(&request.namespace)) {

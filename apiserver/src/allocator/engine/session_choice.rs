@@ -90,7 +90,7 @@ impl State {
         let [mut own, mut substitute] = self.session_proxies(request);
         let lease = LeaseFacts {
             request,
-            blocked_by: Vec::new(),
+            is_blocked: false,
             exits: AcceptedExits::Any,
             shared: Vec::new(),
             earlier_leases: None,
@@ -176,7 +176,12 @@ impl State {
         };
         LeaseFacts {
             request,
-            blocked_by: self.sites.blocking(request.target.as_deref()),
+            is_blocked: request.target.as_ref().is_some_and(|domain| {
+                let owner = request.candidates.namespace();
+                self.sites
+                    .limits(domain, &request.namespace, owner)
+                    .any(|limits| limits.blocked)
+            }),
             exits,
             shared,
             earlier_leases: None,

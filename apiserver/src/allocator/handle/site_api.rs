@@ -77,9 +77,8 @@ impl Allocator {
     /// Whether a ceiling applies to the leases of `namespace` on proxies of `proxy_namespace`.
     pub(crate) fn has_ceiling(&self, domain: &str, namespace: &str, proxy_namespace: &str) -> bool {
         let state = self.0.read();
-        state
-            .sites()
-            .has_ceiling(domain, namespace, proxy_namespace)
+        let mut limits = state.sites().limits(domain, namespace, proxy_namespace);
+        limits.any(|limits| limits.ceiling.or(limits.ceiling_per_exit).is_some())
     }
 
     pub(crate) fn leases_of_blocked_sites(&self) -> Vec<LeaseKey> {

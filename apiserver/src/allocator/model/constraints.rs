@@ -104,6 +104,14 @@ impl<'a> FromIterator<&'a Scheme> for SchemeSet {
 }
 
 impl Candidates {
+    /// The namespace of the proxies.
+    pub(crate) fn namespace(&self) -> &str {
+        match self {
+            Self::Pool(pool) => &pool.namespace,
+            Self::Namespace(namespace) | Self::Labels { namespace, .. } => namespace,
+        }
+    }
+
     /// Proxies of a namespace by their labels; an empty selector selects all.
     ///
     /// # Errors

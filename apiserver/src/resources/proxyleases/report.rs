@@ -120,7 +120,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let target = validate(spec, name)?;
         let status = strategy.count_report(ctx, spec, target, Some(&binding));
         let status = status.await?;
-        if !ctx.dry_run {
+        if !ctx.dry_run && !pace::is_routine(spec) {
             strategy.metrics.count_report(spec);
         }
         Ok(Some(LeaseReport {
@@ -336,11 +336,14 @@ struct AcceptedReport {
 
 impl AcceptedReport {
     fn count(&self) {
-        self.metrics.count_report(&self.report);
+        let is_request = !pace::is_routine(&self.report);
+        if is_request {
+            self.metrics.count_report(&self.report);
+        }
         let Some(binding) = &self.binding else {
             return;
         };
-        if !pace::is_routine(&self.report) {
+        if is_request {
             self.log.count_report(binding, self.report.result);
         }
         if pace::has_response(&self.report) {

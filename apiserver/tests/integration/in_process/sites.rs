@@ -250,11 +250,10 @@ async fn a_block_revokes_leases_and_covers_later_exits_until_it_is_deleted() {
     let other_site = lease("c", &json!({"target": "other.example"}));
     assert_eq!(server.create(&CRAWLER, &other_site).await.0, 201);
 
-    let waiting = lease("d", &json!({"target": SITE, "waitSeconds": 600}));
-    assert_eq!(server.create(&CRAWLER, &waiting).await.0, 201);
+    let patient = lease("d", &json!({"target": SITE, "waitSeconds": 600}));
+    assert_eq!(server.create(&CRAWLER, &patient).await.0, 409);
     server.delete_site("crawlers").await;
-    let is_bound = async || (server.get("d").await?["status"]["phase"] == "Bound").then_some(());
-    server.until("the grant", is_bound).await;
+    assert_eq!(server.create(&CRAWLER, &patient).await.0, 201);
 }
 
 #[tokio::test]

@@ -25,6 +25,8 @@ const MARGIN: f64 = 0.975;
 const TOLERATED_SHARE: f64 = 0.005;
 /// Above this share of refusals, the rate is far too high.
 const HIGH_SHARE: f64 = 0.06;
+/// Random refusals come with pauses shorter than this. A longer one is usually the rest of a window.
+const SHORT_PAUSE_SECONDS: f64 = 2.5;
 /// A refusal that costs so many seconds is a penalty: it counts at once, and scouts become rare.
 const PENALTY_SECONDS: f64 = 10.0;
 /// After so many successes, a rate has held and may be tested again. So scouts add few refusals.
@@ -140,7 +142,8 @@ pub(super) struct Learner {
     /// So many more successes must come before a higher rate is tried.
     wait: f64,
     last_success: f64,
-    tolerated_at: f64,
+    /// When refusals were last found to be random, or tested again.
+    judged_at: f64,
     /// When the total last rose without a higher rate for the others: a scout did well, or a new exit began.
     total_rose_at: Option<f64>,
     total_limit_evidence: f64,
@@ -157,7 +160,7 @@ impl Learner {
             learned,
             too_fast: learned.rate.map(|rate| rate * (1.0 + FIRST_STEP)),
             wait: CALM_SUCCESSES,
-            tolerated_at: now,
+            judged_at: now,
             raised_at: now,
             ..Self::default()
         }
@@ -187,11 +190,18 @@ impl Learner {
         self.learned.rate.is_some() && self.wait < CALM_SUCCESSES / 4.0
     }
 
-    /// Forgets the exits that have not reported for a long time, and tests again whether refusals are random.
+    /// Forgets the exits that have not reported for a long time. From time to time, it also tests again whether
+    /// refusals are random, or the limit is one for all addresses.
     pub(super) fn forget_old(&mut self, now: f64) {
         let is_high = self.learned.random_share > HIGH_SHARE;
-        if now > self.tolerated_at + if is_high { 300.0 } else { 3600.0 } {
+        if now > self.judged_at + if is_high { 300.0 } else { 3600.0 } {
+            self.judged_at = now;
             self.learned.random_share = 0.0;
+            if let Some(total) = self.total_rate().filter(|_| self.total_exits > 1.0) {
+                self.learned.rate = Some(total / self.total_exits);
+                (self.learned.is_total, self.too_fast) = (false, None);
+                self.total_limit_evidence = TOTAL_LIMIT_EVIDENCE - 1.0;
+            }
         }
         self.exits
             .retain(|_, run| now < run.last_report + EXIT_MEMORY);
@@ -247,6 +257,8 @@ impl Learner {
         if seen.successes > 0.0 {
             self.last_success = now;
         }
+        self.since_first_lowering.successes += seen.successes;
+        self.since_first_lowering.refusals += f64::from(u8::from(seen.is_refusal));
         if self.is_outdated(seen) || seen.seconds == 0.0 {
             return;
         }
@@ -257,7 +269,6 @@ impl Learner {
         }
         self.excess.forgive(seen.successes * self.tolerated_share());
         self.since_lowering.successes += seen.successes;
-        self.since_first_lowering.successes += seen.successes;
         let Tally {
             successes,
             refusals,
@@ -304,9 +315,13 @@ impl Learner {
         pause.tells_of_rate = !self.scouts.contains_key(exit);
         let pause = *pause;
         self.learned.pause_seconds = pause.seconds().max(self.learned.pause_seconds * 0.8);
+        // An exit that the old rate has drained may be refused once more, although the new rate is right.
+        let is_per_exit = !self.learned.is_total && self.total_limit_evidence < 1.0;
+        let is_drained = (self.lowered_at.filter(|_| is_per_exit))
+            .is_some_and(|time| now < time + 4.0 && now - pause.run.seconds < time);
         if !pause.tells_of_rate {
             self.refuse_scout(exit, pause);
-        } else if !self.is_outdated(seen) {
+        } else if !self.is_outdated(seen) && !is_drained {
             if began_after_pause {
                 let longest = self.burst_after_pause.unwrap_or_default();
                 self.burst_after_pause = Some(longest.max(pause.run.successes));
@@ -361,7 +376,6 @@ impl Learner {
         self.excess.debt += 1.0;
         self.excess.cycles = self.excess.cycles.plus(cycle.successes, cycle.seconds);
         self.since_lowering.refusals += 1.0;
-        self.since_first_lowering.refusals += 1.0;
         let limit = if self.learned.random_share > 0.0 {
             6.5
         } else if pause.seconds() >= PENALTY_SECONDS {
@@ -375,7 +389,7 @@ impl Learner {
         let is_far_off = self.learned.rate.is_none()
             || self.since_lowering.share() > HIGH_SHARE + self.tolerated_share();
         let share = self.since_first_lowering.share();
-        let is_cheap = share <= HIGH_SHARE && !self.has_penalty();
+        let is_cheap = share <= HIGH_SHARE && self.learned.pause_seconds < SHORT_PAUSE_SECONDS;
         if self.vain_lowerings >= if is_cheap { 4 } else { 10 } {
             self.tolerate(share, now);
         } else {
@@ -383,7 +397,7 @@ impl Learner {
         }
     }
 
-    /// Lowers the rate to what the site has accepted in `cycles`. Unless it `is_far_off`, it falls by a tenth at most.
+    /// Lowers the rate to what the site has accepted in `cycles`. Unless it `is_far_off`, its fall is limited.
     fn lower(
         &mut self,
         cycles: Stretch,
@@ -399,9 +413,14 @@ impl Learner {
         self.judge_total_limit(seen, now);
         let accepted = cycles.rate() * MARGIN;
         let least_drop = if self.learned.is_total { 0.95 } else { 0.97 };
+        let greatest_drop = if self.learned.pause_seconds < SHORT_PAUSE_SECONDS {
+            0.9
+        } else {
+            0.6
+        };
         let rate = match old {
             Some(old) if is_far_off => accepted.min(old * least_drop),
-            Some(old) => accepted.clamp(old * 0.9, old * least_drop),
+            Some(old) => accepted.clamp(old * greatest_drop, old * least_drop),
             None => accepted,
         };
         let exits = self.exits_in_rate(seen);
@@ -482,7 +501,7 @@ impl Learner {
             },
             exits: std::mem::take(&mut self.exits),
             last_success: self.last_success,
-            tolerated_at: now,
+            judged_at: now,
             ..Self::default()
         };
     }

@@ -96,12 +96,16 @@ impl Sites {
         std::mem::take(&mut self.written)
     }
 
-    /// The namespaces that block a site.
-    pub(crate) fn blocking(&self, domain: Option<&str>) -> Vec<Arc<str>> {
-        let site = domain.and_then(|domain| self.by_domain.get(domain));
-        let scopes = site.into_iter().flat_map(|site| &site.scopes);
-        let blocking = scopes.filter(|(_, scope)| scope.limits.blocked);
-        blocking.map(|(name, _)| Arc::clone(name)).collect()
+    /// The limits that bind the leases of `namespace` on proxies of `proxy_namespace`.
+    pub(crate) fn limits<'a>(
+        &'a self,
+        domain: &str,
+        namespace: &'a str,
+        proxy_namespace: &'a str,
+    ) -> impl Iterator<Item = SiteLimits> + use<'a> {
+        let site = self.by_domain.get(domain).into_iter();
+        let scopes = site.flat_map(move |site| site.scopes_of(namespace, proxy_namespace));
+        scopes.map(|(_, scope)| scope.limits)
     }
 
     /// The uids of the leases that have a proxy although their site is blocked.
@@ -112,19 +116,6 @@ impl Sites {
                 scopes.any(|(_, scope)| scope.limits.blocked)
             });
             blocked.map(|(uid, _)| uid)
-        })
-    }
-
-    pub(crate) fn has_ceiling(&self, domain: &str, namespace: &str, proxy_namespace: &str) -> bool {
-        self.by_domain.get(domain).is_some_and(|site| {
-            let mut scopes = site.scopes_of(namespace, proxy_namespace);
-            scopes.any(|(_, scope)| {
-                scope
-                    .limits
-                    .ceiling
-                    .or(scope.limits.ceiling_per_exit)
-                    .is_some()
-            })
         })
     }
 
