@@ -29,10 +29,13 @@ impl Denial {
                 .iter()
                 .map(|(reason, count)| format!("{count} {reason}"))
                 .collect();
+            let is_blocked = self.reasons().any(|reason| reason == Reason::SiteBlocked);
+            let advice = (!is_blocked).then(|| format!("; try again in {retry} s"));
             format!(
-                "no proxy can be leased: of {} {candidates}, {}; try again in {retry} s",
+                "no proxy can be leased: of {} {candidates}, {}{}",
                 number_of_proxies(self.candidates),
                 counts.join(", "),
+                advice.unwrap_or_default(),
             )
         };
         // The advice to try again does not help against these reasons, so the message says what does.

@@ -314,11 +314,20 @@ async fn a_ceiling_is_no_reason_for_more_proxies_but_a_limit_for_each_exit_is() 
 }
 
 #[tokio::test]
-async fn leases_that_keep_no_pace_are_counted_in_the_status() {
+async fn leases_that_keep_no_pace_get_a_warning_and_are_counted_in_the_status() {
     let server = Server::start().await;
     server.exits(2);
     let ceiling = json!({"maxRequestsPerSecond": 5});
     server.create_site("crawlers", SITE, &ceiling).await;
+    for keeps_pace in [false, true] {
+        let spec = json!({"target": SITE, "keepsPace": keeps_pace});
+        let warnings = server.warnings_of_create(&spec).await;
+        assert_eq!(
+            warnings.contains("has a ceiling"),
+            !keeps_pace,
+            "{warnings}"
+        );
+    }
     let (_, made) = server
         .create(&CRAWLER, &lease("a", &json!({"target": SITE})))
         .await;

@@ -44,7 +44,7 @@ impl Server {
         code == 201
     }
 
-    async fn warnings_of_create(&self, spec: &Value) -> String {
+    pub(super) async fn warnings_of_create(&self, spec: &Value) -> String {
         let request = Request::post(LEASES)
             .header("x-user", CRAWLER.name)
             .header("content-type", "application/json")

@@ -3,12 +3,14 @@
 //! ```text
 //! exit_run  what one exit has sent since its last pause
 //! learning  the rule that learns the rate of a site from its refusals
+//! scope     what one namespace has set or learned for a site
 //! shares    divides a ceiling among leases
-//! site      one site: the limits of each namespace, and the pace of each lease
+//! site      the leases of one site, and the pace of each
 //! ```
 
 mod exit_run;
 mod learning;
+mod scope;
 mod shares;
 mod site;
 
@@ -19,10 +21,11 @@ use std::time::Duration;
 use crawl_api::pace::{Pace, PaceReport};
 
 pub use self::learning::Learned;
+pub use self::scope::{SiteLimits, SiteState};
 pub(crate) use self::shares::Held;
+pub use self::site::RateRefusal;
 use self::site::Site;
 pub(crate) use self::site::SiteLease;
-pub use self::site::{RateRefusal, SiteLimits, SiteState};
 
 /// The server learns the rates of so many sites in a namespace. Refusals of further sites start cooldowns.
 pub const MAX_LEARNED_SITES: usize = 5000;

@@ -1,4 +1,4 @@
-//! One site with a limit: what each namespace has set or learned, and the pace of each lease.
+//! One site with a limit: its leases, and the pace of each.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -6,37 +6,12 @@ use std::time::Duration;
 
 use crawl_api::pace::{Pace, PaceReport, Rate, RateLimit};
 
-use super::learning::{EXIT_MEMORY, Learned, Learner, Observation};
+use super::learning::{EXIT_MEMORY, Learner, Observation};
+use super::scope::{Scope, SiteLimits, SiteState};
 use super::shares::{self, Claim, Held};
 
 /// All holders of a site together send about so many reports in a second at most.
 const REPORTS_PER_SECOND: f64 = 100.0;
-/// The share of refusals is that of about the last so many seconds of crawling.
-const RECENT_SECONDS: f64 = 30.0;
-
-/// What the spec of a `ProxySite` says.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct SiteLimits {
-    pub ceiling: Option<f64>,
-    pub ceiling_per_exit: Option<f64>,
-    pub blocked: bool,
-}
-
-/// What the status of a `ProxySite` says.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct SiteState {
-    /// It is `None` if the site has not refused the leases of this namespace.
-    pub learned: Option<Learned>,
-    /// The time since the last refusal.
-    pub last_refusal: Option<Duration>,
-    pub present_rate: f64,
-    pub refused_share: f64,
-    pub limited_by: Option<RateLimit>,
-    pub leases: usize,
-    pub unpaced_leases: usize,
-    pub successes: u64,
-    pub refusals: u64,
-}
 
 /// A lease that has a proxy, as far as it matters for its pace.
 #[derive(Clone, Debug)]
@@ -52,18 +27,6 @@ pub(crate) struct SiteLease {
 #[derive(Clone, Copy, Debug)]
 pub struct RateRefusal {
     pub retry_after: Option<Duration>,
-}
-
-/// What one `ProxySite` stands for.
-#[derive(Debug, Default)]
-pub(super) struct Scope {
-    pub(super) limits: SiteLimits,
-    learner: Option<Learner>,
-    last_refusal: f64,
-    successes: u64,
-    refusals: u64,
-    /// Successes and refusals that count less as they age, and when they were last counted.
-    recent: (f64, f64, f64),
 }
 
 #[derive(Debug)]
@@ -88,47 +51,6 @@ pub(super) struct Site {
     on_exit: HashMap<Arc<str>, Vec<Arc<str>>>,
     /// When a lease last gave an exit up. The next one waits for the rest of its interval.
     left_at: HashMap<Arc<str>, f64>,
-}
-
-impl Scope {
-    /// Goes on from what an earlier process or another namespace has learned.
-    pub(super) fn restore(&mut self, state: &SiteState, now: f64) {
-        self.learner = state.learned.map(|learned| Learner::restored(learned, now));
-        self.last_refusal = now - state.last_refusal.unwrap_or_default().as_secs_f64();
-        (self.successes, self.refusals) = (state.successes, state.refusals);
-        self.recent = (1.0 - state.refused_share, state.refused_share, now);
-    }
-
-    pub(super) fn start_learning(&mut self) {
-        self.learner.get_or_insert_default();
-    }
-
-    fn count(&mut self, successes: u32, is_refusal: bool, now: f64) {
-        self.successes += u64::from(successes);
-        self.refusals += u64::from(is_refusal);
-        let (earlier_successes, earlier_refusals, time) = self.recent;
-        let weight = (-(now - time) / RECENT_SECONDS).exp().max(0.001);
-        self.recent = (
-            earlier_successes * weight + f64::from(successes),
-            earlier_refusals * weight + f64::from(is_refusal),
-            now,
-        );
-    }
-
-    /// The time since the last refusal.
-    fn silence(&self, now: f64) -> Duration {
-        Duration::try_from_secs_f64(now - self.last_refusal).unwrap_or_default()
-    }
-
-    /// A site that has a learned rate is remembered for a week after its last refusal, any other for ten minutes.
-    fn forget_old(&mut self, now: f64) {
-        let silence = self.silence(now);
-        self.learner.take_if(|learner| {
-            learner.forget_old(now);
-            let has_rate = learner.learned().rate.is_some();
-            silence > Duration::from_mins(if has_rate { 7 * 24 * 60 } else { 10 })
-        });
-    }
 }
 
 impl Holder {

@@ -9,6 +9,9 @@
 //!
 //! `make bench BENCH=crawl` shows what a change of these constants does to each kind of site.
 
+mod lowering;
+mod raising;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +145,7 @@ pub(super) struct Learner {
     /// So many more successes must come before a higher rate is tried.
     wait: f64,
     last_success: f64,
-    /// When refusals were last found to be random, or tested again.
+    /// When refusals were last found to be random.
     judged_at: f64,
     /// When the total last rose without a higher rate for the others: a scout did well, or a new exit began.
     total_rose_at: Option<f64>,
@@ -162,6 +165,8 @@ impl Learner {
             wait: CALM_SUCCESSES,
             judged_at: now,
             raised_at: now,
+            // The number is unknown, so a far fall tests again whether the limit is one for all addresses.
+            total_exits: f64::INFINITY,
             ..Self::default()
         }
     }
@@ -191,17 +196,11 @@ impl Learner {
     }
 
     /// Forgets the exits that have not reported for a long time. From time to time, it also tests again whether
-    /// refusals are random, or the limit is one for all addresses.
+    /// refusals are random.
     pub(super) fn forget_old(&mut self, now: f64) {
         let is_high = self.learned.random_share > HIGH_SHARE;
         if now > self.judged_at + if is_high { 300.0 } else { 3600.0 } {
-            self.judged_at = now;
             self.learned.random_share = 0.0;
-            if let Some(total) = self.total_rate().filter(|_| self.total_exits > 1.0) {
-                self.learned.rate = Some(total / self.total_exits);
-                (self.learned.is_total, self.too_fast) = (false, None);
-                self.total_limit_evidence = TOTAL_LIMIT_EVIDENCE - 1.0;
-            }
         }
         self.exits
             .retain(|_, run| now < run.last_report + EXIT_MEMORY);
@@ -366,283 +365,5 @@ impl Learner {
         } else {
             1.0
         }
-    }
-}
-
-/// Lowering the rate.
-impl Learner {
-    fn count_excess(&mut self, pause: Pause, seen: &Observation, now: f64) {
-        let cycle = pause.cycle();
-        self.excess.debt += 1.0;
-        self.excess.cycles = self.excess.cycles.plus(cycle.successes, cycle.seconds);
-        self.since_lowering.refusals += 1.0;
-        let limit = if self.learned.random_share > 0.0 {
-            6.5
-        } else if pause.seconds() >= PENALTY_SECONDS {
-            0.5
-        } else {
-            1.5
-        };
-        if self.excess.debt < limit {
-            return;
-        }
-        let is_far_off = self.learned.rate.is_none()
-            || self.since_lowering.share() > HIGH_SHARE + self.tolerated_share();
-        let share = self.since_first_lowering.share();
-        let is_cheap = share <= HIGH_SHARE && self.learned.pause_seconds < SHORT_PAUSE_SECONDS;
-        if self.vain_lowerings >= if is_cheap { 4 } else { 10 } {
-            self.tolerate(share, now);
-        } else {
-            self.lower(self.excess.cycles, pause.run, is_far_off, seen, now);
-        }
-    }
-
-    /// Lowers the rate to what the site has accepted in `cycles`. Unless it `is_far_off`, its fall is limited.
-    fn lower(
-        &mut self,
-        cycles: Stretch,
-        run: Stretch,
-        is_far_off: bool,
-        seen: &Observation,
-        now: f64,
-    ) {
-        let old = self
-            .learned
-            .rate
-            .map(|rate| rate / self.exits_in_rate(seen));
-        self.judge_total_limit(seen, now);
-        let accepted = cycles.rate() * MARGIN;
-        let least_drop = if self.learned.is_total { 0.95 } else { 0.97 };
-        let greatest_drop = if self.learned.pause_seconds < SHORT_PAUSE_SECONDS {
-            0.9
-        } else {
-            0.6
-        };
-        let rate = match old {
-            Some(old) if is_far_off => accepted.min(old * least_drop),
-            Some(old) => accepted.clamp(old * greatest_drop, old * least_drop),
-            None => accepted,
-        };
-        let exits = self.exits_in_rate(seen);
-        self.learned.rate = Some((rate * exits).max(MIN_RATE));
-        self.too_fast = Some(old.unwrap_or(run.rate()) * exits);
-        let burst = self.first_run.successes - rate * self.first_run.seconds;
-        self.learned.burst = self.learned.burst.max(burst).max(1.0);
-        if is_far_off {
-            // Lowering is needed after all, so some of the tolerated refusals were probably not random.
-            let halved = self.learned.random_share / 2.0;
-            self.learned.random_share = if halved > TOLERATED_SHARE / 2.0 {
-                halved
-            } else {
-                0.0
-            };
-        } else {
-            self.latest_refusal = self.latest_refusal.max(run.successes);
-        }
-
-        if self.vain_lowerings == 0 {
-            self.since_first_lowering = Tally::default();
-            self.lowest_rate = f64::INFINITY;
-        }
-        // A rate that returns to where it has been was only raised too far.
-        if rate < 0.98 * self.lowest_rate {
-            self.lowest_rate = rate;
-            self.vain_lowerings += 1;
-        }
-        self.wait = if is_far_off {
-            3.0 * seen.exits
-        } else {
-            CALM_SUCCESSES
-        };
-        self.lowered_at = Some(now);
-        self.raised_at = now;
-        self.total_step = FIRST_STEP / 2.0;
-        self.since_lowering = Tally::default();
-        self.excess = Excess::default();
-        self.scouts.clear();
-        for run in self.exits.values_mut() {
-            // What the site accepted earlier proves nothing about its present limit.
-            run.began_after_pause &= run.stretch(now).seconds < 3.0;
-        }
-    }
-
-    /// Decides, when the rate is lowered, whether the site limits each address or all of them together.
-    fn judge_total_limit(&mut self, seen: &Observation, now: f64) {
-        if self.learned.is_total {
-            // Fewer exits have sent the same total and were refused, so the limit is one for each address after all.
-            if seen.exits <= 0.8 * self.total_exits {
-                self.learned.is_total = false;
-                self.total_limit_evidence = 0.0;
-            }
-        } else {
-            let rose_at = self.total_rose_at.take();
-            let follows_rise = rose_at.is_some_and(|time| now < time + 5.0) && seen.exits > 1.0;
-            if follows_rise {
-                let total = self.learned.rate.unwrap_or_default() * seen.exits;
-                let refusals = (2.0 + 0.05 * total).min(seen.exits - 1.0).max(0.08 * total);
-                self.suspicion = Some(Suspicion {
-                    until: now + 2.5,
-                    refusals,
-                });
-            }
-            self.learned.is_total =
-                self.total_limit_evidence >= TOTAL_LIMIT_EVIDENCE && seen.exits > 1.0;
-        }
-        self.total_exits = seen.exits;
-    }
-
-    /// Lowering has not helped, so the site refuses this share of requests at any rate.
-    fn tolerate(&mut self, share: f64, now: f64) {
-        *self = Self {
-            learned: Learned {
-                random_share: share.min(0.2),
-                pause_seconds: self.learned.pause_seconds,
-                ..Learned::default()
-            },
-            exits: std::mem::take(&mut self.exits),
-            last_success: self.last_success,
-            judged_at: now,
-            ..Self::default()
-        };
-    }
-}
-
-/// Raising the rate.
-impl Learner {
-    fn try_higher_rate(&mut self, exit: &Arc<str>, seen: &Observation, now: f64) {
-        let Some(rate) = self.learned.rate.filter(|_| self.wait <= 0.0) else {
-            return;
-        };
-        if self.learned.is_total {
-            self.raise_total(rate, seen, now);
-            return;
-        }
-        let exits = &self.exits;
-        // The lease of a scout may have ended.
-        self.scouts.retain(|scout, trial| {
-            let last_report = exits.get(scout).map_or(now, |run| run.last_report);
-            now < last_report + 5.0 + 2.0 / trial.rate
-        });
-        let gap = self.too_fast.map_or(1.0, |too_fast| too_fast / rate);
-        // While the limit is far from known, a few scouts divide the range among them.
-        let places: &[f64] = if gap > 1.5 && seen.exits >= 6.0 {
-            &[0.5, 0.25, 0.75]
-        } else {
-            &[0.5]
-        };
-        if let Some(place) = places.get(self.scouts.len())
-            && !self.scouts.contains_key(exit)
-            && (self.excess.debt < 0.8 || self.learned.random_share > 0.0)
-        {
-            let trial = Trial {
-                rate: rate * gap.powf(*place).max(1.0 + FIRST_STEP),
-                began: now,
-                successes: 0.0,
-                first_began: now,
-                all_successes: 0.0,
-                step: FIRST_STEP,
-                excess: Excess::default(),
-            };
-            self.scouts.insert(Arc::clone(exit), trial);
-        }
-    }
-
-    /// Raises the rate as far as the successes of a scout prove, and lets the scout go faster when it has done well.
-    fn follow_scout(&mut self, exit: &str, run: &ExitRun, seen: &Observation, now: f64) {
-        let tolerated = self.tolerated_share();
-        let (Some(trial), Some(rate)) = (self.scouts.get_mut(exit), self.learned.rate) else {
-            return;
-        };
-        trial.successes += seen.successes;
-        trial.all_successes += seen.successes;
-        trial.excess.forgive(seen.successes * tolerated);
-        let burst = self.learned.burst;
-        let after_pause = self.burst_after_pause.filter(|_| run.began_after_pause);
-        let step = Stretch::default().plus(trial.successes, now - trial.began);
-        let all = Stretch::default().plus(trial.all_successes, now - trial.first_began);
-        let since_pause = after_pause.map_or(0.0, |burst| run.stretch(now).rate_beyond(burst));
-        let proven = step.rate_beyond(burst).max(all.rate_beyond(burst));
-        let mut proven = proven.max(since_pause);
-        // A site that counts in windows refuses a rate early or never. It proves more than a token bucket does.
-        if step.successes >= 2.0 * self.latest_refusal.max(burst) && !seen.is_refusal {
-            proven = proven.max(step.rate().min(1.25 * proven));
-        }
-        let proven = proven.min(trial.rate) * MARGIN;
-        if all.successes > burst {
-            self.total_rose_at = Some(now);
-        }
-        if proven > rate {
-            self.learned.rate = Some(proven);
-            self.too_fast.take_if(|too_fast| *too_fast <= proven);
-        }
-        let gap = self.too_fast.map_or(1.0, |too_fast| too_fast / trial.rate);
-        // Just below the limit, a scout stays longer, so that the others can follow it closely.
-        let is_close = gap > 1.0 && gap < 1.25;
-        let needed = if is_close {
-            (5.0 * burst).max(12.0)
-        } else {
-            (3.0 * burst).max(6.0)
-        };
-        if seen.is_refusal || step.successes < needed || step.seconds < 1.5 {
-            return;
-        }
-        // A crawler that is slower than its rate proves nothing about that rate.
-        if step.rate() < 0.8 * trial.rate {
-            self.scouts.remove(exit);
-            self.wait = CALM_SUCCESSES / 2.0;
-            return;
-        }
-        if gap.sqrt() > 1.0 + FIRST_STEP {
-            trial.rate *= gap.sqrt();
-        } else {
-            trial.rate *= 1.0 + trial.step;
-            trial.step = (trial.step * 2.0).min(0.5);
-        }
-        (trial.began, trial.successes) = (now, 0.0);
-    }
-
-    fn refuse_scout(&mut self, exit: &str, pause: Pause) {
-        let (Some(trial), Some(rate)) = (self.scouts.get_mut(exit), self.learned.rate) else {
-            return;
-        };
-        trial.excess.debt += 1.0;
-        if self.learned.random_share > 0.0 && trial.excess.debt < 2.5 {
-            (trial.began, trial.first_began) = (pause.ends, pause.ends);
-            (trial.successes, trial.all_successes) = (0.0, 0.0);
-            return;
-        }
-        let refused = trial.rate;
-        self.latest_refusal = self.latest_refusal.max(trial.successes);
-        let is_news = self
-            .too_fast
-            .is_none_or(|too_fast| refused < 0.97 * too_fast);
-        let too_fast = self.too_fast.map_or(refused, |known| known.min(refused));
-        self.too_fast = Some(too_fast);
-        self.scouts.retain(|_, other| other.rate < refused);
-        self.total_limit_evidence = (self.total_limit_evidence - 0.25).max(0.0);
-        let close_enough = if self.has_penalty() { 1.25 } else { 1.1 };
-        if !is_news || too_fast / rate < close_enough {
-            // The requests that this pause has cost must be few among those until the next one.
-            self.wait = CALM_SUCCESSES.max(30.0 * pause.seconds() * rate);
-        }
-    }
-
-    /// Raises the rate of all exits by a step, which doubles as long as the site accepts it.
-    fn raise_total(&mut self, rate: f64, seen: &Observation, now: f64) {
-        let period = (rate * 2.0).max(self.learned.burst * self.exits_in_rate(seen));
-        // `wait` has counted the successes since the last step.
-        let is_used = self.since_lowering.successes > 0.75 * rate * (now - self.raised_at);
-        if is_used {
-            let gap = self.too_fast.map_or(1.0, |too_fast| too_fast / rate);
-            let step = self.total_step.max(FIRST_STEP / 2.0);
-            let raised = rate * gap.powf(0.3).max(1.0 + step);
-            if gap < 1.0 + step {
-                self.total_step = (step * 2.0).min(0.25);
-            }
-            self.learned.rate = Some(raised);
-        }
-        self.total_exits = self.total_exits.max(seen.exits);
-        self.since_lowering = Tally::default();
-        (self.raised_at, self.wait) = (now, period.max(40.0));
     }
 }
