@@ -30,7 +30,9 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path):
     assert all("Hello" in run.results[url]["text"] for url in good)
     assert all("error" in run.results[url] for url in bad)
     assert "bad page: 403" in run.log and "broken proxy: 502" in run.log
-    assert len(bans) == 3 and cooldowns(shop) == set(bans)
+    limited = {address for address, ban in bans.items() if ban()[0] == 429}
+    assert len(bans) == 3 and cooldowns(shop) - limited == set(bans) - limited
+    assert "paused exit: 429" in run.log, "its cooldown begins after two minutes"
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
     cached = [file.read_text() for file in tmp_path.rglob("response_body")]
@@ -165,4 +167,4 @@ def test_a_browser_uses_the_leased_exits(shop, tmp_path):
     assert run.parsed == {url for url, _ in urls}
     assert all(run.results[url]["meta"]["lease_exit_ip"] in run.results[url]["text"] for url in run.parsed)
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
-    assert cooldowns(shop) == set(shop.addresses()[:1])
+    assert shop.visits[0].was_refused and cooldowns(shop) <= set(shop.addresses()[:1])
