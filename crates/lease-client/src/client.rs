@@ -169,16 +169,23 @@ impl LeaseClient {
                     return Err(Error::NotBound { name, reason });
                 },
             }
-            // Without the permission to watch, this polls.
-            if self.changes(&lease).await.next().await.is_none() {
-                self.clock.sleep(Duration::from_secs(1)).await;
+            has_credentials = false;
+            let change = self.changes(&lease).await.next().await;
+            match change {
+                // In a full pool, others wait while we take over the slot, so we save the request that would read it again.
+                Some(Some(newer)) if newer.phase() == LeasePhase::Bound => {
+                    lease = newer;
+                    continue;
+                },
+                Some(_) => {},
+                // Without the permission to watch, this polls.
+                None => self.clock.sleep(Duration::from_secs(1)).await,
             }
             match self.get(lease.name()).await {
                 Ok(newer) => lease = newer,
                 Err(error) if error.is_retryable() => {},
                 Err(error) => return Err(error),
             }
-            has_credentials = false;
         }
     }
 

@@ -109,15 +109,21 @@ impl Keeper {
         let released = self.grant().filter(|_| matches!(loss, Loss::Released));
         self.update(|_| Some(LeaseState::Lost(loss.to_string())));
         stop.cancelled().await;
-        if let Some(grant) = released {
-            let last = Box::pin(self.send_last_report(&grant));
-            drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
-        }
-        if let Some(traffic) = self.traffic.take() {
-            // Only statistics are lost if this fails.
-            let last = self.client.renew(&self.name, Some(traffic));
-            drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
-        }
+        let report = async {
+            match &released {
+                Some(grant) => self.send_last_report(grant).await,
+                None => Ok(()),
+            }
+        };
+        let renewal = async {
+            match self.traffic.take() {
+                Some(traffic) => self.client.renew(&self.name, Some(traffic)).await.map(drop),
+                None => Ok(()),
+            }
+        };
+        // Only statistics are lost if these fail.
+        let last = Box::pin(async { Ok(tokio::join!(report, renewal)) });
+        drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
         self.client.try_release(&self.name, uid).await;
     }
 

@@ -32,7 +32,7 @@ impl Keeper {
     async fn report_until_closed(&self, grant: &Grant, pacer: &Pacer) {
         let mut failures = 0;
         while pacer.wait_for_report_time().await {
-            let report = pacer.begin_report();
+            let mut report = pacer.begin_report();
             let exchange = Box::pin(self.exchange(grant, pacer, &report));
             let answer = self.client.within(REPORT_TIMEOUT, exchange).await;
             let has_proxy = match &answer {
@@ -51,7 +51,7 @@ impl Keeper {
                     !is_gone(error)
                 },
             };
-            pacer.end_report(&report, answer.unwrap_or_default());
+            report.status = answer.unwrap_or_default();
             if !has_proxy {
                 self.give_up(grant);
             }
@@ -63,7 +63,7 @@ impl Keeper {
         &self,
         grant: &Grant,
         pacer: &Pacer,
-        report: &PendingReport,
+        report: &PendingReport<'_>,
     ) -> Result<LeaseReportStatus, Error> {
         let status = self.send(grant, build_report(report)).await?;
         if status.phase != Some(LeasePhase::Bound) {
@@ -99,7 +99,7 @@ impl Keeper {
     }
 }
 
-fn build_report(report: &PendingReport) -> LeaseReportSpec {
+fn build_report(report: &PendingReport<'_>) -> LeaseReportSpec {
     LeaseReportSpec {
         pace: Some(report.counts.clone()),
         ..report

@@ -1,6 +1,6 @@
 //! Sites that limit the rate of their clients, ceilings and blocks.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,12 +43,21 @@ async fn limited_site(number: u8) -> SocketAddr {
     address
 }
 
-/// Crawls with six requests at a time until the site has refused some, and then accepts 40 in a row. Returns the exits.
-async fn crawl_until_it_fits(forwarder: &Forwarder, user: &str, site: SocketAddr) -> Vec<String> {
+/// Crawls with six requests at a time until the site has refused some, and then accepts 40 in a row, and until the crawl
+/// has had this many exits.
+async fn crawl_until_it_fits(
+    forwarder: &Forwarder,
+    user: &str,
+    site: SocketAddr,
+    wanted_exits: usize,
+) {
     let (refusals, in_a_row) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    let exits = Mutex::new(Vec::new());
+    let exits = Mutex::new(HashSet::new());
     let work = async || {
-        while refusals.load(Ordering::Relaxed) == 0 || in_a_row.load(Ordering::Relaxed) < 40 {
+        while refusals.load(Ordering::Relaxed) == 0
+            || in_a_row.load(Ordering::Relaxed) < 40
+            || exits.lock().len() < wanted_exits
+        {
             let head = forwarder.get(user, site).await;
             if head.starts_with("HTTP/1.1 429") {
                 refusals.fetch_add(1, Ordering::Relaxed);
@@ -59,15 +68,12 @@ async fn crawl_until_it_fits(forwarder: &Forwarder, user: &str, site: SocketAddr
             }
             let mut lines = head.lines();
             let exit = lines.find_map(|line| line.strip_prefix("Px-Exit-Ip: "));
-            exits.lock().push(exit.unwrap().to_owned());
+            exits.lock().insert(exit.unwrap().to_owned());
         }
     };
     let crawl = join_all((0..6).map(|_| work()));
     timeout(2 * TIMEOUT, crawl).await.unwrap();
-    let mut exits = exits.into_inner();
-    exits.sort();
-    exits.dedup();
-    exits
+    assert_eq!(exits.lock().len(), wanted_exits);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,11 +82,10 @@ async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_s
     let forwarder = fleet.forwarder(&[]).await;
     let (shop, other) = (limited_site(1).await, limited_site(2).await);
     let account = format!("session=a,site={}", other.ip());
-    let (of_crawl, of_account) = tokio::join!(
-        crawl_until_it_fits(&forwarder, "-", shop),
-        crawl_until_it_fits(&forwarder, &account, other)
+    tokio::join!(
+        crawl_until_it_fits(&forwarder, "-", shop, 5),
+        crawl_until_it_fits(&forwarder, &account, other, 1)
     );
-    assert_eq!((of_crawl.len(), of_account.len()), (5, 1));
     assert_eq!(fleet.cooldowns(), "");
     let learned = wait_for("a learned rate", async || fleet.learned_rate(shop)).await;
     assert!(learned < 2.0 * ALLOWED_RATE, "{learned}");
@@ -152,7 +157,7 @@ async fn a_block_closes_the_tunnels_to_its_site_and_refuses_new_ones() {
     for user in ["-", &format!("session=a,site={name}")] {
         let reason = "NoProxyAvailable SiteBlocked";
         let head = forwarder.assert_refuses(user, shop, reason).await;
-        assert!(head.contains("ProxySite"), "{head}");
+        assert!(head.contains("kubectl get proxysites"), "{head}");
     }
     assert!(to_other.works().await);
 }

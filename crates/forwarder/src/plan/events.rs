@@ -282,6 +282,9 @@ impl State {
         };
         if request.purpose == Purpose::Spare {
             route.next_growth = (!lease.is_healthy()).then_some(now + GROWTH_PAUSE);
+        } else if request.refusal.is_some() {
+            // The pool is full. Connections that waited for a spare lease would miss this one's turn, and line up again.
+            route.next_growth = Some(now + GROWTH_PAUSE);
         }
         route.leases.push(lease_id);
         self.leases.insert(lease_id, (route.id, lease));

@@ -55,7 +55,7 @@ impl Sites {
             is_closed: AtomicBool::new(false),
             queue: tokio::sync::Mutex::new(()),
             changed: watch::Sender::new(()),
-            answer: watch::Sender::new((Turn::default(), LeaseReportStatus::default())),
+            answer: watch::Sender::default(),
         });
         {
             let mut pacers = pacer.site.pacers.lock();
@@ -81,15 +81,38 @@ pub struct Pacer {
     /// The request whose turn is next holds it.
     queue: tokio::sync::Mutex<()>,
     changed: watch::Sender<()>,
-    /// The answer to the latest report of a refusal, with the turn that follows the pause of that refusal.
-    answer: watch::Sender<(Turn, LeaseReportStatus)>,
+    answer: watch::Sender<Answer>,
 }
 
-/// A report on its way.
-pub(crate) struct PendingReport {
+/// The answer to the latest report of a refusal.
+#[derive(Default)]
+struct Answer {
+    status: LeaseReportStatus,
+    /// The turn that follows the pause of that refusal.
+    turn: Turn,
+    /// A further report is on its way. Its answer is worth waiting for even if the lease has lost the proxy because of it.
+    is_expected: bool,
+}
+
+/// A report on its way. When it is dropped, those who wait for its answer get `status`.
+pub(crate) struct PendingReport<'a> {
     pub(crate) counts: PaceReport,
     pub(crate) refusal: Option<RateRefusal>,
+    pub(crate) status: LeaseReportStatus,
     turn: Turn,
+    pacer: &'a Pacer,
+}
+
+impl Drop for PendingReport<'_> {
+    fn drop(&mut self) {
+        if self.refusal.is_some() {
+            self.pacer.answer.send_replace(Answer {
+                status: std::mem::take(&mut self.status),
+                turn: self.turn,
+                is_expected: false,
+            });
+        }
+    }
 }
 
 /// Counts a request as waiting, until it starts or its future is dropped.
@@ -219,9 +242,13 @@ impl Pacer {
     pub async fn wait_for_answer(&self) -> LeaseReportStatus {
         let turn = self.timekeeper.lock().present_turn();
         let mut answers = self.answer.subscribe();
-        let answer = answers.wait_for(|(answered, _)| *answered >= turn || self.is_closed());
-        let answer = answer.await.ok().filter(|answer| answer.0 >= turn);
-        answer.map(|answer| answer.1.clone()).unwrap_or_default()
+        let is_final =
+            |answer: &Answer| answer.turn >= turn || (self.is_closed() && !answer.is_expected);
+        let answer = answers.wait_for(is_final).await.ok();
+        let answer = answer.filter(|answer| answer.turn >= turn);
+        answer
+            .map(|answer| answer.status.clone())
+            .unwrap_or_default()
     }
 
     /// Returns `None` if nothing holds requests back.
@@ -301,12 +328,17 @@ impl Pacer {
         timekeeper.has_pace() || timekeeper.report_time().is_some()
     }
 
-    pub(crate) fn begin_report(&self) -> PendingReport {
+    pub(crate) fn begin_report(&self) -> PendingReport<'_> {
         let mut timekeeper = self.timekeeper.lock();
         let (counts, refusal) = timekeeper.take_report(self.clock.elapsed());
+        if refusal.is_some() {
+            self.answer.send_modify(|answer| answer.is_expected = true);
+        }
         PendingReport {
             counts,
             refusal,
+            status: LeaseReportStatus::default(),
+            pacer: self,
             turn: timekeeper.present_turn(),
         }
     }
@@ -318,12 +350,6 @@ impl Pacer {
 
     pub(crate) fn report_again(&self, refusal: RateRefusal) {
         self.timekeeper.lock().report_again(refusal);
-    }
-
-    pub(crate) fn end_report(&self, report: &PendingReport, status: LeaseReportStatus) {
-        if report.refusal.is_some() {
-            self.answer.send_replace((report.turn, status));
-        }
     }
 
     fn is_closed(&self) -> bool {
@@ -396,6 +422,19 @@ mod tests {
         assert_eq!((&mut second).now_or_never(), None);
         pacer.close();
         assert_eq!(second.await, None);
+    }
+
+    #[tokio::test]
+    async fn the_answer_to_a_refusal_arrives_although_the_lease_has_lost_its_proxy_meanwhile() {
+        let (_clock, [pacer]) = pacers(["a.example"]);
+        pacer.record_refusal(Turn::default(), RateRefusal::default());
+        let mut report = pacer.begin_report();
+        pacer.close();
+        let mut answer = pin!(pacer.wait_for_answer());
+        assert_eq!((&mut answer).now_or_never(), None);
+        report.status.counted = true;
+        drop(report);
+        assert!(answer.await.counted);
     }
 
     #[tokio::test]

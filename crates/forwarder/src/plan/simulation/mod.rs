@@ -188,6 +188,21 @@ fn spare_leases_give_way_to_everybody_although_their_tunnels_stay_open() {
 }
 
 #[test]
+fn a_lease_that_had_to_wait_serves_all_connections_before_it_gives_way_again() {
+    let mut world = World::new(0, Server::new(1, 1), &[settings()]);
+    world.latency = Duration::from_secs(2);
+    let stranger = add_stranger(&mut world, SHOP);
+    for _ in 0..3 {
+        world.add_client(0, keep_alive(shop_crawler()));
+    }
+    world.run(6);
+    world.server.delete(stranger);
+    world.run(1);
+    assert!(world.clients.iter().all(|client| client.exits.len() == 1));
+    world.finish();
+}
+
+#[test]
 fn spare_leases_stay_if_their_release_would_not_help() {
     let mut world = World::new(0, sample_pool(), &[settings()]);
     for proxy in &mut world.server.proxies {
