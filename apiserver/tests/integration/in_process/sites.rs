@@ -297,14 +297,18 @@ async fn a_ceiling_is_no_reason_for_more_proxies_but_a_limit_for_each_exit_is() 
     ] {
         let server = Server::start().await;
         server.pool("eu");
-        server.exits(1);
+        server.exits(3);
         server
             .create_site("crawlers", SITE, &json!({field: 2}))
             .await;
         let spec = json!({"poolRef": {"name": "eu"}, "target": SITE, "keepsPace": true, "waitSeconds": 60});
-        for name in ["a", "b"] {
+        let (_, first) = server.create(&CRAWLER, &lease("a", &spec)).await;
+        for name in ["b", "c", "d"] {
             assert_eq!(server.create(&CRAWLER, &lease(name, &spec)).await.0, 201);
         }
+        // The first holder gives up two thirds of a ceiling, and the others have not fetched their shares yet.
+        let report = paced("OK", &first["status"]["pace"], 2);
+        server.report_status("a", &report).await;
         let path = sites("crawlers").replace("proxysites", "leasedemands/eu");
         let demand = server.read(&path).await.unwrap()["status"].clone();
         assert_eq!(demand["waiting"], 1);

@@ -360,13 +360,23 @@ impl Site {
     pub(super) fn reached_limit(&self, namespace: &str, now: f64) -> Option<RateLimit> {
         let scope = self.scopes.get(namespace)?;
         let total = scope.learner.as_ref().and_then(Learner::total_rate);
-        let holders = self.holders.values();
-        let holders = holders.filter(|holder| holder.is_in(namespace));
+        let holders = || self.holders.values().filter(|it| it.is_in(namespace));
         let taken = |holder: &Holder| match holder.told_rate() {
             Some(rate) if holder.wants_more || !holder.is_reporting(now) => rate,
             _ => holder.used,
         };
-        let taken: f64 = holders.map(taken).sum();
+        // While shares move, nobody holds a part of the limit. A holder that waits for its share shows that it is reached.
+        let awaited = holders().filter_map(|holder| {
+            holder
+                .limited_by(now)
+                .filter(|it| !it.yields_to_more_exits())?;
+            let lease = &holder.lease;
+            let scopes = self.scopes_of(&lease.namespace, &lease.proxy_namespace);
+            let ceilings = scopes.filter_map(|(_, scope)| scope.limits.ceiling);
+            let total = self.learner_of(holder).and_then(Learner::total_rate);
+            ceilings.chain(total).min_by(f64::total_cmp)
+        });
+        let taken = awaited.fold(holders().map(taken).sum(), f64::max);
         let ceiling = scope.limits.ceiling;
         [(ceiling, RateLimit::Ceiling), (total, RateLimit::SiteTotal)]
             .into_iter()

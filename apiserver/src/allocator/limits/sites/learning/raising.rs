@@ -75,18 +75,16 @@ impl Learner {
         let gap = self.too_fast.map_or(1.0, |too_fast| too_fast / trial.rate);
         // Just below the limit, a scout stays longer, so that the others can follow it closely.
         let is_close = gap > 1.0 && gap < 1.25;
-        let needed = if is_close {
-            (5.0 * burst).max(12.0)
-        } else {
-            (3.0 * burst).max(6.0)
-        };
+        let bursts: f64 = if is_close { 5.0 } else { 3.0 };
+        // At low rates, waiting for many successes would take minutes.
+        let needed = bursts * burst.max((2.0 * rate).clamp(1.0, 2.2));
         if seen.is_refusal || step.successes < needed || step.seconds < 1.5 {
             return;
         }
         // A crawler that is slower than its rate proves nothing about that rate.
         if step.rate() < 0.8 * trial.rate {
             self.scouts.remove(exit);
-            self.wait = CALM_SUCCESSES / 2.0;
+            self.wait = (CALM_SUCCESSES / 2.0).min(15.0 * rate * seen.exits);
             return;
         }
         if gap.sqrt() > 1.0 + FIRST_STEP {
