@@ -1,6 +1,6 @@
 """Keeps the time of one lease, and counts for its reports. No I/O and no clock: the time is an argument.
 
-The server sets the rate. docs/other-clients.md describes what a client has to do.
+The server sets the rate. docs/pacing.md describes what a client has to do.
 """
 
 import math
