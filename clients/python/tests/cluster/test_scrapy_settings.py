@@ -30,7 +30,7 @@ def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop,
 
 
 def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
-    hosts = ["shop.lists.example", "www.lists.example"]
+    hosts = ["shop.example.net", "www.example.net"]
     web.name(shop, hosts)
     wanted = {
         "denies": (web.static[:1], {"deniedTargets": hosts[:1]}),
