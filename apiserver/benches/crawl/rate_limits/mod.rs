@@ -143,7 +143,7 @@ pub(crate) fn crawl(
     let limited = if rules.counts_all_addresses { 1 } else { exits };
     let allowed = rules.allowed(seconds).map(|it| it * f64::from(limited));
     Outcome {
-        pages: served / allowed.unwrap_or(f64::from(exits) * seconds / PAGE_SECONDS),
+        pages: served / allowed.unwrap_or_else(|| f64::from(exits) * seconds / PAGE_SECONDS),
         refused: refused / (served + refused),
         cooldowns,
         learned: server.learned(),

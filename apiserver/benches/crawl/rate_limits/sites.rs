@@ -99,7 +99,7 @@ impl Rules {
     pub(crate) fn at_later_rate(&self) -> Self {
         let limit = match self.limit {
             Limit::Bucket { later, burst, .. } => bucket(later, burst),
-            limit => limit,
+            Limit::SlidingWindow(..) | Limit::FixedWindow(..) | Limit::Random(_) => self.limit,
         };
         Self { limit, ..*self }
     }

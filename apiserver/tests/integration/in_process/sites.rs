@@ -363,7 +363,7 @@ async fn the_rates_that_holders_keep_never_add_up_to_more_than_the_ceiling() {
             let name = format!("lease-{}", random.random_range(0..8));
             match (holders.get_mut(&name), random.random_range(0..20)) {
                 (None, _) => {
-                    drop(holders.insert(name.clone(), (server.paced_lease(&name).await, true)))
+                    holders.insert(name.clone(), (server.paced_lease(&name).await, true));
                 },
                 (Some((_, is_alive)), 0) => *is_alive = false,
                 (Some(_), 1) if step % 2 == 0 => {

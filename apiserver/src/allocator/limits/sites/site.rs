@@ -174,9 +174,11 @@ impl Site {
         let successes = f64::from(report.successes);
         let allowed = report.requests_per_second.unwrap_or_default().0 * seconds;
         holder.wants_more = report.held_back && successes + 1.0 >= 0.75 * allowed;
-        // The weight of a report grows with its time and its requests, so that slow rates are smoothed for longer.
-        let weight = (seconds / 30.0 + successes / 10.0).min(seconds).min(1.0);
+        // The mean covers about ten requests at the permitted rate, so that slow rates are smoothed for longer.
+        let kept = report.requests_per_second.map_or(f64::INFINITY, |it| it.0);
+        let weight = (seconds * (kept / 10.0).clamp(0.05, 1.0)).min(1.0);
         holder.used += weight * (successes / seconds.max(0.001) - holder.used);
+        holder.used = holder.used.min(kept);
 
         let lease = holder.lease.clone();
         for (name, scope) in &mut self.scopes {

@@ -64,7 +64,7 @@ impl Learner {
         let exits = self.exits_in_rate(seen);
         self.learned.rate = Some((rate * exits).max(MIN_RATE));
         // Without a pace, a short bunch of requests may have been refused, so the limit can lie far above their mean rate.
-        self.too_fast = Some(old.unwrap_or(run.rate().max(4.0 * rate)) * exits);
+        self.too_fast = Some(old.unwrap_or_else(|| run.rate().max(4.0 * rate)) * exits);
         let burst = self.first_run.successes - rate * self.first_run.seconds;
         self.learned.burst = self.learned.burst.max(burst).max(1.0);
         if is_far_off {

@@ -178,7 +178,7 @@ impl Learner {
     /// The rate of one exit, unless there is only one for all exits together.
     pub(super) fn rate_of(&self, exit: &str) -> Option<f64> {
         let trial = self.scouts.get(exit).map(|trial| trial.rate);
-        trial.or(self.learned.rate.filter(|_| !self.learned.is_total))
+        trial.or_else(|| self.learned.rate.filter(|_| !self.learned.is_total))
     }
 
     pub(super) fn total_rate(&self) -> Option<f64> {
