@@ -131,7 +131,8 @@ class Bench(Web):
                 self._watch(case.kind, limit, [crawler])
             with killed("lease-apiserver"):
                 pass
-            known = len(EXITS) * site_status(site)["learnedRequestsPerSecond"]
+            known = len(EXITS) * site_status(site).get("learnedRequestsPerSecond", 0)
+            assert known, "no rate is stored. The first crawl may have been too short or too slow to reach the limit"
             with self._crawler(case.client, case.kind, f"{url}/second") as crawler:
                 result = _with_status(self._watch(case.kind, limit, [crawler]), site)
         times, count = [hit.at for hit in result.hits if not hit.was_refused], round(0.9 * known)
