@@ -177,7 +177,7 @@ impl LeaseClient {
 }
 
 fn new_object(name: &str, spec: &ProxyLeaseSpec) -> DynamicObject {
-    let keeps_pace = spec.keeps_pace.unwrap_or(spec.target.is_some());
+    let keeps_pace = spec.keeps_pace.unwrap_or_else(|| spec.target.is_some());
     let spec = ProxyLeaseSpec {
         keeps_pace: keeps_pace.then_some(true),
         ..spec.clone()
