@@ -17,12 +17,13 @@ from urllib.parse import urlsplit
 
 from . import _background, _versions
 from ._classifier import REFUSALS, Outcome, Result, StatusCodes
-from ._crawl import Crawl, Page, at_least, wanted_for
+from ._crawl import Crawl, at_least, wanted_for
 from ._exit import hide_password
 from ._holding import MIN_REPLACE_SECONDS
 from ._lease import Client
 from ._lease_manager import LeaseManager
 from ._lease_set import Use
+from ._page import Page
 from ._wanted import session_name, switch, whole_seconds
 from .errors import NoProxyAvailable, PageRefused
 

@@ -17,9 +17,9 @@ from scrapy.http import Response
 from scrapy.utils.misc import load_object
 
 from ._classifier import Evidence, Outcome, Result, StatusCodes
-from ._crawl import Page
 from ._exit import Exit
 from ._lease_set import Use
+from ._page import Page
 from ._scrapy_browser import BrowserContexts
 from ._scrapy_handlers import Handlers
 from ._scrapy_slots import SLOT, Place, Slots

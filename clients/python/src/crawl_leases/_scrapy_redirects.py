@@ -9,7 +9,8 @@ from scrapy import Request, signals
 from scrapy.crawler import Crawler
 
 from ._classifier import REFUSALS, Outcome
-from ._crawl import REFUSED_PAGES, SAFE_METHODS, Page
+from ._crawl import REFUSED_PAGES, SAFE_METHODS
+from ._page import Page
 from ._scrapy_download import REFRESH
 
 #: Key in `meta`, which redirects copy: the ID of the request that was redirected first, or RETRIED.

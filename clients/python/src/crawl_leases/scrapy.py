@@ -30,11 +30,12 @@ from twisted.internet.defer import Deferred
 
 from . import _background, _versions
 from ._classifier import REFUSALS, Evidence, Outcome, Result
-from ._crawl import Crawl, Page, at_least
+from ._crawl import Crawl, at_least
 from ._exit import hide_password
 from ._lease import Client
 from ._lease_manager import LeaseManager
 from ._lease_set import Use
+from ._page import Page
 from ._scrapy_browser import is_navigation_error, without_actions
 from ._scrapy_download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy_redirects import Redirects

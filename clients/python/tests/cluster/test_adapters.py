@@ -250,7 +250,7 @@ def test_cancelled_requests_give_their_places_back(shop):
 
 def test_a_crawler_of_crawlee_gets_all_pages(shop):
     shop.ban_first()
-    urls, handled = pages(shop.http, 5), []
+    urls, handled = sorted(pages(shop.http, 40)), []
 
     async def handle(context):
         handled.append(context.request.url)

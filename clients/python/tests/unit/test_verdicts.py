@@ -8,12 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases import _crawl
+from crawl_leases import _crawl, _page
 from crawl_leases._classifier import StatusCodes
-from crawl_leases._crawl import Crawl, Page, wanted_for
+from crawl_leases._crawl import Crawl, wanted_for
 from crawl_leases._exit import Exit
 from crawl_leases._lease_set import ExitHistory, Use
 from crawl_leases._pace import MAX_PAUSE, SHORT_PAUSE, pause_after
+from crawl_leases._page import Page
 
 CODES = StatusCodes([403], [429])
 SITE = "https://shop.example.com"
@@ -25,7 +26,8 @@ class Simulation:
 
     def __init__(self, monkeypatch, site, exits=10, *, pace=True):
         """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After."""
-        monkeypatch.setattr(_crawl, "monotonic", lambda: self.now)
+        for module in (_crawl, _page):
+            monkeypatch.setattr(module, "monotonic", lambda: self.now)
         self.now, self._site, self._pace = 0.0, site, pace
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
         self._crawl = Crawl(self)
