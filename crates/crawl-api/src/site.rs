@@ -60,6 +60,12 @@ use crate::pace::{Rate, RateLimit};
         description = "Requests a second that the whole fleet may send"
     ),
     printcolumn(
+        name = "Per-Exit",
+        json_path = ".spec.maxRequestsPerSecondPerExit",
+        type_ = "number",
+        description = "Requests a second that each exit may send"
+    ),
+    printcolumn(
         name = "Limited-By",
         json_path = ".status.limitedBy",
         type_ = "string",

@@ -153,13 +153,14 @@ impl Monitor {
         &self,
         to: &Destination,
         client_port: u16,
+        began_at: Duration,
     ) -> Option<Box<ConnectionRecord>> {
         self.count(|metrics| {
             metrics.connections.with_label_values(&[CONNECTED]).inc();
             metrics.open_connections.inc();
         });
         (self.metrics.is_some() || self.log.is_some())
-            .then(|| Box::new(ConnectionRecord::new(to, client_port, self.clock.elapsed())))
+            .then(|| Box::new(ConnectionRecord::new(to, client_port, began_at)))
     }
 
     pub(crate) fn count_bytes(&self, record: &ConnectionRecord, sent: usize, received: usize) {

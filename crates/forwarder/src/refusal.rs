@@ -95,6 +95,12 @@ impl Kind {
 impl Refusal {
     /// The refusal of a connection that gets no lease for these reasons.
     pub(crate) fn denied(denial: LeaseDenial, message: &str) -> Self {
+        // The server's remedy names fields of a lease, which the user of a forwarder cannot set.
+        let message = if denial.has(Reason::OtherExit) {
+            "this session waits for its own exit, which is in use or unusable: raise --wait, or give the proxies more slots"
+        } else {
+            message
+        };
         let mut refusal = if denial.has(Reason::QuotaExceeded) {
             Kind::QuotaExceeded.because(message)
         } else {

@@ -4,6 +4,7 @@
 
 pub mod fields;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use aggregated_api::error::{ApiError, FieldError};
@@ -13,6 +14,7 @@ use aggregated_api::registry::{
 };
 use async_trait::async_trait;
 use crawl_api::site::{self, ProxySite, ProxySiteSpec};
+use crawl_api::target;
 use kube::ResourceExt;
 
 use crate::allocator::Allocator;
@@ -114,6 +116,14 @@ impl CreateStrategy<ProxySite> for SiteStrategy {
             );
             let name = object.name_any();
             return Err(ApiError::forbidden(self.sites.resource(), &name, &why));
+        }
+        let domain = site::domain_of(&object.name_any());
+        if domain.parse::<IpAddr>().is_err() && target::domain_of(&format!("a.{domain}")) != domain
+        {
+            ctx.warn(format!(
+                "{domain} is a public suffix, so this object covers only this very host and no site below it: create one \
+                 for each site"
+            ));
         }
         Ok(CreatePlan::Write {
             extras: self.extras(ctx, &object, Some(fields::limits(&object))),

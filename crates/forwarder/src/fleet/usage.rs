@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use lease_client::{Traffic, Turn};
 use tokio::sync::oneshot;
@@ -42,6 +43,8 @@ pub(crate) struct Usage {
     pub(super) turn: Option<Turn>,
     moved_from: Option<Arc<ExitIdentity>>,
     has_response: AtomicBool,
+    /// The duration in the log begins here, because plain HTTP counts as open only when its response comes.
+    admitted_at: Duration,
     /// It is set once the connection is open, if there is a log or metrics.
     record: Option<Box<ConnectionRecord>>,
 }
@@ -139,13 +142,17 @@ impl Usage {
             turn: None,
             moved_from,
             has_response: AtomicBool::new(false),
+            admitted_at: fleet.clock.elapsed(),
             record: None,
         })
     }
 
     /// From now on the connection counts in the log and the metrics.
     pub(super) fn set_open(&mut self, to: &Destination, client_port: u16) {
-        self.record = self.fleet.monitor.begin_connection(to, client_port);
+        self.record = self
+            .fleet
+            .monitor
+            .begin_connection(to, client_port, self.admitted_at);
     }
 
     /// Notes the status of a response of plain HTTP for the log.
