@@ -2960,7 +2960,7 @@ rules:
   resources: [proxyleases/renew, proxyleases/report, proxyleases/credentials]
   verbs: [create]
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxyendpoints, proxycooldowns]
+  resources: [proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
   resources: [leasedemands, proxymetrics]
@@ -2979,7 +2979,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxyleases, proxyendpoints, proxycooldowns]
+  resources: [proxyleases, proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
   resources: [leaseadmissions, leasedemands, proxymetrics]
@@ -3001,7 +3001,7 @@ rules:
   resources: [proxyleases/renew, proxyleases/report, proxyleases/credentials]
   verbs: [create]
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxycooldowns]
+  resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
 ---
 # To authenticate and authorize clients that read its metrics.
@@ -3139,7 +3139,7 @@ rules:
   resources: [leasedemands, proxymetrics]
   verbs: [get, list]
 - apiGroups: [leases.crawl.example.com]
-  resources: [proxycooldowns]
+  resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
 
 ---

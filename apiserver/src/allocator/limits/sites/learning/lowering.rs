@@ -48,6 +48,7 @@ impl Learner {
             .rate
             .map(|rate| rate / self.exits_in_rate(seen));
         let accepted = cycles.rate() * MARGIN;
+        let follows_scout = self.total_rose_at.is_some();
         let falls_far = old.is_some_and(|old| accepted < 0.7 * old);
         self.judge_total_limit(falls_far, seen, now);
         let least_drop = if self.learned.is_total { 0.95 } else { 0.97 };
@@ -65,7 +66,11 @@ impl Learner {
         self.learned.rate = Some((rate * exits).max(MIN_RATE));
         // Without a pace, a short bunch of requests may have been refused, so the limit can lie far above their mean rate.
         self.too_fast = Some(old.unwrap_or_else(|| run.rate().max(4.0 * rate)) * exits);
-        let burst = self.first_run.successes - rate * self.first_run.seconds;
+        let mut burst = self.first_run.successes - rate * self.first_run.seconds;
+        if follows_scout {
+            // The scout has proved too much, so the burst is larger than it seemed. It cannot exceed a whole run.
+            burst = burst.max(self.first_run.successes.min(1.5 * self.learned.burst));
+        }
         self.learned.burst = self.learned.burst.max(burst).max(1.0);
         if is_far_off {
             // Lowering is needed after all, so some of the tolerated refusals were probably not random.
