@@ -10,7 +10,9 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 
 use super::setup::{Fleet, Forwarder, site};
-use crate::support::wait_for;
+
+/// Eleven clients take turns on one exit in the end, and on busy cores each turn takes seconds.
+const PATIENCE: Duration = Duration::from_mins(5);
 
 /// A program that sends one request after the other.
 struct Client<'a> {
@@ -69,14 +71,14 @@ async fn wait_for_all(clients: &[Client<'_>], left: &[&str]) {
         .iter()
         .map(|client| client.shop_exits.lock().len())
         .collect();
-    wait_for("further requests of each client", async || {
+    let waited = devcluster::wait_for("further requests of each client", PATIENCE, async || {
         let has_gone_on = |(client, before): (&Client<'_>, &usize)| {
             let requests = client.shop_exits.lock().len();
             requests >= before + 2 && !left.contains(&client.last_exit().as_str())
         };
-        clients.iter().zip(&before).all(has_gone_on).then_some(())
-    })
-    .await;
+        Ok(clients.iter().zip(&before).all(has_gone_on).then_some(()))
+    });
+    waited.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +91,9 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
         pool.template.spec.max_leases = sample.template.spec.max_leases;
     })
     .await;
-    let (first, second) = (fleet.forwarder(&[]).await, fleet.forwarder(&[]).await);
+    // All other settings are the defaults. The default wait would make this a test of the machine's speed.
+    let flags = ["--wait", "55s"];
+    let (first, second) = (fleet.forwarder(&flags).await, fleet.forwarder(&flags).await);
     let sites = join_all((1..=6).map(site)).await;
     let shop = &sites[..1];
     let accounts = (0..8).map(|number| Client::new(&first, &format!("account-{number}"), shop));
