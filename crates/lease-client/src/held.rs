@@ -356,7 +356,7 @@ impl HeldLease {
         self.stop.cancel();
     }
 
-    /// Deletes the lease. If that fails for ten seconds, there is a [`Notice::NotReleased`](crate::Notice::NotReleased),
+    /// Deletes the lease. If that fails for ten seconds, there is a [`Notice::NotReleased`],
     /// and the delete is repeated in the background.
     pub async fn release(mut self) {
         self.start_release();
