@@ -209,7 +209,7 @@ mod tests {
             ("example.co.uk", "example.co.uk"),
             ("203.0.113.7", "203.0.113.7"),
             ("2001:db8::1", "2001-0db8-0000-0000-0000-0000-0000-0001"),
-            ("my_shop.example", "myu--ushop.example"),
+            ("a_b.example", "au--ub.example"),
             ("a--b", "a--b"),
         ] {
             assert_eq!((&*name_of(domain), &*domain_of(name)), (name, domain));
