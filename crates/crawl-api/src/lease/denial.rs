@@ -239,7 +239,7 @@ impl LeaseDenial {
 
     /// Whether a lease that waits for this long has a chance to get a proxy.
     pub fn may_end_within(&self, wait: Duration) -> bool {
-        // Pacing may end before its time, as soon as another lease reports a success.
+        // The reason `Paced` can end earlier than announced, as soon as another lease reports a success.
         let cannot_end_early = |reason: Reason| {
             matches!(reason.ended_by(), EndedBy::Time | EndedBy::Nothing) && reason != Reason::Paced
         };

@@ -15,7 +15,7 @@ const GROWTH_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fitness {
     Good,
-    /// It is good, but belongs to another site, for which `maxLeasesPerTarget` counts it.
+    /// The lease works, but was taken for another site, so `maxLeasesPerTarget` counts it for that site.
     Borrowed,
     /// It is about to give way to somebody who waits.
     Paused,

@@ -37,7 +37,7 @@ struct Holder {
     told: Option<(Pace, f64)>,
     /// Its requests a second, as of its last reports.
     used: f64,
-    /// Whether it would send more if it had a higher rate.
+    /// Whether the crawler would send more requests if its lease had a higher rate.
     wants_more: bool,
 }
 

@@ -74,7 +74,7 @@ pub struct Learned {
 #[derive(Clone, Copy, Debug, Default)]
 struct Excess {
     debt: f64,
-    /// The cycles of the refusals that make up the debt.
+    /// The successes and the time, pauses included, that led up to the refusals in `debt`. The new rate comes from them.
     cycles: Stretch,
 }
 
