@@ -1,4 +1,4 @@
-//! Reads recorded load as people export it. docs/replay-input.md lists the formats.
+//! Reads recorded load as people export it. docs/replay.md#input lists the formats.
 //!
 //! `csv_file` and `json_file` find the series of a file, with the help of `columns`, `times` and `numbers`. `recording`
 //! joins the files into a trace, and `summary` says what was read. What could mean two things is an error.
@@ -15,7 +15,7 @@ use std::fmt;
 
 use anyhow::bail;
 use runtime_kit::text_file;
-use scaling::Failure;
+use scaling::MetricFailure;
 
 pub(crate) use self::recording::{Metric, Recording};
 
@@ -45,7 +45,7 @@ struct Series {
 struct Sample {
     /// In seconds: since the Unix epoch, or since any start.
     time: f64,
-    value: Result<f64, Failure>,
+    value: Result<f64, MetricFailure>,
     position: Position,
 }
 
