@@ -14,7 +14,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
-use scaling::{Failure, Measurement, MetricPolicy, Policy, Sample};
+use scaling::{Measurement, MetricFailure, MetricPolicy, Policy, Sample};
 use tokio::time::timeout;
 
 use super::demand::Demand;
@@ -240,7 +240,7 @@ impl MetricReader {
             Ok(Err(error)) => return Err(unavailable(runtime_kit::chain(&error).to_string())),
             Err(_) => {
                 let message = "the lease API did not answer in time";
-                return Err(QueryError::new(Failure::TimedOut, message));
+                return Err(QueryError::new(MetricFailure::TimedOut, message));
             },
         };
         let demand = Demand::new(demand, metric);
@@ -253,7 +253,7 @@ impl MetricReader {
 }
 
 fn unavailable(message: String) -> QueryError {
-    QueryError::new(Failure::Unavailable, message)
+    QueryError::new(MetricFailure::Unavailable, message)
 }
 
 /// Counts the queries of each profile and namespace within a minute.

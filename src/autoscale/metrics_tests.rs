@@ -35,7 +35,10 @@ fn value(number: f64) -> QueryResult {
 }
 
 fn empty() -> QueryResult {
-    Err(QueryError::new(Failure::Empty, "the answer has no value"))
+    Err(QueryError::new(
+        MetricFailure::Empty,
+        "the answer has no value",
+    ))
 }
 
 fn answers(main: QueryResult) -> Responses {
@@ -50,7 +53,7 @@ fn answers(main: QueryResult) -> Responses {
 }
 
 /// The load and whether it may remove replicas, for a workload of which 8 of 10 replicas are ready.
-fn interpret(answers: Responses, profile: &MetricProfile) -> Result<(f64, bool), Failure> {
+fn interpret(answers: Responses, profile: &MetricProfile) -> Result<(f64, bool), MetricFailure> {
     interpret_for(answers, profile, &target(10, 8), &json!({}))
 }
 
@@ -60,7 +63,7 @@ fn interpret_for(
     profile: &MetricProfile,
     target: &Target,
     behavior: &serde_json::Value,
-) -> Result<(f64, bool), Failure> {
+) -> Result<(f64, bool), MetricFailure> {
     let metrics = [metric(&json!({"maxAgeSeconds": 45}))];
     let scaler = scaler(&json!({"metrics": metrics, "behavior": behavior}));
     let Ok(policy) = build_policy(&scaler.spec, 1) else {
@@ -86,7 +89,7 @@ fn interpret_for(
 fn an_empty_answer_is_a_failure_unless_the_profile_says_that_it_means_zero() {
     assert_eq!(
         interpret(answers(empty()), &profile(&json!({}))),
-        Err(Failure::Empty)
+        Err(MetricFailure::Empty)
     );
     let zero = profile(&json!({"emptyMeans": "Zero"}));
     assert_eq!(interpret(answers(empty()), &zero), Ok((0.0, true)));
@@ -95,9 +98,9 @@ fn an_empty_answer_is_a_failure_unless_the_profile_says_that_it_means_zero() {
 #[test]
 fn unusable_numbers_are_failures() {
     for (number, failure) in [
-        (f64::NAN, Failure::NotANumber),
-        (f64::INFINITY, Failure::Infinite),
-        (-1.0, Failure::Negative),
+        (f64::NAN, MetricFailure::NotANumber),
+        (f64::INFINITY, MetricFailure::Infinite),
+        (-1.0, MetricFailure::Negative),
     ] {
         assert_eq!(
             interpret(answers(value(number)), &profile(&json!({}))),
@@ -142,11 +145,15 @@ fn an_old_value_is_a_failure_or_only_adds_replicas() {
     };
     for (freshness, expected, with_stale) in [
         (value(955.0), Ok((9.0, true)), Ok((9.0, true))),
-        (value(954.0), Err(Failure::Stale), Ok((9.0, false))),
-        (value(f64::NAN), Err(Failure::Stale), Ok((9.0, false))),
+        (value(954.0), Err(MetricFailure::Stale), Ok((9.0, false))),
+        (value(f64::NAN), Err(MetricFailure::Stale), Ok((9.0, false))),
         // Milliseconds.
-        (value(999_000.0), Err(Failure::Stale), Ok((9.0, false))),
-        (empty(), Err(Failure::Stale), Ok((9.0, false))),
+        (
+            value(999_000.0),
+            Err(MetricFailure::Stale),
+            Ok((9.0, false)),
+        ),
+        (empty(), Err(MetricFailure::Stale), Ok((9.0, false))),
     ] {
         assert_eq!(
             interpret(with(freshness.clone()), &strict),
@@ -209,7 +216,7 @@ fn a_response_from_a_cache_is_old_whatever_the_profile_checks() {
     let asked = 1_800_000_000.0;
     for (evaluated, expected) in [
         (asked - 45.0, Ok((9.0, true))),
-        (asked - 46.0, Err(Failure::Stale)),
+        (asked - 46.0, Err(MetricFailure::Stale)),
         (0.0, Ok((9.0, true))),
     ] {
         let dated = value(9.0).map(|value| Value { evaluated, ..value });

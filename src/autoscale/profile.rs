@@ -7,7 +7,7 @@ use crawl_api::autoscale::conditions as c;
 use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricKind, MetricProfile};
 use jiff::SignedDuration;
 use kube::ResourceExt;
-use scaling::{Failure, Measurement, Reading};
+use scaling::{Measurement, MetricFailure, Reading};
 
 use super::metrics::{Metric, MetricValue};
 use super::query_range;
@@ -53,7 +53,7 @@ impl Queries {
                         "a query of the MetricProfile {} {problem}",
                         profile.name_any()
                     );
-                    QueryError::new(Failure::Unavailable, message)
+                    QueryError::new(MetricFailure::Unavailable, message)
                 })?;
             }
         }
@@ -153,7 +153,7 @@ impl Responses {
             None => Ok(0.0),
             // Checked one by one, because a negative part could hide in a sum.
             Some(Ok(value)) => load_of(Measurement::Total(value.number)),
-            Some(Err(error)) if error.failure == Failure::Empty && empty_is_zero => Ok(0.0),
+            Some(Err(error)) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
             Some(Err(error)) => Err(error.clone()),
         };
         let value = number(Some(&self.value))?;
@@ -182,7 +182,10 @@ impl Responses {
         };
         Ok(MetricValue {
             age: self.age(),
-            ..MetricValue::new(is_usable.then_some(reading).ok_or(Failure::Stale), problem)
+            ..MetricValue::new(
+                is_usable.then_some(reading).ok_or(MetricFailure::Stale),
+                problem,
+            )
         })
     }
 

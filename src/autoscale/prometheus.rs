@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use runtime_kit::reloading_file::ReloadingFile;
-use scaling::Failure;
+use scaling::MetricFailure;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use url::Url;
@@ -130,7 +130,7 @@ impl Prometheus {
         });
         answer.await.unwrap_or_else(|_| {
             let message = format!("no answer within {} s", limit.as_secs());
-            Err(QueryError::new(Failure::TimedOut, message))
+            Err(QueryError::new(MetricFailure::TimedOut, message))
         })
     }
 
@@ -171,7 +171,7 @@ impl Prometheus {
                     break;
                 }
                 return Err(QueryError::new(
-                    Failure::SeveralValues,
+                    MetricFailure::SeveralValues,
                     "the answer is larger than 64 KiB: aggregate it to one value, for example with sum()",
                 ));
             }

@@ -59,7 +59,7 @@ impl Recovery {
 
 #[cfg(test)]
 mod tests {
-    use scaling::{Failure, Measurement};
+    use scaling::{Measurement, MetricFailure};
 
     use super::*;
 
@@ -74,7 +74,7 @@ mod tests {
             let mut recovery = Recovery::default();
             let observe = |(poll, second)| {
                 let mut value = match poll {
-                    'x' => MetricValue::new(Err(Failure::Stale), Some("old".to_owned())),
+                    'x' => MetricValue::new(Err(MetricFailure::Stale), Some("old".to_owned())),
                     _ => MetricValue::new(Measurement::Total(1.0).reading(), None),
                 };
                 value.range = Duration::from_mins(1);

@@ -1,7 +1,7 @@
 //! Reads the response to a query of Prometheus, or of a server with the same API. Pure.
 
 use http::StatusCode;
-use scaling::Failure;
+use scaling::MetricFailure;
 use serde::Deserialize;
 
 /// Texts of the server are shortened to this.
@@ -24,18 +24,18 @@ pub(super) struct Value {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct QueryError {
-    pub(super) failure: Failure,
+    pub(super) failure: MetricFailure,
     pub(super) message: String,
 }
 
 impl QueryError {
-    pub(super) fn new(failure: Failure, message: impl Into<String>) -> Self {
+    pub(super) fn new(failure: MetricFailure, message: impl Into<String>) -> Self {
         let message = message.into();
         Self { failure, message }
     }
 
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(Failure::Unavailable, message)
+        Self::new(MetricFailure::Unavailable, message)
     }
 }
 
@@ -128,7 +128,7 @@ fn read_data(data: Data, warning: Option<String>) -> Option<Result<Value, QueryE
                 let message = format!(
                     "the answer has {count} values: aggregate them, for example with sum()"
                 );
-                return Some(Err(QueryError::new(Failure::SeveralValues, message)));
+                return Some(Err(QueryError::new(MetricFailure::SeveralValues, message)));
             }
             let Some(series) = series.pop() else {
                 // With a warning it is not `Empty`, which a profile may take for 0.
@@ -136,7 +136,7 @@ fn read_data(data: Data, warning: Option<String>) -> Option<Result<Value, QueryE
                     Some(warning) => {
                         QueryError::unavailable(format!("the answer has no value, and {warning}"))
                     },
-                    None => QueryError::new(Failure::Empty, "the answer has no value"),
+                    None => QueryError::new(MetricFailure::Empty, "the answer has no value"),
                 }));
             };
             series.value
@@ -160,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    fn parse(body: &str) -> Result<(f64, bool), Failure> {
+    fn parse(body: &str) -> Result<(f64, bool), MetricFailure> {
         match read(StatusCode::OK, body.as_bytes()) {
             Ok(value) => Ok((value.number, value.warning.is_some())),
             Err(error) => Err(error.failure),
@@ -177,11 +177,11 @@ mod tests {
         let one = r#"{"metric":{},"value":[1.5,"90"]}"#;
         for (body, answer) in [
             (vector(one), Ok((90.0, false))),
-            (vector(""), Err(Failure::Empty)),
-            (vector(&format!("{one},{one}")), Err(Failure::SeveralValues)),
+            (vector(""), Err(MetricFailure::Empty)),
+            (vector(&format!("{one},{one}")), Err(MetricFailure::SeveralValues)),
             (
                 vector(r#"{"metric":{},"histogram":[1.5,{}]}"#),
-                Err(Failure::Unavailable),
+                Err(MetricFailure::Unavailable),
             ),
             (
                 r#"{"status":"success","data":{"resultType":"scalar","result":[1.5,"7"]},"warnings":["x"]}"#.into(),
@@ -193,13 +193,13 @@ mod tests {
             ),
             (
                 r#"{"status":"success","data":{"resultType":"matrix","result":[]}}"#.into(),
-                Err(Failure::Unavailable),
+                Err(MetricFailure::Unavailable),
             ),
             (
                 r#"{"status":"error","errorType":"bad_data","error":"parse error"}"#.into(),
-                Err(Failure::Unavailable),
+                Err(MetricFailure::Unavailable),
             ),
-            ("<html>".into(), Err(Failure::Unavailable)),
+            ("<html>".into(), Err(MetricFailure::Unavailable)),
         ] {
             assert_eq!(parse(&body), answer, "{body}");
         }

@@ -2,7 +2,7 @@
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions as c;
-use scaling::{Failure, MetricDecision, Reading, Reason, Stage, StageResult as EngineResult};
+use scaling::{MetricDecision, MetricFailure, Reading, Reason, Stage, StageResult as EngineResult};
 use serde_json::json;
 
 use super::*;
@@ -34,7 +34,7 @@ fn state<'a>(scaler: &'a AutoScaler, lookup: &'a Lookup) -> State<'a> {
 }
 
 /// An evaluation that wants this many replicas because of `value`.
-fn evaluation(value: Result<f64, Failure>, desired: u32, last: EngineResult) -> Evaluation {
+fn evaluation(value: Result<f64, MetricFailure>, desired: u32, last: EngineResult) -> Evaluation {
     let sample = value.map(|load| Reading {
         load,
         may_decrease: true,
@@ -187,7 +187,7 @@ fn a_failed_metric_is_named_and_does_not_count_as_a_limit() {
         reason: Some(Reason::AllMetricsFailed),
         wait: None,
     };
-    let evaluation = evaluation(Err(Failure::Empty), 2, last);
+    let evaluation = evaluation(Err(MetricFailure::Empty), 2, last);
     let before = AutoScalerStatus::default();
     let status = compute_status(
         &before,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::budget::Withheld;
 use super::budget_state::CreateFailure;
 use super::context::Context;
-use super::failure::{Error, Failure};
+use super::failure::{Error, ProvisioningFailure};
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
@@ -44,7 +44,7 @@ pub(super) struct ActionResult {
     pub withheld: Option<Withheld>,
     pub effect: Effect,
     /// Why the action failed, or why the instance that is gone never ran.
-    pub failure: Option<Failure>,
+    pub failure: Option<ProvisioningFailure>,
     /// To be recorded in the budgets after the status was written. Before that, the pass may be
     /// repeated and would count it twice.
     pub create_failure: Option<CreateFailure>,
@@ -54,7 +54,7 @@ pub(super) struct ActionResult {
 
 impl ActionResult {
     /// No action was planned, because something could not be read.
-    pub(super) fn read_failed(proxy: &Proxy, failure: Failure) -> Self {
+    pub(super) fn read_failed(proxy: &Proxy, failure: ProvisioningFailure) -> Self {
         Self {
             action: Action::Wait,
             withheld: None,
@@ -154,7 +154,7 @@ struct Executor<'a> {
     proxy: &'a Proxy,
     observed: &'a Observed,
     resource_version: Option<String>,
-    failure: Option<Failure>,
+    failure: Option<ProvisioningFailure>,
     create_failure: Option<CreateFailure>,
 }
 
@@ -278,7 +278,7 @@ impl Executor<'_> {
                 })
             },
             Err(error) => {
-                let failure = Failure::from(error);
+                let failure = ProvisioningFailure::from(error);
                 self.ctx.budgets.record_create_failure(
                     self.proxy,
                     classify_create_failure(failure.class),
@@ -319,7 +319,7 @@ impl Executor<'_> {
         let id = object::provider_id(self.proxy);
         if let (Some(id), Some(provider)) = (id, self.ctx.provider_of(self.proxy)) {
             let deleted = provider.delete(id).await;
-            self.failure = deleted.err().map(Failure::from);
+            self.failure = deleted.err().map(ProvisioningFailure::from);
         }
         Effect::Nothing
     }
@@ -343,7 +343,7 @@ impl Executor<'_> {
     }
 
     /// Some providers accept a create, and report a lack of quota or stock in its operation.
-    async fn read_operation_error(&self) -> Option<Failure> {
+    async fn read_operation_error(&self) -> Option<ProvisioningFailure> {
         let operation = self.proxy.status.as_ref()?.operation.as_deref()?;
         match self
             .ctx
@@ -351,7 +351,7 @@ impl Executor<'_> {
             .operation_error(operation)
             .await
         {
-            Ok(error) => error.map(Failure::from),
+            Ok(error) => error.map(ProvisioningFailure::from),
             Err(error) => {
                 let error = runtime_kit::chain(&error).to_string();
                 tracing::debug!(operation, error, "cannot read an operation");

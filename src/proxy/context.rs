@@ -10,7 +10,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use runtime_kit::{Clock, ErrorClass};
 
 use super::budget_state::Budgets;
-use super::failure::Failure;
+use super::failure::ProvisioningFailure;
 use super::in_memory_state::InMemoryStates;
 use crate::abandoned_instances::AbandonedInstances;
 use crate::events::Events;
@@ -104,7 +104,7 @@ impl Context {
     /// Ends the backoff of the Proxies whose calls this provider refused because of its
     /// credentials. Returns these Proxies.
     pub fn end_backoff_for_credentials(&self, provider: &str) -> Vec<ObjectRef<Proxy>> {
-        let refused = |failure: &Failure| {
+        let refused = |failure: &ProvisioningFailure| {
             matches!(
                 failure.class,
                 ErrorClass::Unauthenticated | ErrorClass::Forbidden

@@ -14,7 +14,7 @@ use tracing::Instrument;
 use super::act::{self, ActionResult, Effect};
 use super::context::Context;
 use super::drain::Drain;
-use super::failure::{Error, Failure, Source};
+use super::failure::{Error, ProvisioningFailure, Source};
 use super::observed::{Observed, ReconcileMode};
 use super::plan::{self, Action};
 use super::probes::update_probes;
@@ -227,8 +227,8 @@ fn schedule_next(
 }
 
 /// Logs a failure, and starts a backoff. Returns its duration.
-fn back_off(ctx: &Context, proxy: &Proxy, failure: &Failure) -> Duration {
-    let Failure {
+fn back_off(ctx: &Context, proxy: &Proxy, failure: &ProvisioningFailure) -> Duration {
+    let ProvisioningFailure {
         source: _,
         class,
         reason,

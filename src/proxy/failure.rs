@@ -1,4 +1,4 @@
-//! The two kinds of errors of a pass: after an [`Error`] the pass is repeated, a [`Failure`] is
+//! The two kinds of errors of a pass: after an [`Error`] the pass is repeated, a [`ProvisioningFailure`] is
 //! shown in the status.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub enum Error {
 
 /// A provider call failed, or a Secret cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct ProvisioningFailure {
     pub source: Source,
     pub class: ErrorClass,
     /// The reason of the condition Provisioned.
@@ -34,7 +34,7 @@ pub(super) enum Source {
     Secret,
 }
 
-impl From<providers::Error> for Failure {
+impl From<providers::Error> for ProvisioningFailure {
     fn from(error: providers::Error) -> Self {
         Self {
             source: Source::Provider,

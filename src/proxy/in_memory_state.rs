@@ -8,7 +8,7 @@ use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-use super::failure::Failure;
+use super::failure::ProvisioningFailure;
 use crawl_api::proxy_credentials::Credentials;
 
 #[derive(Debug, Default)]
@@ -45,12 +45,17 @@ struct Backoff {
     generation: Option<i64>,
     /// Monotonic.
     until: Duration,
-    failure: Failure,
+    failure: ProvisioningFailure,
 }
 
 impl InMemoryStates {
     /// Starts a backoff until the monotonic time `until`, or until the generation changes.
-    pub(super) fn start_backoff(&self, proxy: &Proxy, until: Duration, failure: Failure) {
+    pub(super) fn start_backoff(
+        &self,
+        proxy: &Proxy,
+        until: Duration,
+        failure: ProvisioningFailure,
+    ) {
         let backoff = Backoff {
             generation: proxy.metadata.generation,
             until,
@@ -60,7 +65,11 @@ impl InMemoryStates {
     }
 
     /// The time until the backoff ends, and the failure that started it.
-    pub(super) fn backoff(&self, proxy: &Proxy, elapsed: Duration) -> Option<(Duration, Failure)> {
+    pub(super) fn backoff(
+        &self,
+        proxy: &Proxy,
+        elapsed: Duration,
+    ) -> Option<(Duration, ProvisioningFailure)> {
         let mut states = self.0.lock();
         let state = states.get_mut(&proxy.uid()?)?;
         let backoff = state.backoff.as_ref()?;
@@ -76,7 +85,7 @@ impl InMemoryStates {
     pub(super) fn end_backoff_if(
         &self,
         proxy: &Proxy,
-        matches: impl FnOnce(&Failure) -> bool,
+        matches: impl FnOnce(&ProvisioningFailure) -> bool,
     ) -> bool {
         self.edit(proxy, |state| {
             let ended = state.backoff.take_if(|backoff| matches(&backoff.failure));
@@ -164,8 +173,8 @@ mod tests {
         proxy
     }
 
-    fn failure() -> Failure {
-        Failure {
+    fn failure() -> ProvisioningFailure {
+        ProvisioningFailure {
             source: Source::Provider,
             class: ErrorClass::Quota,
             reason: "QuotaExceeded",

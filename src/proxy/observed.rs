@@ -5,7 +5,7 @@ use std::time::Duration;
 use crawl_api::proxy::Proxy;
 
 use super::drain::Drain;
-use super::failure::Failure;
+use super::failure::ProvisioningFailure;
 use super::secrets::ProxyAuth;
 use crate::health::HealthVerdict;
 use crate::providers::{Instance, InstanceRequest};
@@ -31,7 +31,7 @@ pub(super) struct Observed {
     pub mode: ReconcileMode,
     pub auth: ProxyAuth,
     /// Why the Secrets cannot be used. Set only if the Proxy has an instance, which stays as it is.
-    pub secrets_failure: Option<Failure>,
+    pub secrets_failure: Option<ProvisioningFailure>,
     /// The create request that the spec asks for. `None` while the Proxy is being deleted, and when
     /// its Secrets cannot be used.
     pub request: Option<InstanceRequest>,

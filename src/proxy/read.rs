@@ -11,7 +11,7 @@ use runtime_kit::{Classify, ErrorClass};
 
 use super::context::Context;
 use super::drain::{self, Drain};
-use super::failure::{Failure, Source};
+use super::failure::{ProvisioningFailure, Source};
 use super::in_memory_state::ConsoleResult;
 use super::naming::{identity_tags, instance_name, tag_value};
 use super::observed::{self, Observed, ReconcileMode};
@@ -37,7 +37,7 @@ pub(super) async fn read(
     proxy: &Proxy,
     drain: Drain,
     now: Timestamp,
-) -> Result<Observed, Failure> {
+) -> Result<Observed, ProvisioningFailure> {
     let provider = ctx.provider_of(proxy);
     let deleting = object::is_deleting(proxy);
 
@@ -92,7 +92,11 @@ pub(super) async fn read(
     Ok(observed)
 }
 
-async fn read_auth(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Result<ProxyAuth, Failure> {
+async fn read_auth(
+    ctx: &Context,
+    proxy: &Proxy,
+    now: Timestamp,
+) -> Result<ProxyAuth, ProvisioningFailure> {
     if object::is_deleting(proxy) {
         return Ok(ProxyAuth::NoCredentials);
     }
@@ -104,7 +108,7 @@ async fn read_cloud_init(
     ctx: &Context,
     proxy: &Proxy,
     auth: &ProxyAuth,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, ProvisioningFailure> {
     if object::is_deleting(proxy) || ctx.provider_of(proxy).is_none() || proxy.spec.paused {
         return Ok(None);
     }
@@ -148,7 +152,7 @@ async fn read_instance(
     provider: &dyn Provider,
     observed: &Observed,
     now: Timestamp,
-) -> Result<Option<Instance>, Failure> {
+) -> Result<Option<Instance>, ProvisioningFailure> {
     let cluster_id = &ctx.settings.cluster_id;
     if let Some(id) = object::provider_id(proxy) {
         if object::is_in_transition(proxy) {

@@ -14,7 +14,7 @@ use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
 use super::cloud_init::{self, Values};
-use super::failure::{Failure, Source};
+use super::failure::{ProvisioningFailure, Source};
 use super::generated_secret::{self, Origin};
 use super::secret_permission::{self, is_controlled_by};
 use crate::{patch_params, post_params, references, secret_access};
@@ -74,7 +74,7 @@ pub(super) async fn read_auth(
     client: &Client,
     proxy: &Proxy,
     now: Timestamp,
-) -> Result<ProxyAuth, Failure> {
+) -> Result<ProxyAuth, ProvisioningFailure> {
     let Some(name) = proxy.credentials_secret() else {
         return Ok(ProxyAuth::NoCredentials);
     };
@@ -146,7 +146,7 @@ pub(super) async fn read_cloud_init(
     client: &Client,
     proxy: &Proxy,
     auth: &ProxyAuth,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, ProvisioningFailure> {
     let Some(CloudInit { inline, secret_ref }) = &proxy.spec.cloud_init else {
         return Ok(None);
     };
@@ -186,7 +186,7 @@ async fn read_secret(
     proxy: &Proxy,
     field: &str,
     name: &str,
-) -> Result<Option<Secret>, Failure> {
+) -> Result<Option<Secret>, ProvisioningFailure> {
     if let Some(problem) = references::secret_name_problem(field, name) {
         return Err(failure(conditions::REASON_INVALID_REFERENCE, problem));
     }
@@ -198,7 +198,7 @@ fn api(client: &Client, proxy: &Proxy) -> Api<Secret> {
     Api::namespaced(client.clone(), &proxy.namespace().unwrap_or_default())
 }
 
-fn field(secret: &Secret, name: &str, key: &str) -> Result<String, Failure> {
+fn field(secret: &Secret, name: &str, key: &str) -> Result<String, ProvisioningFailure> {
     let value = secret
         .data
         .as_ref()
@@ -292,19 +292,23 @@ fn generate_credentials() -> BTreeMap<String, ByteString> {
 }
 
 /// The API server refused access to a Secret, or did not answer.
-pub(super) fn access_failure(proxy: &Proxy, name: &str, error: &kube::Error) -> Failure {
+pub(super) fn access_failure(
+    proxy: &Proxy,
+    name: &str,
+    error: &kube::Error,
+) -> ProvisioningFailure {
     let namespace = proxy.namespace().unwrap_or_default();
     let (reason, message) = secret_access::describe_error(&namespace, name, error);
     failure(reason, message)
 }
 
-fn not_found(message: String) -> Failure {
+fn not_found(message: String) -> ProvisioningFailure {
     failure(conditions::REASON_SECRET_NOT_FOUND, message)
 }
 
 /// The class is Transient, so that the pass is repeated: no watch reports a changed permission.
-fn failure(reason: &'static str, message: String) -> Failure {
-    Failure {
+fn failure(reason: &'static str, message: String) -> ProvisioningFailure {
+    ProvisioningFailure {
         source: Source::Secret,
         class: ErrorClass::Transient,
         reason,
@@ -313,7 +317,7 @@ fn failure(reason: &'static str, message: String) -> Failure {
     }
 }
 
-impl From<secret_permission::NotPermitted> for Failure {
+impl From<secret_permission::NotPermitted> for ProvisioningFailure {
     fn from(error: secret_permission::NotPermitted) -> Self {
         Self {
             class: ErrorClass::Forbidden,

@@ -9,7 +9,7 @@ use runtime_kit::ErrorClass;
 use super::act::Effect;
 use super::budget::{self, Withheld};
 use super::drain::{self, Drain};
-use super::failure::Failure;
+use super::failure::ProvisioningFailure;
 use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
@@ -25,7 +25,7 @@ pub(super) struct Pass<'a> {
     pub action: Action,
     pub withheld: Option<&'a Withheld>,
     pub effect: &'a Effect,
-    pub failure: Option<&'a Failure>,
+    pub failure: Option<&'a ProvisioningFailure>,
     /// The names of the known providers, for a message.
     pub providers: &'a str,
     pub now: Timestamp,
@@ -310,7 +310,7 @@ impl Builder<'_> {
 
     /// Shows a failure in the condition Provisioned. The condition becomes False only if the
     /// provider refuses to create the instance. Other failures do not affect an instance that runs.
-    fn set_failure(&mut self, failure: &Failure) {
+    fn set_failure(&mut self, failure: &ProvisioningFailure) {
         let proxy = self.pass.proxy;
         let refused = match failure.class {
             ErrorClass::Quota | ErrorClass::Invalid | ErrorClass::Conflict => true,

@@ -97,7 +97,7 @@ pub(super) fn with_effect(
     observed: &Observed,
     action: Action,
     effect: &Effect,
-    failure: Option<&Failure>,
+    failure: Option<&ProvisioningFailure>,
 ) -> ProxyStatus {
     compute_status(&Pass {
         proxy,
@@ -111,8 +111,8 @@ pub(super) fn with_effect(
     })
 }
 
-pub(super) fn failed(class: ErrorClass, reason: &'static str) -> Failure {
-    Failure {
+pub(super) fn failed(class: ErrorClass, reason: &'static str) -> ProvisioningFailure {
+    ProvisioningFailure {
         source: Source::Provider,
         class,
         reason,

@@ -14,7 +14,7 @@ use kube::Api;
 use kube::api::{ApiResource, DynamicObject};
 use parking_lot::Mutex;
 use scaling::simulation::{Autoscaler, Hpa, HpaBehavior, HpaSettings};
-use scaling::{Amount, Behavior, Failure, Measurement, Sample};
+use scaling::{Amount, Behavior, Measurement, MetricFailure, Sample};
 use serde_json::json;
 
 use crate::support::{create, record_replicas, wait_for};
@@ -26,7 +26,7 @@ const WINDOW: SignedDuration = SignedDuration::from_secs(5);
 
 /// Adds the counts that the simulated HPA goes through while the metric has this value.
 fn simulate(hpa: &mut Hpa, second: &mut i64, value: Option<u32>, counts: &mut Vec<u32>) {
-    let sample: Sample = value.map_or(Err(Failure::Empty), |value| {
+    let sample: Sample = value.map_or(Err(MetricFailure::Empty), |value| {
         Measurement::Total(f64::from(value)).reading()
     });
     for _ in 0..30 {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use lease_apiserver::allocator::ban_history::Refusal;
+use lease_apiserver::allocator::ban_history::BanKind;
 
 /// Identifies an exit. Its address is always the same.
 pub(crate) type Exit = usize;
@@ -20,7 +20,7 @@ pub(crate) struct Rules {
     /// Each further ban is twice as long.
     pub(crate) first_ban: Duration,
     /// What the status code of a refused request says.
-    pub(crate) refusal: Refusal,
+    pub(crate) refusal: BanKind,
 }
 
 /// The workers want 12.5 requests a minute from each exit, if all exits get the same number.
@@ -30,28 +30,28 @@ pub(crate) const SITES: [Rules; 4] = [
         requests_per_minute: 30,
         burst: 15,
         first_ban: Duration::from_mins(15),
-        refusal: Refusal::Banned,
+        refusal: BanKind::Banned,
     },
     Rules {
         name: "tight",
         requests_per_minute: 15,
         burst: 15,
         first_ban: Duration::from_mins(15),
-        refusal: Refusal::Banned,
+        refusal: BanKind::Banned,
     },
     Rules {
         name: "too tight, short bans",
         requests_per_minute: 6,
         burst: 10,
         first_ban: Duration::from_mins(2),
-        refusal: Refusal::RateLimited,
+        refusal: BanKind::RateLimited,
     },
     Rules {
         name: "too tight, long bans",
         requests_per_minute: 6,
         burst: 10,
         first_ban: Duration::from_mins(15),
-        refusal: Refusal::Banned,
+        refusal: BanKind::Banned,
     },
 ];
 

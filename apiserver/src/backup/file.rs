@@ -32,7 +32,7 @@ pub(super) struct Backup {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum UnreadableBackup {
     #[error(
         "it is empty: pass a backup with --file or on standard input, for which kubectl exec needs -i"
     )]
@@ -93,19 +93,19 @@ impl Backup {
         file.into()
     }
 
-    pub(super) fn decode(file: &Bytes) -> Result<Self, Refusal> {
+    pub(super) fn decode(file: &Bytes) -> Result<Self, UnreadableBackup> {
         if file.is_empty() {
-            return Err(Refusal::Empty);
+            return Err(UnreadableBackup::Empty);
         }
         if !file.starts_with(MAGIC) && !MAGIC.starts_with(file) {
             return Err(match &file[..] {
-                [0x1f, 0x8b, ..] => Refusal::Gzip,
-                [b'r', b'e', b'd', b'b', ..] => Refusal::Database,
-                _ => Refusal::Foreign,
+                [0x1f, 0x8b, ..] => UnreadableBackup::Gzip,
+                [b'r', b'e', b'd', b'b', ..] => UnreadableBackup::Database,
+                _ => UnreadableBackup::Foreign,
             });
         }
         if file.len() < HEADER_BYTES + CHECKSUM_BYTES {
-            return Err(Refusal::Truncated(file.len()));
+            return Err(UnreadableBackup::Truncated(file.len()));
         }
         let (content, checksum) = file.split_at(file.len() - CHECKSUM_BYTES);
         let mut rest = file.slice(MAGIC.len()..content.len());
@@ -113,15 +113,15 @@ impl Backup {
         if Sha256::digest(content)[..] != *checksum {
             let is_complete = usize::try_from(length).is_ok_and(|length| length <= file.len());
             return Err(if is_complete {
-                Refusal::Damaged
+                UnreadableBackup::Damaged
             } else {
-                Refusal::Truncated(file.len())
+                UnreadableBackup::Truncated(file.len())
             });
         }
         if format != FORMAT {
-            return Err(Refusal::Format(format));
+            return Err(UnreadableBackup::Format(format));
         }
-        Self::decode_content(rest).ok_or(Refusal::Damaged)
+        Self::decode_content(rest).ok_or(UnreadableBackup::Damaged)
     }
 
     fn decode_content(mut rest: Bytes) -> Option<Self> {
@@ -196,7 +196,7 @@ mod tests {
         let file = backup().encode();
         for length in 1..file.len() {
             let refusal = Backup::decode(&file.slice(..length));
-            assert_eq!(refusal, Err(Refusal::Truncated(length)));
+            assert_eq!(refusal, Err(UnreadableBackup::Truncated(length)));
         }
         for bit in 0..file.len() * 8 {
             let mut changed = file.to_vec();
@@ -204,7 +204,10 @@ mod tests {
             assert!(Backup::decode(&changed.into()).is_err(), "{bit}");
         }
         let longer = [&file[..], b"\n"].concat();
-        assert_eq!(Backup::decode(&longer.into()), Err(Refusal::Damaged));
+        assert_eq!(
+            Backup::decode(&longer.into()),
+            Err(UnreadableBackup::Damaged)
+        );
     }
 
     #[test]
@@ -212,6 +215,6 @@ mod tests {
         let mut content = FORMAT_1.to_vec();
         content[MAGIC.len() + 7] = 2;
         let refusal = Backup::decode(&with_checksum(&content));
-        assert_eq!(refusal, Err(Refusal::Format(2)));
+        assert_eq!(refusal, Err(UnreadableBackup::Format(2)));
     }
 }

@@ -27,7 +27,7 @@ pub enum Error {
     #[error("{0}")]
     CredentialsUnusable(&'static str),
     #[error("the proxy does not connect to the target: {0}")]
-    TargetRefused(Refusal),
+    TargetRefused(TunnelRefusal),
 }
 
 /// What is to blame for an [`Error`], and so what may help.
@@ -57,14 +57,14 @@ impl Error {
 
 /// How a proxy refused a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum TunnelRefusal {
     /// The status of the response to CONNECT.
     Http(StatusCode),
     /// The reply field of RFC 1928, section 6.
     Socks5(u8),
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for TunnelRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Http(status) => write!(f, "it answers CONNECT with {status}"),

@@ -8,7 +8,7 @@ use crawl_api::proxy_credentials::Credentials;
 use http::{HeaderValue, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::{Error, Refusal, Target};
+use crate::{Error, Target, TunnelRefusal};
 
 /// The limit for the head of a response, including interim responses before it.
 pub const MAX_HEAD_BYTES: usize = 64 * 1024;
@@ -50,7 +50,7 @@ pub(crate) async fn handshake(
                 200..=299 => return Ok(buffer[consumed..].to_vec()),
                 // tinyproxy answers wrong credentials with 401, and missing ones with 407.
                 401 | 407 => return Err(Error::CredentialsRefused),
-                _ => return Err(Error::TargetRefused(Refusal::Http(status))),
+                _ => return Err(Error::TargetRefused(TunnelRefusal::Http(status))),
             }
         }
     }

@@ -21,7 +21,9 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 
 pub use self::connection::{Connection, Transport};
-pub use self::error::{Error, Fault, Refusal};
+/// The released name of [`TunnelRefusal`].
+pub use self::error::TunnelRefusal as Refusal;
+pub use self::error::{Error, Fault, TunnelRefusal};
 pub use self::http_connect::{MAX_HEAD_BYTES, basic_auth};
 pub use self::target::{Host, InvalidHost, Target};
 

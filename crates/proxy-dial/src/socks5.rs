@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use crawl_api::proxy_credentials::Credentials;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::{Error, Host, Refusal, Target};
+use crate::{Error, Host, Target, TunnelRefusal};
 
 const VERSION: u8 = 5;
 const NO_AUTH: u8 = 0;
@@ -49,7 +49,7 @@ pub(crate) async fn handshake(
         return Err(NOT_SOCKS5);
     }
     if status != 0 {
-        return Err(Error::TargetRefused(Refusal::Socks5(status)));
+        return Err(Error::TargetRefused(TunnelRefusal::Socks5(status)));
     }
     // The address and port of the proxy's own connection follow. They are not needed.
     let address_length = match address_type {

@@ -138,7 +138,9 @@ fn errors_tell_what_is_to_blame() {
     let refused = read_tunnel(Scheme::Http, b"HTTP/1.1 502\r\n\r\n", 1);
     assert!(matches!(
         refused,
-        Err(Error::TargetRefused(Refusal::Http(StatusCode::BAD_GATEWAY)))
+        Err(Error::TargetRefused(TunnelRefusal::Http(
+            StatusCode::BAD_GATEWAY
+        )))
     ));
 }
 

@@ -5,7 +5,7 @@ use crate::forecast::Forecast;
 use crate::memory::{Memory, Now};
 use crate::metric_memory::MetricMemory;
 use crate::policy::{MetricPolicy, Policy};
-use crate::sample::{Failure, Reading, Sample};
+use crate::sample::{MetricFailure, Reading, Sample};
 use crate::stages;
 
 /// The workload that is scaled.
@@ -119,7 +119,7 @@ fn recommend(
     let recommend_one =
         |(index, (metric, observed)): (usize, (&MetricPolicy, &mut MetricMemory))| {
             let sample = samples.get(index).copied();
-            let sample = sample.unwrap_or(Err(Failure::Unavailable));
+            let sample = sample.unwrap_or(Err(MetricFailure::Unavailable));
             let now = now.monotonic;
             let recommended = sample.ok().map(|Reading { load, may_decrease }| {
                 let recommended = stages::recommend(metric, load, current);

@@ -26,4 +26,6 @@ pub use self::memory::{Memory, Now};
 pub use self::policy::{
     Amount, Behavior, Direction, DirectionBehavior, FailureFloor, MetricPolicy, Policy, Rate,
 };
-pub use self::sample::{Failure, Measurement, Reading, Sample};
+/// The released name of [`MetricFailure`].
+pub use self::sample::MetricFailure as Failure;
+pub use self::sample::{Measurement, MetricFailure, Reading, Sample};

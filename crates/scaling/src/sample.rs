@@ -5,7 +5,7 @@ use std::fmt;
 use jiff::SignedDuration;
 
 /// The answer of a metric source: the load, or why there is none.
-pub type Sample = Result<Reading, Failure>;
+pub type Sample = Result<Reading, MetricFailure>;
 
 /// The load of the whole target.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,7 +18,7 @@ pub struct Reading {
 
 /// Why a metric has no usable value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Failure {
+pub enum MetricFailure {
     /// The answer has no value.
     Empty,
     /// The value is not a number.
@@ -67,7 +67,7 @@ impl Measurement {
     pub fn reading(self) -> Sample {
         let load = match self {
             Self::Total(total) => check(total)?,
-            Self::PerReplicaAverage { replicas: 0, .. } => return Err(Failure::NoReplicas),
+            Self::PerReplicaAverage { replicas: 0, .. } => return Err(MetricFailure::NoReplicas),
             Self::PerReplicaAverage { average, replicas } => check(average)? * f64::from(replicas),
             Self::Backlog {
                 arrival_rate,
@@ -82,19 +82,19 @@ impl Measurement {
     }
 }
 
-fn check(value: f64) -> Result<f64, Failure> {
+fn check(value: f64) -> Result<f64, MetricFailure> {
     if value.is_nan() {
-        Err(Failure::NotANumber)
+        Err(MetricFailure::NotANumber)
     } else if value.is_infinite() {
-        Err(Failure::Infinite)
+        Err(MetricFailure::Infinite)
     } else if value < 0.0 {
-        Err(Failure::Negative)
+        Err(MetricFailure::Negative)
     } else {
         Ok(value)
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for MetricFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Empty => "the answer has no value",
@@ -127,16 +127,19 @@ mod tests {
             (average(90.0, 10), Ok(900.0)),
             (backlog(5.0, 0.0), Ok(5.0)),
             (backlog(5.0, 600.0), Ok(15.0)),
-            (average(90.0, 0), Err(Failure::NoReplicas)),
-            (Measurement::Total(f64::NAN), Err(Failure::NotANumber)),
-            (Measurement::Total(f64::INFINITY), Err(Failure::Infinite)),
+            (average(90.0, 0), Err(MetricFailure::NoReplicas)),
+            (Measurement::Total(f64::NAN), Err(MetricFailure::NotANumber)),
+            (
+                Measurement::Total(f64::INFINITY),
+                Err(MetricFailure::Infinite),
+            ),
             (
                 Measurement::Total(f64::NEG_INFINITY),
-                Err(Failure::Infinite),
+                Err(MetricFailure::Infinite),
             ),
-            (Measurement::Total(-1.0), Err(Failure::Negative)),
-            (backlog(f64::NAN, 1.0), Err(Failure::NotANumber)),
-            (average(f64::MAX, 10), Err(Failure::Infinite)),
+            (Measurement::Total(-1.0), Err(MetricFailure::Negative)),
+            (backlog(f64::NAN, 1.0), Err(MetricFailure::NotANumber)),
+            (average(f64::MAX, 10), Err(MetricFailure::Infinite)),
         ] {
             let reading = measurement.reading().map(|reading| reading.load);
             assert_eq!(reading, load, "{measurement:?}");

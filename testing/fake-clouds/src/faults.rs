@@ -182,7 +182,7 @@ impl Settings {
 
 /// The error of an accepted call.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure {
+pub(crate) struct OperationError {
     pub(crate) code: String,
     pub(crate) message: String,
     pub(crate) status: u16,
@@ -202,7 +202,7 @@ pub(crate) struct InjectedError {
 pub(crate) async fn run_with_fault<F>(
     fault: Option<Fault>,
     clock: &dyn Clock,
-    carry_out: impl FnOnce(Option<Failure>) -> F,
+    carry_out: impl FnOnce(Option<OperationError>) -> F,
     refuse: impl FnOnce(InjectedError) -> Answer,
 ) -> Outcome
 where
@@ -227,7 +227,7 @@ where
             message,
             status,
         }) => {
-            let failure = Failure {
+            let failure = OperationError {
                 code,
                 message,
                 status,

@@ -10,7 +10,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::provider_contract::suite::{
-    FakeFixture, Fixture, InjectedFault, Refusal, build, cluster_tag, hang_create,
+    FakeFixture, Fixture, InjectedFault, RefusedCall, build, cluster_tag, hang_create,
     hide_new_instances, refuse_read, request, request_in, wait_until_deleted,
 };
 use crate::support::fake_cloud::FakeCloud;
@@ -95,12 +95,12 @@ impl Fixture for GcpFixture {
             InjectedFault::StockoutInOperation => return self.fake.run_script("stockout").await,
             InjectedFault::QuotaAtOnce => return self.fake.run_script("quota-at-once").await,
             InjectedFault::CreateHangs => hang_create(),
-            InjectedFault::Read(Refusal::Invalid) => refuse_read(400, "invalid"),
-            InjectedFault::Read(Refusal::Unauthenticated) => refuse_read(401, "authError"),
-            InjectedFault::Read(Refusal::Forbidden) => refuse_read(403, "forbidden"),
-            InjectedFault::Read(Refusal::Quota) => refuse_read(403, "quotaExceeded"),
-            InjectedFault::Read(Refusal::RateLimited) => refuse_read(429, "rateLimitExceeded"),
-            InjectedFault::Read(Refusal::Unavailable) => refuse_read(503, "backendError"),
+            InjectedFault::Read(RefusedCall::Invalid) => refuse_read(400, "invalid"),
+            InjectedFault::Read(RefusedCall::Unauthenticated) => refuse_read(401, "authError"),
+            InjectedFault::Read(RefusedCall::Forbidden) => refuse_read(403, "forbidden"),
+            InjectedFault::Read(RefusedCall::Quota) => refuse_read(403, "quotaExceeded"),
+            InjectedFault::Read(RefusedCall::RateLimited) => refuse_read(429, "rateLimitExceeded"),
+            InjectedFault::Read(RefusedCall::Unavailable) => refuse_read(503, "backendError"),
         };
         self.fake.apply(script).await;
     }

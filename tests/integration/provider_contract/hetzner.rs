@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::provider_contract::suite::{
-    self, FakeFixture, Fixture, InjectedFault, Refusal, build, cluster_tag, hang_create,
+    self, FakeFixture, Fixture, InjectedFault, RefusedCall, build, cluster_tag, hang_create,
     hide_new_instances, refuse_read, request, request_in, wait_until_running,
 };
 use crate::support::fake_cloud::FakeCloud;
@@ -105,12 +105,14 @@ impl Fixture for HetznerFixture {
             },
             InjectedFault::QuotaAtOnce => return self.fake.run_script("limit-at-once").await,
             InjectedFault::CreateHangs => hang_create(),
-            InjectedFault::Read(Refusal::Invalid) => refuse_read(422, "invalid_input"),
-            InjectedFault::Read(Refusal::Unauthenticated) => refuse_read(401, "unauthorized"),
-            InjectedFault::Read(Refusal::Forbidden) => refuse_read(403, "forbidden"),
-            InjectedFault::Read(Refusal::Quota) => refuse_read(403, "resource_limit_exceeded"),
-            InjectedFault::Read(Refusal::RateLimited) => refuse_read(429, "rate_limit_exceeded"),
-            InjectedFault::Read(Refusal::Unavailable) => refuse_read(503, "unavailable"),
+            InjectedFault::Read(RefusedCall::Invalid) => refuse_read(422, "invalid_input"),
+            InjectedFault::Read(RefusedCall::Unauthenticated) => refuse_read(401, "unauthorized"),
+            InjectedFault::Read(RefusedCall::Forbidden) => refuse_read(403, "forbidden"),
+            InjectedFault::Read(RefusedCall::Quota) => refuse_read(403, "resource_limit_exceeded"),
+            InjectedFault::Read(RefusedCall::RateLimited) => {
+                refuse_read(429, "rate_limit_exceeded")
+            },
+            InjectedFault::Read(RefusedCall::Unavailable) => refuse_read(503, "unavailable"),
         };
         self.fake.apply(script).await;
     }

@@ -10,7 +10,7 @@ use mock_cloud::{Config, Running};
 use proxy_operator::providers::{Instance, Provider};
 use runtime_kit::SystemClock;
 
-use crate::provider_contract::suite::{Fixture, InjectedFault, Refusal, build};
+use crate::provider_contract::suite::{Fixture, InjectedFault, RefusedCall, build};
 
 pub(crate) struct MockFixture {
     cloud: Running,
@@ -59,12 +59,12 @@ impl Fixture for MockFixture {
             },
             InjectedFault::Read(refusal) => {
                 let with = match refusal {
-                    Refusal::Invalid => FailWith::Invalid,
-                    Refusal::Unauthenticated => FailWith::Unauthorized,
-                    Refusal::Forbidden => FailWith::Forbidden,
-                    Refusal::Quota => FailWith::Quota,
-                    Refusal::RateLimited => FailWith::RateLimited,
-                    Refusal::Unavailable => FailWith::Transient,
+                    RefusedCall::Invalid => FailWith::Invalid,
+                    RefusedCall::Unauthenticated => FailWith::Unauthorized,
+                    RefusedCall::Forbidden => FailWith::Forbidden,
+                    RefusedCall::Quota => FailWith::Quota,
+                    RefusedCall::RateLimited => FailWith::RateLimited,
+                    RefusedCall::Unavailable => FailWith::Transient,
                 };
                 (Op::Get, Fault::Fail { with })
             },

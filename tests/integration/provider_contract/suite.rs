@@ -32,11 +32,11 @@ pub(crate) enum InjectedFault {
     /// A create is refused with a quota error.
     QuotaAtOnce,
     /// A read is refused.
-    Read(Refusal),
+    Read(RefusedCall),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum RefusedCall {
     Invalid,
     Unauthenticated,
     Forbidden,
@@ -398,16 +398,24 @@ pub(crate) async fn every_error_has_its_class_and_source<S: Fixture>(fixture: &S
     wait_until_running(provider, &id).await;
     // The last error makes the account pause.
     for (refusal, class, reason) in [
-        (Refusal::Invalid, ErrorClass::Invalid, "InvalidSpec"),
+        (RefusedCall::Invalid, ErrorClass::Invalid, "InvalidSpec"),
         (
-            Refusal::Unauthenticated,
+            RefusedCall::Unauthenticated,
             ErrorClass::Unauthenticated,
             "CredentialsRejected",
         ),
-        (Refusal::Forbidden, ErrorClass::Forbidden, "Forbidden"),
-        (Refusal::Quota, ErrorClass::Quota, "QuotaExceeded"),
-        (Refusal::Unavailable, ErrorClass::Transient, "ProviderError"),
-        (Refusal::RateLimited, ErrorClass::RateLimited, "RateLimited"),
+        (RefusedCall::Forbidden, ErrorClass::Forbidden, "Forbidden"),
+        (RefusedCall::Quota, ErrorClass::Quota, "QuotaExceeded"),
+        (
+            RefusedCall::Unavailable,
+            ErrorClass::Transient,
+            "ProviderError",
+        ),
+        (
+            RefusedCall::RateLimited,
+            ErrorClass::RateLimited,
+            "RateLimited",
+        ),
     ] {
         fixture.inject(InjectedFault::Read(refusal)).await;
         let error = provider.get(&id).await.unwrap_err();
@@ -423,7 +431,7 @@ pub(crate) async fn every_error_has_its_class_and_source<S: Fixture>(fixture: &S
 pub(crate) async fn retry_after_is_respected<S: Fixture>(fixture: &S) {
     let provider = fixture.provider();
     fixture
-        .inject(InjectedFault::Read(Refusal::RateLimited))
+        .inject(InjectedFault::Read(RefusedCall::RateLimited))
         .await;
     let id = provider.create(&request("a")).await.unwrap().instance.id;
     let retry_after = provider.get(&id).await.unwrap_err().retry_after().unwrap();

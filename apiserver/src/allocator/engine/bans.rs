@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::State;
-use crate::allocator::limits::ban_history::{HistoryKey, Refusal};
+use crate::allocator::limits::ban_history::{BanKind, HistoryKey};
 use crate::allocator::limits::ban_record::{BanFact, BanKey, BanRecord};
 use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey};
 use crate::allocator::limits::report_limit::ReportedExit;
@@ -27,7 +27,7 @@ const MIN_EXTENSION: Duration = Duration::from_secs(10);
 /// A holder reports that a site refused the exit of its lease.
 #[derive(Clone, Debug)]
 pub struct RefusalReport {
-    pub refusal: Refusal,
+    pub refusal: BanKind,
     /// As in [`Cooldown::exit`].
     pub exit: Arc<str>,
     /// As in [`Cooldown::target`].

@@ -17,10 +17,13 @@ const MAX_EXITS: usize = 100_000;
 
 /// How a site refuses an exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum BanKind {
     RateLimited,
     Banned,
 }
+
+/// The released name of [`BanKind`].
+pub use self::BanKind as Refusal;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct HistoryKey {
@@ -63,7 +66,7 @@ struct Streak {
     rest_end: Duration,
 }
 
-impl Refusal {
+impl BanKind {
     /// Shortest and longest rest.
     fn limits(self) -> (Duration, Duration) {
         match self {
@@ -83,10 +86,10 @@ impl Refusal {
 }
 
 impl Refusals {
-    fn streak(&mut self, refusal: Refusal) -> &mut Streak {
+    fn streak(&mut self, refusal: BanKind) -> &mut Streak {
         match refusal {
-            Refusal::RateLimited => &mut self.rate_limits,
-            Refusal::Banned => &mut self.bans,
+            BanKind::RateLimited => &mut self.rate_limits,
+            BanKind::Banned => &mut self.bans,
         }
     }
 
@@ -100,14 +103,14 @@ impl BanHistory {
     pub(crate) fn is_repeated(
         &self,
         key: &HistoryKey,
-        refusal: Refusal,
+        refusal: BanKind,
         used_until: Duration,
     ) -> bool {
         let refusals = self.get(key);
         // A ban counts although a rate limit was reported just before it.
         let rest_end = match refusal {
-            Refusal::RateLimited => refusals.rest_end(),
-            Refusal::Banned => refusals.bans.rest_end,
+            BanKind::RateLimited => refusals.rest_end(),
+            BanKind::Banned => refusals.bans.rest_end,
         };
         used_until < rest_end
     }
@@ -116,7 +119,7 @@ impl BanHistory {
     pub(crate) fn add(
         &mut self,
         key: HistoryKey,
-        refusal: Refusal,
+        refusal: BanKind,
         retry_after: Duration,
         now: Duration,
         random: f64,
@@ -129,7 +132,7 @@ impl BanHistory {
     }
 
     /// Extends a rest without counting another refusal. Returns its level.
-    pub(crate) fn extend(&mut self, key: HistoryKey, refusal: Refusal, rest_end: Duration) -> u32 {
+    pub(crate) fn extend(&mut self, key: HistoryKey, refusal: BanKind, rest_end: Duration) -> u32 {
         let level = self.get(&key).streak(refusal).level.max(1);
         self.set(key, refusal, level, rest_end);
         level
@@ -144,7 +147,7 @@ impl BanHistory {
         self.exits.get(key).copied().unwrap_or_default()
     }
 
-    fn set(&mut self, key: HistoryKey, refusal: Refusal, level: u32, rest_end: Duration) {
+    fn set(&mut self, key: HistoryKey, refusal: BanKind, level: u32, rest_end: Duration) {
         self.changed.insert(key.clone());
         self.restore_rest(key, refusal, level, rest_end);
     }
@@ -153,7 +156,7 @@ impl BanHistory {
     pub(crate) fn restore_rest(
         &mut self,
         key: HistoryKey,
-        refusal: Refusal,
+        refusal: BanKind,
         level: u32,
         rest_end: Duration,
     ) {
@@ -257,7 +260,7 @@ mod tests {
         }
     }
 
-    fn minutes(refusal: Refusal, random: f64) -> Vec<u64> {
+    fn minutes(refusal: BanKind, random: f64) -> Vec<u64> {
         let rests = (1..10).map(|level| refusal.rest(level, random));
         rests.map(|rest| rest.as_secs() / 60).collect()
     }
@@ -265,41 +268,41 @@ mod tests {
     #[test]
     fn rests_double_within_their_limits_and_half_of_each_is_random() {
         assert_eq!(
-            minutes(Refusal::RateLimited, 0.0),
+            minutes(BanKind::RateLimited, 0.0),
             [1, 2, 4, 7, 7, 7, 7, 7, 7]
         );
         assert_eq!(
-            minutes(Refusal::RateLimited, 1.0),
+            minutes(BanKind::RateLimited, 1.0),
             [2, 4, 8, 15, 15, 15, 15, 15, 15]
         );
         assert_eq!(
-            minutes(Refusal::Banned, 0.0),
+            minutes(BanKind::Banned, 0.0),
             [10, 20, 40, 80, 160, 320, 640, 720, 720]
         );
         assert_eq!(
-            minutes(Refusal::Banned, 1.0),
+            minutes(BanKind::Banned, 1.0),
             [20, 40, 80, 160, 320, 640, 1280, 1440, 1440]
         );
-        assert_eq!(Refusal::Banned.rest(u32::MAX, 1.0), MINUTE * 1440);
+        assert_eq!(BanKind::Banned.rest(u32::MAX, 1.0), MINUTE * 1440);
     }
 
     #[test]
     fn a_ban_counts_again_only_for_a_lease_that_had_the_exit_after_the_rest() {
         let mut history = BanHistory::default();
-        assert!(!history.is_repeated(&key(), Refusal::Banned, MINUTE));
+        assert!(!history.is_repeated(&key(), BanKind::Banned, MINUTE));
         let add = |history: &mut BanHistory, refusal, now| {
             history.add(key(), refusal, Duration::ZERO, now, 0.0)
         };
-        let limited = add(&mut history, Refusal::RateLimited, MINUTE);
+        let limited = add(&mut history, BanKind::RateLimited, MINUTE);
         assert_eq!(limited, (1, MINUTE * 2));
-        assert!(history.is_repeated(&key(), Refusal::RateLimited, MINUTE));
-        assert!(!history.is_repeated(&key(), Refusal::Banned, MINUTE));
-        assert_eq!(add(&mut history, Refusal::Banned, MINUTE), (1, MINUTE * 11));
-        for refusal in [Refusal::RateLimited, Refusal::Banned] {
+        assert!(history.is_repeated(&key(), BanKind::RateLimited, MINUTE));
+        assert!(!history.is_repeated(&key(), BanKind::Banned, MINUTE));
+        assert_eq!(add(&mut history, BanKind::Banned, MINUTE), (1, MINUTE * 11));
+        for refusal in [BanKind::RateLimited, BanKind::Banned] {
             assert!(history.is_repeated(&key(), refusal, MINUTE * 10));
             assert!(!history.is_repeated(&key(), refusal, MINUTE * 11));
         }
-        let again = add(&mut history, Refusal::Banned, MINUTE * 11);
+        let again = add(&mut history, BanKind::Banned, MINUTE * 11);
         assert_eq!(again, (2, MINUTE * 31));
     }
 
@@ -311,7 +314,7 @@ mod tests {
                 history.add_success(&key(), now);
             }
             history
-                .add(key(), Refusal::Banned, Duration::ZERO, now, 0.0)
+                .add(key(), BanKind::Banned, Duration::ZERO, now, 0.0)
                 .0
         };
         let hour = Duration::from_hours(1);
@@ -328,7 +331,7 @@ mod tests {
     fn a_rest_is_never_shorter_than_the_site_demands() {
         let mut history = BanHistory::default();
         let retry_after = Duration::from_hours(3);
-        let (_, end) = history.add(key(), Refusal::RateLimited, retry_after, MINUTE, 0.5);
+        let (_, end) = history.add(key(), BanKind::RateLimited, retry_after, MINUTE, 0.5);
         assert_eq!(end, MINUTE + retry_after);
     }
 }

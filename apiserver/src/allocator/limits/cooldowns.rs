@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::ban_history::Refusal;
+use super::ban_history::BanKind;
 use crate::allocator::model::counts::{Counts, NestedCounts};
 
 /// [`Cooldown::target`] of an exit that rests for all targets.
@@ -39,7 +39,7 @@ pub struct Cooldown {
     /// and also the leases of its namespace.
     pub shared: bool,
     /// The reported refusal that caused it, with its level; `None` if a user created it.
-    pub cause: Option<(Refusal, u32)>,
+    pub cause: Option<(BanKind, u32)>,
     /// Namespace of the lease whose holder reported it.
     pub reporter: Option<Arc<str>>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crawl_api::lease::denial;
 
 use super::simulation::{Simulation, for_target};
-use crate::allocator::ban_history::Refusal;
+use crate::allocator::ban_history::BanKind;
 use crate::allocator::constraints::LeaseConstraints;
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown};
@@ -18,7 +18,7 @@ const SHOP: &str = "shop.example";
 
 fn ban(exit: &str, target: &str, lease_namespace: &str, simulation: &Simulation) -> RefusalReport {
     RefusalReport {
-        refusal: Refusal::Banned,
+        refusal: BanKind::Banned,
         exit: exit.into(),
         target: target.into(),
         proxy_namespace: "fleet".into(),

@@ -9,7 +9,7 @@ use crawl_api::proxy::NotAccepting;
 use proptest::prelude::*;
 
 use super::simulation::{LeaseRow, Simulation, TTL, for_session, for_target};
-use crate::allocator::ban_history::Refusal;
+use crate::allocator::ban_history::BanKind;
 use crate::allocator::constraints::{LeaseConstraints, SessionKey};
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::cooldowns::ALL_TARGETS;
@@ -51,15 +51,15 @@ enum Step {
         proxy: usize,
         target: usize,
         namespace: usize,
-        refusal: Refusal,
+        refusal: BanKind,
     },
     Forgive(usize),
     Settle,
     Crash,
 }
 
-fn refusal() -> impl Strategy<Value = Refusal> {
-    prop_oneof![3 => Just(Refusal::RateLimited), 1 => Just(Refusal::Banned)]
+fn refusal() -> impl Strategy<Value = BanKind> {
+    prop_oneof![3 => Just(BanKind::RateLimited), 1 => Just(BanKind::Banned)]
 }
 
 fn step() -> impl Strategy<Value = Step> {

@@ -13,7 +13,7 @@ use crate::allocator::Slot;
 use crate::allocator::constraints::LeaseConstraints;
 use crate::allocator::engine::bans::RefusalReport;
 use crate::allocator::lease::NewLease;
-use crate::allocator::limits::ban_history::Refusal;
+use crate::allocator::limits::ban_history::BanKind;
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::testing::proxy;
 
@@ -398,7 +398,7 @@ fn a_session_that_waits_leaves_its_exit_for_a_long_cooldown_and_only_for_that_si
     );
 
     simulation.report(&RefusalReport {
-        refusal: Refusal::Banned,
+        refusal: BanKind::Banned,
         exit,
         target: shop,
         proxy_namespace: "fleet".into(),

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use runtime_kit::clock::Clock;
 
-use crate::allocator::ban_history::Refusal;
+use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
 use crate::allocator::proxy_info::{UNKNOWN_EXIT, exit_id};
 
@@ -61,8 +61,8 @@ pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
     let status = object.status.clone().unwrap_or_default();
     let refusal = match status.reason {
         CooldownReason::Requested => None,
-        CooldownReason::RateLimited => Some(Refusal::RateLimited),
-        CooldownReason::Banned => Some(Refusal::Banned),
+        CooldownReason::RateLimited => Some(BanKind::RateLimited),
+        CooldownReason::Banned => Some(BanKind::Banned),
     };
     let level = status.level.and_then(|level| u32::try_from(level).ok());
     Cooldown {
@@ -96,8 +96,8 @@ pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
     object.status = Some(ProxyCooldownStatus {
         reason: match cooldown.cause {
             None => CooldownReason::Requested,
-            Some((Refusal::RateLimited, _)) => CooldownReason::RateLimited,
-            Some((Refusal::Banned, _)) => CooldownReason::Banned,
+            Some((BanKind::RateLimited, _)) => CooldownReason::RateLimited,
+            Some((BanKind::Banned, _)) => CooldownReason::Banned,
         },
         shared: cooldown.shared,
         level: cooldown

@@ -25,7 +25,7 @@ use super::past_bindings::MAX_REPORT_DELAY;
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
 use super::{LeaseStrategy, fields, pace, response_metadata};
 use crate::allocator::Allocator;
-use crate::allocator::ban_history::Refusal;
+use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::lease::{LeaseKey, StoredLease};
 use crate::binding_log::{BindingLog, EndedBinding};
@@ -198,11 +198,11 @@ impl LeaseStrategy {
         let pace = paced.and_then(|paced| paced.pace);
         let refusal = match spec.result {
             ReportResult::RateLimited if is_paused => None,
-            ReportResult::RateLimited => Some(Refusal::RateLimited),
-            ReportResult::Banned => Some(Refusal::Banned),
+            ReportResult::RateLimited => Some(BanKind::RateLimited),
+            ReportResult::Banned => Some(BanKind::Banned),
             ReportResult::Ok | ReportResult::Error => None,
         };
-        if refusal == Some(Refusal::Banned) && !ctx.dry_run && self.is_gateway(binding) {
+        if refusal == Some(BanKind::Banned) && !ctx.dry_run && self.is_gateway(binding) {
             self.replace_session_exit(binding);
         }
         let Some(refusal) = refusal.filter(|_| !ctx.dry_run && !self.is_gateway(binding)) else {

@@ -53,7 +53,7 @@ class GoodPage(Generic[R]):
 
 
 @dataclass(eq=False)
-class Failure:
+class FailedAttempt:
     """An attempt whose cause is not known yet."""
 
     use: Use
@@ -71,7 +71,7 @@ class Site:
     record: SiteRecord = field(default_factory=SiteRecord)
     statuses: OddStatuses = field(default_factory=OddStatuses)
     #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
-    left: Failure | None = None
+    left: FailedAttempt | None = None
     #: When each kind of warning was last logged.
     warned_at: dict[str, float] = field(default_factory=dict)
 

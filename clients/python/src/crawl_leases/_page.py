@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from . import _background
 from ._classifier import REFUSALS, Evidence, Outcome, Result, Verdict, classify, is_ban_by_redirect, needs_control
-from ._crawl import SAFE_METHODS, WARN_AFTER, Crawl, Failure, GoodPage, R
+from ._crawl import SAFE_METHODS, WARN_AFTER, Crawl, FailedAttempt, GoodPage, R
 from ._holding import MAX_ERRORS
 from ._lease_set import HANDOVER_SECONDS, Tried, Use
 from ._rate_refusals import MAX_PAGE_PAUSE, RateRefusals
@@ -49,7 +49,7 @@ class Page(Generic[R]):
         self.is_urgent = False
         with crawl.lock:
             self._site = crawl.site(wanted)
-        self._failures: list[Failure] = []
+        self._failures: list[FailedAttempt] = []
         self._rate_refusals: RateRefusals | None = None
         #: An exit that the next attempt avoids without blaming it.
         self._avoided_exit: str | None = None
@@ -187,7 +187,7 @@ class Page(Generic[R]):
             elif evidence.pauses_exit:
                 tries_again = self._pause(use, evidence)
             else:
-                failure = Failure(use, evidence, control.result if control else None, monotonic())
+                failure = FailedAttempt(use, evidence, control.result if control else None, monotonic())
                 verdict, tries_again = self._fail(failure)
                 # Without a retry, nothing will show whose error page it was.
                 is_unexplained = outcome.result == Result.ERROR and verdict == Verdict.UNDECIDED and not tries_again
@@ -249,7 +249,7 @@ class Page(Generic[R]):
                 self._blame(failure, use)
         return is_cleared
 
-    def _blame(self, failure: Failure, working: Use) -> None:
+    def _blame(self, failure: FailedAttempt, working: Use) -> None:
         """The page has come after this failure."""
         use, outcome, record = failure.use, failure.evidence.outcome, self._site.record
         reason = f"the page came through {working.exit.name}"
@@ -269,7 +269,7 @@ class Page(Generic[R]):
             # The exit of this rate limit cannot pause.
             self._ban(use, outcome, reason)
 
-    def _was_left_for_ban(self, failure: Failure) -> bool:
+    def _was_left_for_ban(self, failure: FailedAttempt) -> bool:
         record = self._site.record
         if not failure.was_left or failure.streaks is None or monotonic() > failure.at + LEFT_SECONDS:
             return False
@@ -303,7 +303,7 @@ class Page(Generic[R]):
 
     # --- Other refusals, and errors ------------------------------------------------------------
 
-    def _fail(self, failure: Failure) -> tuple[Verdict, bool]:
+    def _fail(self, failure: FailedAttempt) -> tuple[Verdict, bool]:
         """Returns the verdict, and whether to try again."""
         use, outcome = failure.use, failure.evidence.outcome
         blackout = Blackout.NONE
@@ -328,7 +328,7 @@ class Page(Generic[R]):
         self.is_urgent = bool(self._failures) and (outcome.result != Result.ERROR or self.retries == 1)
         return verdict, tries_again
 
-    def _record_refusal(self, failure: Failure) -> Blackout:
+    def _record_refusal(self, failure: FailedAttempt) -> Blackout:
         site, exit, now = self._site, failure.use.exit.name, failure.at
         record, with_control = site.record, failure.control in REFUSALS
         failure.streaks = record.refuse(exit, self._section, now, with_control=with_control)
@@ -350,7 +350,7 @@ class Page(Generic[R]):
                 )
         return blackout
 
-    def _presume_ban(self, failure: Failure, blackout: Blackout) -> str | None:
+    def _presume_ban(self, failure: FailedAttempt, blackout: Blackout) -> str | None:
         """Returns the reason if the exit is reported although no other exit can confirm the ban."""
         evidence, exit, record = failure.evidence, failure.use.exit.name, self._site.record
         if evidence.outcome.is_rate_limit and not self._is_robots_txt:
@@ -364,13 +364,13 @@ class Page(Generic[R]):
             return reason if record.may_report_without_proof(exit) else None
         return None
 
-    def _refuses_exit(self, failure: Failure) -> bool:
+    def _refuses_exit(self, failure: FailedAttempt) -> bool:
         """Whether the exit was refused so often in a row that it is no accident, also for a page that worked before."""
         record = self._site.record
         is_suspect = failure.use.exit.name in record.suspects
         return is_suspect and failure.streaks is not None and failure.streaks[0].refusals >= record.refusals_needed
 
-    def _keep_undecided(self, failure: Failure, blackout: Blackout) -> None:
+    def _keep_undecided(self, failure: FailedAttempt, blackout: Blackout) -> None:
         evidence, outcome = failure.evidence, failure.evidence.outcome
         self._failures.append(failure)
         self._failed_at = failure.at
@@ -384,7 +384,7 @@ class Page(Generic[R]):
             if evidence.is_last_attempt and failure.control in REFUSALS and self.wanted.session is None:
                 self._site.left = failure
 
-    def _must_leave(self, failure: Failure, blackout: Blackout) -> bool:
+    def _must_leave(self, failure: FailedAttempt, blackout: Blackout) -> bool:
         """Whether no second lease will test this exit, so that only its replacement can show more."""
         evidence = failure.evidence
         if evidence.outcome.result not in REFUSALS or self._is_robots_txt:
@@ -418,7 +418,7 @@ class Page(Generic[R]):
         log.log(level, "%s: %s from %s through %s: %s%s", verdict, response, self.url, use.exit.name, reason, ending)
 
 
-def _clears_exit(failure: Failure) -> bool:
+def _clears_exit(failure: FailedAttempt) -> bool:
     return failure.control == Result.OK and failure.streaks is not None and failure.evidence.page_was_refused
 
 

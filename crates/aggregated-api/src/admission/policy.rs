@@ -9,7 +9,7 @@ use super::expression::{Expression, Scope, Value};
 use super::matching::Matcher;
 use super::namespace_objects::NamespaceObject;
 use super::params::{Found, ParamKind, Params};
-use super::report::{Cause, Check, CheckKind, Failure, Reporter};
+use super::report::{AdmissionFailure, Cause, Check, CheckKind, Reporter};
 use super::request::{Request, Variant};
 use crate::error::ApiError;
 
@@ -141,7 +141,7 @@ pub(super) struct Evaluation<'a> {
     /// Gets the first denial. The evaluation continues, because the client gets all warnings.
     pub(super) denial: &'a mut Option<ApiError>,
     /// Gets the first failure that refuses the request.
-    pub(super) failure: &'a mut Option<Failure>,
+    pub(super) failure: &'a mut Option<AdmissionFailure>,
 }
 
 impl<'a> Evaluation<'a> {
@@ -232,7 +232,7 @@ impl<'a> Evaluation<'a> {
     }
 
     fn note_refusal(&mut self, why: &str, cause: Cause) {
-        self.failure.get_or_insert_with(|| Failure {
+        self.failure.get_or_insert_with(|| AdmissionFailure {
             why: why.to_owned(),
             cause,
             binding_version: self.binding.version.clone(),

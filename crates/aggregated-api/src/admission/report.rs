@@ -60,7 +60,7 @@ impl fmt::Display for CheckKind {
 
 /// A failure of a policy or webhook that refuses a request.
 #[derive(Clone)]
-pub(super) struct Failure {
+pub(super) struct AdmissionFailure {
     pub(super) why: String,
     pub(super) cause: Cause,
     /// The resourceVersion of the binding that applied the policy. It is empty for a webhook.
@@ -75,10 +75,10 @@ pub(super) enum Cause {
     Other,
 }
 
-/// The last request that a [`Failure`] has refused.
+/// The last request that a [`AdmissionFailure`] has refused.
 #[derive(Clone)]
 pub(super) struct RefusedRequest {
-    pub(super) failure: Failure,
+    pub(super) failure: AdmissionFailure,
     pub(super) namespace: String,
     resource: String,
     subresource: String,
@@ -173,7 +173,12 @@ impl Reporter {
     }
 
     /// Records whether a failure of the check has refused a request.
-    pub(super) fn record(&self, check: &Check, target: &Target<'_>, failure: Option<Failure>) {
+    pub(super) fn record(
+        &self,
+        check: &Check,
+        target: &Target<'_>,
+        failure: Option<AdmissionFailure>,
+    ) {
         let mut refused = check.refused.lock();
         if let Some(failure) = failure {
             *refused = Some(RefusedRequest {

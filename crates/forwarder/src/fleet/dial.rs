@@ -34,17 +34,17 @@ pub(crate) trait Attempt: Send {
         usage: &Usage,
         grant: &Grant,
         to: &Destination,
-    ) -> impl Future<Output = Result<Self::Output, Failure>> + Send;
+    ) -> impl Future<Output = Result<Self::Output, AttemptError>> + Send;
 
     /// Whether it is safe to run it again after its last failure, because the site has received nothing that has an effect.
     fn may_repeat(&self) -> bool;
 
-    /// What the client gets in place of a refusal, after [`Failure::ErrorPage`].
+    /// What the client gets in place of a refusal, after [`AttemptError::ErrorPage`].
     fn take_error_page(&mut self) -> Option<Self::Output>;
 }
 
 /// Why an [`Attempt`] has failed.
-pub(crate) enum Failure {
+pub(crate) enum AttemptError {
     Dial(proxy_dial::Error),
     ProxyTimeout,
     /// The proxy or the site hangs.
@@ -87,7 +87,7 @@ impl Attempt for Tunnel {
         usage: &Usage,
         grant: &Grant,
         to: &Destination,
-    ) -> Result<Connection, Failure> {
+    ) -> Result<Connection, AttemptError> {
         let tunnel = dial_proxy(usage, grant, Some(to)).await?;
         usage.record_tunnel();
         Ok(tunnel)
@@ -195,7 +195,7 @@ async fn try_exit<A: Attempt>(
             },
             Err(failure) => failure,
         };
-        let is_timeout = matches!(failure, Failure::ProxyTimeout);
+        let is_timeout = matches!(failure, AttemptError::ProxyTimeout);
         let (refusal, blame) = Box::pin(judge(usage, &grant, to, failure)).await;
         let may_work_now = match blame {
             _ if is_repeated => false,
@@ -220,26 +220,26 @@ pub(crate) async fn dial_proxy(
     usage: &Usage,
     grant: &Grant,
     tunnel_to: Option<&Destination>,
-) -> Result<Connection, Failure> {
+) -> Result<Connection, AttemptError> {
     let config = &usage.fleet.config;
     let dial = async {
         let limit = PROXY_TIMEOUT.min(config.connect_timeout);
         let connected = timeout(limit, config.dialer.connect(&grant.endpoint)).await;
         let mut connection = connected
-            .map_err(|_| Failure::ProxyTimeout)?
-            .map_err(Failure::Dial)?;
+            .map_err(|_| AttemptError::ProxyTimeout)?
+            .map_err(AttemptError::Dial)?;
         if let Some(to) = tunnel_to {
             let open = connection.open_tunnel(&to.target, grant.credentials.as_ref());
             let opened = timeout(config.connect_timeout, open).await;
             opened
-                .map_err(|_| Failure::TunnelTimeout)?
-                .map_err(Failure::Dial)?;
+                .map_err(|_| AttemptError::TunnelTimeout)?
+                .map_err(AttemptError::Dial)?;
         }
         Ok(connection)
     };
     tokio::select! {
         biased;
-        () = usage.exit.worsened() => Err(Failure::ExitWorsened),
+        () = usage.exit.worsened() => Err(AttemptError::ExitWorsened),
         dialed = dial => dialed,
     }
 }
@@ -250,24 +250,24 @@ async fn judge(
     usage: &Usage,
     grant: &Grant,
     to: &Destination,
-    failure: Failure,
+    failure: AttemptError,
 ) -> (Refusal, Blame) {
     let (kind, blame, problem) = match failure {
-        Failure::Invalid(refusal) => return (refusal, Blame::Nobody),
-        Failure::ExitWorsened => return (lease_has_ended(), Blame::Lease),
-        Failure::ProxyTimeout => {
+        AttemptError::Invalid(refusal) => return (refusal, Blame::Nobody),
+        AttemptError::ExitWorsened => return (lease_has_ended(), Blame::Lease),
+        AttemptError::ProxyTimeout => {
             let problem = "the proxy does not answer";
             (Kind::ProxyUnreachable, Blame::Proxy, problem.to_owned())
         },
-        Failure::TunnelTimeout => {
+        AttemptError::TunnelTimeout => {
             let problem = "no answer within --connect-timeout";
             (Kind::TargetTimeout, Blame::Path, problem.to_owned())
         },
-        Failure::ErrorPage => {
+        AttemptError::ErrorPage => {
             let problem = "the proxy has answered with an error page";
             (Kind::TargetUnreachable, Blame::Path, problem.to_owned())
         },
-        Failure::NoResponse {
+        AttemptError::NoResponse {
             problem,
             suspects_proxy,
         } => {
@@ -276,7 +276,7 @@ async fn judge(
             let problem = format!("the request was sent, and is not repeated: {problem}");
             (Kind::NoResponse, blame, problem)
         },
-        Failure::Dial(error) => {
+        AttemptError::Dial(error) => {
             let is_closed = matches!(error, proxy_dial::Error::Closed { .. });
             let (kind, blame) = if is_closed && is_alive(&usage.fleet, grant).await {
                 (Kind::TargetUnreachable, Blame::Path)
@@ -298,7 +298,7 @@ fn judge_dial_error(error: &proxy_dial::Error) -> (Kind, Blame) {
     match (error, error.fault()) {
         (Connect(error), _) if is_our_limit(error) => (Kind::TooManyConnections, Blame::Nobody),
         // The account at the vendor is used up, whatever the site.
-        (TargetRefused(proxy_dial::Refusal::Http(StatusCode::PAYMENT_REQUIRED)), _)
+        (TargetRefused(proxy_dial::TunnelRefusal::Http(StatusCode::PAYMENT_REQUIRED)), _)
         | (_, Fault::Proxy) => (Kind::ProxyUnreachable, Blame::Proxy),
         (_, Fault::Credentials) => (Kind::ProxyAuthFailed, Blame::Credentials),
         (_, Fault::Target) => (Kind::TargetUnreachable, Blame::Path),

@@ -26,7 +26,7 @@ mod task;
 mod usage;
 mod waiters;
 
-pub(crate) use self::dial::{Attempt, Failure, Tunnel, connect, dial_proxy};
+pub(crate) use self::dial::{Attempt, AttemptError, Tunnel, connect, dial_proxy};
 pub(crate) use self::exit::{EXIT_HEADER, EXIT_IP_HEADER, Exit, MOVED_HEADER};
 pub(crate) use self::pace::TunnelProgress;
 pub(crate) use self::report::{Report, report};

@@ -37,13 +37,13 @@ enum Afterwards {
 }
 
 /// Why a request has no response of the site.
-enum Failure {
+enum NoSiteResponse {
     Refused(Refusal),
     /// See [`Outcome::Stale`].
     Stale,
 }
 
-impl From<Refusal> for Failure {
+impl From<Refusal> for NoSiteResponse {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
@@ -112,8 +112,8 @@ impl Requests<'_> {
         self.exchange.end_request(becomes_tunnel).await;
         match result {
             Ok(response) => Ok(response),
-            Err(Failure::Stale) => Err("the proxy has closed the connection"),
-            Err(Failure::Refused(refusal)) => {
+            Err(NoSiteResponse::Stale) => Err("the proxy has closed the connection"),
+            Err(NoSiteResponse::Refused(refusal)) => {
                 self.client.fleet.record_refusal(&refusal);
                 let mut response = text_response(format!("{refusal}\n"));
                 headers::add(response.headers_mut(), refusal.headers());
@@ -126,7 +126,10 @@ impl Requests<'_> {
         }
     }
 
-    async fn dispatch(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Failure> {
+    async fn dispatch(
+        &self,
+        mut request: Request<Incoming>,
+    ) -> Result<Response<Body>, NoSiteResponse> {
         if let Some(selection) = &self.control {
             return self.control(selection.clone(), request).await;
         }
@@ -158,7 +161,7 @@ impl Requests<'_> {
         &self,
         selection: Selection,
         request: Request<Incoming>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, NoSiteResponse> {
         let fleet = &self.client.fleet;
         let report = control::read(request, fleet.config.handshake_timeout).await?;
         self.exchange.end_upload();
@@ -176,7 +179,7 @@ impl Requests<'_> {
         selection: Selection,
         to: &Destination,
         mut request: Request<Incoming>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, NoSiteResponse> {
         if let Some(response) = apply_max_forwards(&mut request) {
             return Ok(response);
         }
@@ -189,7 +192,7 @@ impl Requests<'_> {
         let (fleet, caller) = (&self.client.fleet, self.client.caller(selection));
         let (mut usage, outcome) = fleet::connect(fleet, caller, to, &mut forwarding).await?;
         let Outcome::Response(response) = outcome else {
-            return Err(Failure::Stale);
+            return Err(NoSiteResponse::Stale);
         };
         let (mut response, upstream) = *response;
         usage.set_status(response.status().as_u16());

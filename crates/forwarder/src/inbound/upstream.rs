@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use super::client_stream::Exchange;
 use super::headers;
 use crate::destination::Destination;
-use crate::fleet::{Attempt, Exit, Failure, Usage, dial_proxy};
+use crate::fleet::{Attempt, AttemptError, Exit, Usage, dial_proxy};
 use crate::refusal::Kind;
 
 /// For the head of a response. A client that has closed its side may still want it, so nothing else ends the wait.
@@ -92,13 +92,13 @@ impl Forwarding {
         usage: &Usage,
         grant: &Grant,
         to: &Destination,
-    ) -> Result<Upstream, Failure> {
+    ) -> Result<Upstream, AttemptError> {
         let needs_tunnel = grant.endpoint.scheme == Scheme::Socks5;
         if self.is_upgrade && !needs_tunnel {
             // Many proxies drop the header Upgrade, and others refuse a tunnel to this port.
             match dial_proxy(usage, grant, Some(to)).await {
                 Ok(connection) => return Upstream::start(usage, connection, Some(to)).await,
-                Err(Failure::Dial(error)) if error.fault() == Fault::Target => {},
+                Err(AttemptError::Dial(error)) if error.fault() == Fault::Target => {},
                 Err(failure) => return Err(failure),
             }
         }
@@ -122,8 +122,8 @@ impl Forwarding {
         &mut self,
         to: &Destination,
         proxy: Option<&Grant>,
-    ) -> Result<Request<RequestBody>, Failure> {
-        let invalid = || Failure::Invalid(Kind::InvalidRequest.because("the URL is invalid"));
+    ) -> Result<Request<RequestBody>, AttemptError> {
+        let invalid = || AttemptError::Invalid(Kind::InvalidRequest.because("the URL is invalid"));
         let mut head = self.head.clone();
         let target = to.target.to_string();
         let authority = target.strip_suffix(":80").unwrap_or(&target);
@@ -140,7 +140,7 @@ impl Forwarding {
         head.headers
             .insert(header::HOST, authority.try_into().map_err(|_| invalid())?);
         if let Some(credentials) = proxy.and_then(|grant| grant.credentials.as_ref()) {
-            let value = proxy_dial::basic_auth(credentials).map_err(Failure::Dial)?;
+            let value = proxy_dial::basic_auth(credentials).map_err(AttemptError::Dial)?;
             head.headers.insert(header::PROXY_AUTHORIZATION, value);
         }
         let expect = head.headers.get(header::EXPECT);
@@ -173,7 +173,7 @@ impl Attempt for Forwarding {
         usage: &Usage,
         grant: &Grant,
         to: &Destination,
-    ) -> Result<Outcome, Failure> {
+    ) -> Result<Outcome, AttemptError> {
         self.error_page = None;
         let mut upstream = self.open(usage, grant, to).await?;
         let proxy = upstream.tunnel_to.is_none().then_some(grant);
@@ -188,7 +188,7 @@ impl Attempt for Forwarding {
             Ok(Ok(response)) => response,
             Ok(Err(error)) if !upstream.is_new && !error.is_parse() => return Ok(Outcome::Stale),
             Ok(Err(error)) => {
-                return Err(Failure::NoResponse {
+                return Err(AttemptError::NoResponse {
                     problem: chain(&error).to_string(),
                     suspects_proxy: proxy.is_some() && !error.is_parse(),
                 });
@@ -200,7 +200,7 @@ impl Attempt for Forwarding {
         {
             // The proxy has not passed the request on.
             self.may_repeat = !self.has_body;
-            return Err(Failure::Dial(proxy_dial::Error::CredentialsRefused));
+            return Err(AttemptError::Dial(proxy_dial::Error::CredentialsRefused));
         }
         if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
             let problem = "the site has answered 407, which a client would take for a challenge of the forwarder";
@@ -215,7 +215,7 @@ impl Attempt for Forwarding {
         if is_error_page {
             self.may_repeat = !self.has_body && self.head.method.is_safe();
             self.error_page = Some(outcome);
-            return Err(Failure::ErrorPage);
+            return Err(AttemptError::ErrorPage);
         }
         Ok(outcome)
     }
@@ -229,8 +229,8 @@ impl Attempt for Forwarding {
     }
 }
 
-fn no_response(problem: &dyn std::fmt::Display) -> Failure {
-    Failure::NoResponse {
+fn no_response(problem: &dyn std::fmt::Display) -> AttemptError {
+    AttemptError::NoResponse {
         problem: problem.to_string(),
         suspects_proxy: false,
     }
@@ -251,7 +251,7 @@ async fn refuses_credentials(
     }
     match dial_proxy(usage, grant, Some(to)).await {
         Ok(_) => false,
-        Err(Failure::Dial(error)) if error.fault() == Fault::Credentials => true,
+        Err(AttemptError::Dial(error)) if error.fault() == Fault::Credentials => true,
         // squid refuses a tunnel to port 80 before it looks at the password. But it removes this header from what sites send.
         Err(_) => is_challenge && fields.contains_key(header::PROXY_AUTHENTICATE),
     }
@@ -284,7 +284,7 @@ impl Upstream {
         usage: &Usage,
         connection: Connection,
         tunnel_to: Option<&Destination>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, AttemptError> {
         // Browsers and curl read the headers of sloppy sites, so the forwarder must not be stricter.
         let (sender, driver) = hyper::client::conn::http1::Builder::new()
             .preserve_header_case(true)

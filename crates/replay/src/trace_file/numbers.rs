@@ -1,7 +1,7 @@
 //! Reads a column of numbers as they are displayed: `1200`, `1,200.5`, `1 200,5`, `1.20 K` or `1.2 kB/s`.
 
 use anyhow::{Context as _, bail};
-use scaling::Failure;
+use scaling::MetricFailure;
 
 use super::{Cell, quoted};
 
@@ -110,18 +110,18 @@ fn other_mark(mark: char) -> char {
 }
 
 /// The words that stand for a value that is missing.
-fn parse_failure(text: &str) -> Option<Failure> {
+fn parse_failure(text: &str) -> Option<MetricFailure> {
     Some(match text.to_lowercase().as_str() {
         "" | "empty" | "null" | "none" | "undefined" | "n/a" | "na" | "#n/a" | "no data" | "-"
-        | "–" => Failure::Empty,
+        | "–" => MetricFailure::Empty,
         "nan" | "+nan" | "-nan" | "#div/0!" | "#value!" | "#num!" | "#ref!" | "#name?" => {
-            Failure::NotANumber
+            MetricFailure::NotANumber
         },
         "inf" | "+inf" | "-inf" | "infinity" | "+infinity" | "-infinity" | "∞" => {
-            Failure::Infinite
+            MetricFailure::Infinite
         },
-        "error:timeout" => Failure::TimedOut,
-        text if text.starts_with("error:") => Failure::Unavailable,
+        "error:timeout" => MetricFailure::TimedOut,
+        text if text.starts_with("error:") => MetricFailure::Unavailable,
         _ => return None,
     })
 }
@@ -199,7 +199,7 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
 pub(super) fn parse_values(
     cells: &[Cell<'_>],
     uses_points: bool,
-) -> anyhow::Result<(Vec<Result<f64, Failure>>, String)> {
+) -> anyhow::Result<(Vec<Result<f64, MetricFailure>>, String)> {
     let mark = find_decimal_mark(cells, uses_points)?;
     let mut first_unit = None;
     let mut values = Vec::with_capacity(cells.len());

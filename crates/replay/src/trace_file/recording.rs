@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use scaling::simulation::{Point, Trace};
-use scaling::{Failure, Measurement};
+use scaling::{Measurement, MetricFailure};
 
 use super::{Export, Sample, Series, list, quoted, summary, times};
 use crate::table::duration;
@@ -242,7 +242,7 @@ impl Joined<'_> {
     }
 
     /// The values as an AutoScaler judges them.
-    pub(super) fn loads(&self) -> impl Iterator<Item = Result<f64, Failure>> {
+    pub(super) fn loads(&self) -> impl Iterator<Item = Result<f64, MetricFailure>> {
         let values = self.samples.iter().map(|(_, sample)| sample.value);
         values.map(|value| Ok(Measurement::Total(value?).reading()?.load))
     }
@@ -273,11 +273,11 @@ impl Joined<'_> {
         let gaps = self
             .gaps
             .iter()
-            .map(|(from, _)| (*from, Err(Failure::Empty)));
+            .map(|(from, _)| (*from, Err(MetricFailure::Empty)));
         let points = values.chain(gaps).map(|(time, value)| Point {
             at: SignedDuration::from_secs_f64(time - start),
             value: match value {
-                Err(Failure::Empty) if self.metric.empty_is_zero => Ok(0.0),
+                Err(MetricFailure::Empty) if self.metric.empty_is_zero => Ok(0.0),
                 value => value,
             },
         });

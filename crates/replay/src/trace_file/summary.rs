@@ -21,8 +21,8 @@ pub(super) fn describe(metrics: &[Joined<'_>], range: (f64, f64), warnings: &[St
 }
 
 fn describe_metric(joined: &Joined<'_>) -> String {
-    let is_failure = |load: &Result<f64, scaling::Failure>| match load {
-        Err(scaling::Failure::Empty) => !joined.metric.empty_is_zero,
+    let is_failure = |load: &Result<f64, scaling::MetricFailure>| match load {
+        Err(scaling::MetricFailure::Empty) => !joined.metric.empty_is_zero,
         load => load.is_err(),
     };
     let failures = joined.loads().filter(is_failure).count();

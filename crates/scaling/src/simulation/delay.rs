@@ -62,11 +62,11 @@ fn average(mut cursor: Cursor<'_>, from: SignedDuration, to: SignedDuration) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::Failure;
+    use crate::sample::MetricFailure;
 
     /// The answers at every 10 s from 90 s on, for load that jumps from 0 to 400 at 100 s, and fails from 170 s on.
     fn answers(scrape_interval: i64, rate_window: i64) -> Vec<Option<f64>> {
-        let failed = Err(Failure::TimedOut);
+        let failed = Err(MetricFailure::TimedOut);
         let points = [(0, Ok(0.0)), (100, Ok(400.0)), (170, failed)];
         let points = points.map(|(second, value)| Point {
             at: SignedDuration::from_secs(second),

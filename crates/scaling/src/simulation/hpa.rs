@@ -221,7 +221,7 @@ pub fn hpa_at_cost(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{Failure, Measurement};
+    use crate::sample::{Measurement, MetricFailure};
 
     fn hpa(min_replicas: u32, max_replicas: u32) -> Hpa {
         Hpa::new(HpaSettings {
@@ -240,7 +240,7 @@ mod tests {
     /// The examples are those of the Kubernetes documentation, with the limits of the controller.
     #[test]
     fn one_decision_follows_the_documented_algorithm() {
-        let failed = Err(Failure::TimedOut);
+        let failed = Err(MetricFailure::TimedOut);
         for (case, replicas, samples, result) in [
             ("twice the target doubles", 5, vec![valid(1000.0)], 10),
             ("within 10 % nothing changes", 10, vec![valid(1100.0)], 10),

@@ -2,7 +2,7 @@
 
 use jiff::SignedDuration;
 
-use crate::sample::{Failure, Measurement, Sample};
+use crate::sample::{Measurement, MetricFailure, Sample};
 
 /// The recorded values of all metrics, in the order of the policy. Each has at least one value.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,7 +17,7 @@ pub struct Point {
     /// The time since the start of the trace.
     pub at: SignedDuration,
     /// The load of all replicas together, or why the metric had none.
-    pub value: Result<f64, Failure>,
+    pub value: Result<f64, MetricFailure>,
 }
 
 impl Trace {
@@ -90,7 +90,7 @@ impl<'a> Cursor<'a> {
         let first_valid = points.iter().find_map(|point| point.value.ok());
         Self {
             points,
-            sample: Err(Failure::Empty),
+            sample: Err(MetricFailure::Empty),
             load: first_valid.unwrap_or_default(),
         }
     }
@@ -118,7 +118,7 @@ impl<'a> Cursor<'a> {
 mod tests {
     use super::*;
 
-    fn point(second: i64, value: Result<f64, Failure>) -> Point {
+    fn point(second: i64, value: Result<f64, MetricFailure>) -> Point {
         Point {
             at: SignedDuration::from_secs(second),
             value,
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn load_between_two_values_changes_evenly_and_failures_last() {
-        let failed = Err(Failure::TimedOut);
+        let failed = Err(MetricFailure::TimedOut);
         let mut trace = Trace {
             metrics: vec![vec![
                 point(0, Ok(10.0)),

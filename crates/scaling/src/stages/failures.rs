@@ -35,7 +35,7 @@ pub fn limit_to_valid_metrics(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::{Failure, Reading};
+    use crate::sample::{MetricFailure, Reading};
 
     fn valid(recommended: u32) -> MetricDecision {
         MetricDecision {
@@ -60,7 +60,7 @@ mod tests {
 
     fn failed() -> MetricDecision {
         MetricDecision {
-            sample: Err(Failure::TimedOut),
+            sample: Err(MetricFailure::TimedOut),
             recommended: None,
             advisory: false,
         }

@@ -5,7 +5,7 @@ use jiff::SignedDuration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use scaling::simulation::{Autoscaler, Engine};
-use scaling::{Amount, Failure, Measurement, Memory, Policy, Reading, Sample};
+use scaling::{Amount, Measurement, Memory, MetricFailure, Policy, Reading, Sample};
 
 use crate::goldens::policy;
 
@@ -15,7 +15,7 @@ const POLL: i64 = 15;
 enum Fault {
     None,
     /// There is no value.
-    Failed(Failure),
+    Failed(MetricFailure),
     /// The value has only this part of the load, and says so.
     Partial(f64),
     /// The process is killed before this poll.
@@ -25,7 +25,11 @@ enum Fault {
 }
 
 fn fault() -> impl Strategy<Value = Fault> {
-    let failures = [Failure::Empty, Failure::Stale, Failure::TimedOut];
+    let failures = [
+        MetricFailure::Empty,
+        MetricFailure::Stale,
+        MetricFailure::TimedOut,
+    ];
     prop_oneof![
         40 => Just(Fault::None),
         6 => proptest::sample::select(failures.to_vec()).prop_map(Fault::Failed),
@@ -110,7 +114,7 @@ proptest! {
         is_partial: bool,
     ) {
         let mut engine = Engine::new(with_window(window));
-        let failure = if is_partial { Fault::Partial(0.5) } else { Fault::Failed(Failure::TimedOut) };
+        let failure = if is_partial { Fault::Partial(0.5) } else { Fault::Failed(MetricFailure::TimedOut) };
         let interval = SignedDuration::from_millis(POLL * 1000 + late_milliseconds);
         let (mut now, mut replicas) = (SignedDuration::ZERO, 20);
         for poll in 1..=window + 3 {

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use scaling::forecast::{Basis, Forecast, ForecastSettings, Forecaster};
 use scaling::{
-    Behavior, Failure, Measurement, Memory, MetricPolicy, Now, Policy, Reading, Sample, Target,
-    evaluate, evaluate_with_forecasts,
+    Behavior, Measurement, Memory, MetricFailure, MetricPolicy, Now, Policy, Reading, Sample,
+    Target, evaluate, evaluate_with_forecasts,
 };
 
 const DAY: i32 = 1440;
@@ -118,7 +118,7 @@ fn failed_and_incomplete_samples_teach_nothing() {
         load: 5.0,
         may_decrease: false,
     };
-    for sample in [Err(Failure::TimedOut), Ok(incomplete)] {
+    for sample in [Err(MetricFailure::TimedOut), Ok(incomplete)] {
         let forecast = forecaster.observe(&SETTINGS, sample, time(101));
         assert_eq!((forecast, &forecaster), (Forecast::NoValue, &before));
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use jiff::SignedDuration;
 use scaling::simulation::{Engine, Point, Simulation, Trace, Workload};
-use scaling::{Behavior, Failure, Memory, MetricPolicy, Policy};
+use scaling::{Behavior, Memory, MetricFailure, MetricPolicy, Policy};
 
 /// One metric with the default behavior, 100 per replica, and 2 to 20 replicas.
 pub(crate) fn policy() -> Policy {
@@ -54,7 +54,7 @@ impl History {
 fn replay(
     name: &str,
     seconds: i64,
-    load: impl Fn(i64) -> Result<f64, Failure>,
+    load: impl Fn(i64) -> Result<f64, MetricFailure>,
     mut event: impl FnMut(i64, &mut Engine),
 ) -> History {
     let points = (0..=seconds).step_by(15).map(|second| Point {
@@ -193,7 +193,7 @@ fn load_that_oscillates_beyond_the_tolerance_is_kept_up_by_the_window() {
 #[test]
 fn an_outage_of_the_metrics_at_peak_removes_nothing() {
     let load = |second| match second {
-        1200..1800 => Err(Failure::TimedOut),
+        1200..1800 => Err(MetricFailure::TimedOut),
         ..600 => Ok(400.0),
         600..1200 => Ok(1600.0),
         _ => Ok(300.0),

@@ -2,13 +2,13 @@
 
 use jiff::{SignedDuration, Timestamp};
 use scaling::{
-    Amount, Decision, Direction, Failure, FailureFloor, Measurement, Memory, Now, Policy, Reading,
-    Reason, Sample, Target, evaluate,
+    Amount, Decision, Direction, FailureFloor, Measurement, Memory, MetricFailure, Now, Policy,
+    Reading, Reason, Sample, Target, evaluate,
 };
 
 use crate::goldens::policy;
 
-const TIMEOUT: Sample = Err(Failure::TimedOut);
+const TIMEOUT: Sample = Err(MetricFailure::TimedOut);
 
 fn load(value: f64) -> Sample {
     Measurement::Total(value).reading()
@@ -90,7 +90,7 @@ fn one_metric_can_add_replicas_in_steps_while_the_other_is_missing() {
 /// <https://github.com/kedacore/keda/issues/3065>, <https://github.com/kedacore/keda/issues/965>
 #[test]
 fn a_source_that_is_down_for_an_hour_changes_nothing() {
-    for failure in [Failure::Empty, Failure::Unavailable] {
+    for failure in [MetricFailure::Empty, MetricFailure::Unavailable] {
         let mut target = Workload::new(17);
         assert_eq!(target.run(3600, [Err(failure); 2]), 17);
     }

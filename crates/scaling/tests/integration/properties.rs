@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 use scaling::{
-    Amount, Behavior, Failure, Measurement, Memory, MetricPolicy, Now, Policy, Rate, Sample,
+    Amount, Behavior, Measurement, Memory, MetricFailure, MetricPolicy, Now, Policy, Rate, Sample,
     Target, evaluate,
 };
 
@@ -77,7 +77,7 @@ fn policy() -> impl Strategy<Value = Policy> {
 fn samples(metrics: usize) -> impl Strategy<Value = Vec<Sample>> {
     let value = prop_oneof![
         8 => (0.0..600.0).prop_map(|load| Measurement::Total(load).reading()),
-        1 => Just(Err(Failure::TimedOut)),
+        1 => Just(Err(MetricFailure::TimedOut)),
         1 => Just(Measurement::Total(f64::NAN).reading()),
     ];
     let phase = (proptest::collection::vec(value, metrics), 1..50_usize);

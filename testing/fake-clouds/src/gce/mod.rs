@@ -32,7 +32,7 @@ use self::answers::ApiError;
 use self::filter::Filter;
 use self::state::State;
 use crate::discovery::{Api, Call, RouteError};
-use crate::faults::{self, Failure, Op, Script};
+use crate::faults::{self, Op, OperationError, Script};
 use crate::journal::Journal;
 use crate::now::Now;
 use crate::proxies::Proxies;
@@ -120,7 +120,7 @@ impl Gce {
         &self,
         call: &Call<'_>,
         body: Option<Value>,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
     ) -> Result<Value, ApiError> {
         let now = self.now();
         self.state.lock().update(now);
@@ -141,7 +141,7 @@ impl Gce {
         &self,
         call: &Call<'_>,
         body: Value,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
         now: Now,
     ) -> Result<Value, ApiError> {
         let (project, zone) = (parameter(call, "project"), parameter(call, "zone"));

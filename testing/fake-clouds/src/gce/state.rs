@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use crate::faults::{ActiveScript, Failure, Script};
+use crate::faults::{ActiveScript, OperationError, Script};
 use crate::now::Now;
 
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub(super) struct Operation {
     pub(super) target_name: String,
     pub(super) started: Timestamp,
     pub(super) ends: Duration,
-    pub(super) failure: Option<Failure>,
+    pub(super) failure: Option<OperationError>,
     pub(super) request_id: Option<String>,
 }
 
@@ -233,7 +233,7 @@ impl State {
         (project, zone, name): (&str, &str, &str),
         body: Value,
         request_id: Option<String>,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
         now: Now,
     ) -> Operation {
         let id = self.next_id();
@@ -335,7 +335,7 @@ impl State {
         (project, zone, target_name, target): (&str, &str, &str, u64),
         kind: &'static str,
         ends: Duration,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
         request_id: Option<String>,
         now: Now,
     ) -> Operation {

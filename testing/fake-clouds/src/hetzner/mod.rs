@@ -28,7 +28,7 @@ use self::answers::{ApiError, Page};
 use self::limit::LimitStatus;
 use self::state::{Access, State};
 use crate::discovery::{Api, Call, RouteError};
-use crate::faults::{self, Failure, Op, Script};
+use crate::faults::{self, Op, OperationError, Script};
 use crate::journal::Journal;
 use crate::now::Now;
 use crate::proxies::Proxies;
@@ -131,7 +131,7 @@ impl Hetzner {
         &self,
         call: &Call<'_>,
         body: Option<Value>,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
     ) -> Result<Value, ApiError> {
         let now = self.now();
         self.state.lock().update(now);
@@ -148,7 +148,7 @@ impl Hetzner {
     async fn create(
         &self,
         body: Value,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
         now: Now,
     ) -> Result<Value, ApiError> {
         checks::check(&body).map_err(|(field, what)| ApiError::invalid(field, &what))?;

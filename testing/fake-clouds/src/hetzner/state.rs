@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::limit::Limit;
-use crate::faults::{ActiveScript, Failure, Script};
+use crate::faults::{ActiveScript, OperationError, Script};
 use crate::now::Now;
 
 /// Permissions of a token.
@@ -26,7 +26,7 @@ pub(super) struct Action {
     pub(super) server: u64,
     pub(super) started: Timestamp,
     pub(super) ends: Duration,
-    pub(super) failure: Option<Failure>,
+    pub(super) failure: Option<OperationError>,
 }
 
 #[derive(Clone, Debug)]
@@ -156,7 +156,7 @@ impl State {
         &mut self,
         location: &str,
         body: Value,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
         now: Now,
     ) -> (Server, Vec<Action>) {
         let id = self.next_id();
@@ -234,7 +234,7 @@ impl State {
         command: &'static str,
         server: u64,
         takes: Duration,
-        failure: Option<Failure>,
+        failure: Option<OperationError>,
         now: Now,
     ) -> Action {
         let action = Action {

@@ -53,9 +53,16 @@ pub(super) struct Site {
     left_at: HashMap<Arc<str>, f64>,
 }
 
+impl SiteLease {
+    /// Whether the limits of this namespace bind it.
+    fn is_in(&self, namespace: &str) -> bool {
+        *self.namespace == *namespace || *self.proxy_namespace == *namespace
+    }
+}
+
 impl Holder {
     fn is_in(&self, namespace: &str) -> bool {
-        *self.lease.namespace == *namespace || *self.lease.proxy_namespace == *namespace
+        self.lease.is_in(namespace)
     }
 
     fn told_rate(&self) -> Option<f64> {
@@ -182,7 +189,7 @@ impl Site {
 
         let lease = holder.lease.clone();
         for (name, scope) in &mut self.scopes {
-            if *name == lease.namespace || *name == lease.proxy_namespace {
+            if lease.is_in(name) {
                 scope.count(report.successes, refusal.is_some(), now);
             }
         }

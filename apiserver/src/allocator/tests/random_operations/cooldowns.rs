@@ -9,7 +9,7 @@ use rand::RngExt;
 use super::leases::waiting;
 use super::reference_model::{Lease, exit};
 use super::{Driver, NAMESPACES, TARGETS};
-use crate::allocator::ban_history::Refusal;
+use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::RefusalReport;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
 use crate::allocator::lease::LeaseKey;
@@ -27,7 +27,7 @@ impl Driver {
         let target = lease.constraints.target.clone();
         let target = target.unwrap_or_else(|| ALL_TARGETS.into());
         let (key, session) = (lease.key.clone(), lease.constraints.session_key());
-        let refusals = [None, Some(Refusal::RateLimited), Some(Refusal::Banned)];
+        let refusals = [None, Some(BanKind::RateLimited), Some(BanKind::Banned)];
         let refusal = self.pick(&refusals).unwrap();
         let counted = refusal.and_then(|refusal| {
             self.simulation.report(&RefusalReport {
@@ -49,7 +49,7 @@ impl Driver {
             1 => self.end(&uid),
             _ => {
                 self.avoid(&key, &exit, &target);
-                if let Some(session) = session.filter(|_| refusal != Some(Refusal::RateLimited)) {
+                if let Some(session) = session.filter(|_| refusal != Some(BanKind::RateLimited)) {
                     self.allocator().replace_session_exit(&session, &exit, None);
                     self.model.replace_exit(&session, &exit);
                     self.bind_waiting(None);

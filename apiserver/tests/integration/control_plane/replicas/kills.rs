@@ -45,7 +45,7 @@ struct Crawler {
 }
 
 /// What a failed request means for its client.
-enum Failure {
+enum FailedRequest {
     /// The request may have been carried out.
     Repeat,
     NoProxyAvailable,
@@ -88,10 +88,10 @@ impl Crawler {
             match self.api(attempt).create(&parameters, &wanted).await {
                 Ok(lease) => return Some(self.record(&lease)),
                 Err(error) => match classify(error) {
-                    Failure::Repeat => {},
-                    Failure::NoProxyAvailable if end.is_cancelled() => return None,
-                    Failure::NoProxyAvailable => tokio::time::sleep(PAUSE * 4).await,
-                    Failure::NotFound => panic!("a create cannot fail with 404"),
+                    FailedRequest::Repeat => {},
+                    FailedRequest::NoProxyAvailable if end.is_cancelled() => return None,
+                    FailedRequest::NoProxyAvailable => tokio::time::sleep(PAUSE * 4).await,
+                    FailedRequest::NotFound => panic!("a create cannot fail with 404"),
                 },
             }
             tokio::time::sleep(PAUSE).await;
@@ -121,8 +121,10 @@ impl Crawler {
             let renewed = api.create_subresource::<_, Value>("renew", name, &parameters, &renewal);
             match renewed.await.map_err(classify) {
                 Ok(_) => return,
-                Err(Failure::Repeat) => tokio::time::sleep(PAUSE).await,
-                Err(Failure::NotFound | Failure::NoProxyAvailable) => panic!("{name} is lost"),
+                Err(FailedRequest::Repeat) => tokio::time::sleep(PAUSE).await,
+                Err(FailedRequest::NotFound | FailedRequest::NoProxyAvailable) => {
+                    panic!("{name} is lost")
+                },
             }
         }
     }
@@ -133,22 +135,24 @@ impl Crawler {
             let deleted = self.api(attempt).delete(name, &parameters).await;
             match deleted.map_err(classify) {
                 Ok(_) => return,
-                Err(Failure::NotFound) if attempt > 0 => return,
-                Err(Failure::Repeat) => tokio::time::sleep(PAUSE).await,
-                Err(Failure::NotFound | Failure::NoProxyAvailable) => panic!("{name} is lost"),
+                Err(FailedRequest::NotFound) if attempt > 0 => return,
+                Err(FailedRequest::Repeat) => tokio::time::sleep(PAUSE).await,
+                Err(FailedRequest::NotFound | FailedRequest::NoProxyAvailable) => {
+                    panic!("{name} is lost")
+                },
             }
         }
     }
 }
 
-fn classify(error: kube::Error) -> Failure {
+fn classify(error: kube::Error) -> FailedRequest {
     let kube::Error::Api(status) = error else {
-        return Failure::Repeat; // The connection broke.
+        return FailedRequest::Repeat; // The connection broke.
     };
     match (status.code, &*status.reason) {
-        (409, "NoProxyAvailable") => Failure::NoProxyAvailable,
-        (409, "Conflict") | (429 | 500.., _) => Failure::Repeat,
-        (404, _) => Failure::NotFound,
+        (409, "NoProxyAvailable") => FailedRequest::NoProxyAvailable,
+        (409, "Conflict") | (429 | 500.., _) => FailedRequest::Repeat,
+        (404, _) => FailedRequest::NotFound,
         _ => panic!("{status:?}"),
     }
 }

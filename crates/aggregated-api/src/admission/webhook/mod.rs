@@ -13,7 +13,7 @@ use self::endpoint::{CallError, Endpoint};
 use self::review::{Response, Review, Status};
 use super::expression::Expression;
 use super::matching::Matcher;
-use super::report::{Cause, Check, CheckKind, Failure, Reporter};
+use super::report::{AdmissionFailure, Cause, Check, CheckKind, Reporter};
 use super::request::{Request, Variant};
 use crate::error::{ApiError, GroupResource};
 
@@ -116,7 +116,7 @@ impl Webhook {
         if self.check.ignores_failures {
             return false;
         }
-        let failure = Failure {
+        let failure = AdmissionFailure {
             why: why.to_owned(),
             cause,
             binding_version: String::new(),

@@ -34,7 +34,7 @@ const WATCH_COMMANDS: usize = 16;
 
 /// Why a call failed.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum EtcdError {
     /// The revision has been compacted.
     Compacted,
     /// The revision does not exist yet.
@@ -42,12 +42,12 @@ pub(super) enum Failure {
     Other(Error),
 }
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
+impl From<EtcdError> for Error {
+    fn from(failure: EtcdError) -> Self {
         match failure {
-            Failure::Compacted => unavailable("etcd was compacted during the request"),
-            Failure::Future => unavailable("etcd has not reached a revision it had reported"),
-            Failure::Other(error) => error,
+            EtcdError::Compacted => unavailable("etcd was compacted during the request"),
+            EtcdError::Future => unavailable("etcd has not reached a revision it had reported"),
+            EtcdError::Other(error) => error,
         }
     }
 }
@@ -151,7 +151,7 @@ impl Client {
     }
 
     /// Sends a request and waits for the response.
-    pub(super) async fn call<C: Call>(&self, request: C) -> Result<C::Response, Failure> {
+    pub(super) async fn call<C: Call>(&self, request: C) -> Result<C::Response, EtcdError> {
         let members = self.members.current();
         let tries = members.len();
         let timeout = if C::IDEMPOTENT {
@@ -180,7 +180,7 @@ impl Client {
                 break;
             }
         }
-        Err(Failure::Other(last.unwrap_or_else(|| {
+        Err(EtcdError::Other(last.unwrap_or_else(|| {
             unavailable("no etcd endpoint is configured")
         })))
     }
@@ -254,7 +254,7 @@ async fn unary<C: Call>(channel: Channel, message: C) -> Result<C::Response, Sta
 
 enum Classified {
     /// Every member would return this error, and nothing was changed.
-    Permanent(Failure),
+    Permanent(EtcdError),
     /// Another member may succeed. It is unknown whether the call was executed.
     TryNextMember(Failed),
 }
@@ -270,26 +270,26 @@ fn classified(status: Status, url: &str) -> Classified {
     let code = status.code();
     let is = |of: Code, says: &str| code == of && text.contains(says);
     if is(Code::OutOfRange, "has been compacted") {
-        return Classified::Permanent(Failure::Compacted);
+        return Classified::Permanent(EtcdError::Compacted);
     }
     if is(Code::OutOfRange, "future revision") {
-        return Classified::Permanent(Failure::Future);
+        return Classified::Permanent(EtcdError::Future);
     }
     if is(Code::ResourceExhausted, "database space exceeded") {
-        return Classified::Permanent(Failure::Other(Error::NoSpace));
+        return Classified::Permanent(EtcdError::Other(Error::NoSpace));
     }
     if is(Code::InvalidArgument, "too large") || is(Code::InvalidArgument, "too many") {
         let message = format!("{text}; start etcd with at least its default limits");
-        return Classified::Permanent(Failure::Other(Error::Limit(message)));
+        return Classified::Permanent(EtcdError::Other(Error::Limit(message)));
     }
     if code == Code::DataLoss {
-        return Classified::Permanent(Failure::Other(Error::Corrupt(text.to_owned())));
+        return Classified::Permanent(EtcdError::Other(Error::Corrupt(text.to_owned())));
     }
     if matches!(code, Code::PermissionDenied | Code::Unauthenticated)
         || is(Code::InvalidArgument, "user name is empty")
         || is(Code::FailedPrecondition, "user name not found")
     {
-        return Classified::Permanent(Failure::Other(unavailable(format!(
+        return Classified::Permanent(EtcdError::Other(unavailable(format!(
             "etcd at {url} denied access ({text}). The common name of the client certificate must be a user of etcd \
              with the role root: etcdctl user grant-role NAME root"
         ))));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 
 use super::Shared;
-use super::client::{Client, Failure, unavailable};
+use super::client::{Client, EtcdError, unavailable};
 use super::keys::{signed, unsigned};
 use super::restore_detection::LOST_REVISION;
 use super::wire::{
@@ -59,8 +59,8 @@ impl Shared {
         };
         match self.call(request).await {
             // Another user of etcd has compacted more.
-            Ok(_) | Err(Failure::Compacted) => {},
-            Err(failure @ (Failure::Future | Failure::Other(_))) => return Err(failure.into()),
+            Ok(_) | Err(EtcdError::Compacted) => {},
+            Err(failure @ (EtcdError::Future | EtcdError::Other(_))) => return Err(failure.into()),
         }
         self.raise_oldest(revision);
         self.remove_revision_times(revision).await?;

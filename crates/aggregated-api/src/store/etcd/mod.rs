@@ -39,7 +39,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
-use self::client::{Call, Client, Failure, HasHeader, unavailable};
+use self::client::{Call, Client, EtcdError, HasHeader, unavailable};
 use self::key_order::KeyOrder;
 use self::keys::{Keys, signed};
 use self::restore_detection::RestoreDetector;
@@ -155,8 +155,8 @@ impl Shared {
     /// Calls etcd and checks that it was not restored. Returns the response and its revision.
     ///
     /// Only for linearizable calls, whose responses are never older than earlier ones.
-    async fn call<C: Call>(&self, request: C) -> Result<(C::Response, Revision), Failure> {
-        self.restore_detector.check().map_err(Failure::Other)?;
+    async fn call<C: Call>(&self, request: C) -> Result<(C::Response, Revision), EtcdError> {
+        self.restore_detector.check().map_err(EtcdError::Other)?;
         let floor = self.restore_detector.last_revision();
         let response = self.client.call(request).await?;
         match self
@@ -164,7 +164,7 @@ impl Shared {
             .check_response(response.header(), floor)
         {
             Ok(revision) => Ok((response, revision)),
-            Err(why) => Err(Failure::Other(self.stop_after_restore(why).await)),
+            Err(why) => Err(EtcdError::Other(self.stop_after_restore(why).await)),
         }
     }
 
@@ -263,7 +263,7 @@ impl Shared {
         at: Option<Revision>,
         from: Option<&str>,
         limit: Option<usize>,
-    ) -> Result<Listing, Failure> {
+    ) -> Result<Listing, EtcdError> {
         let (mut start, end) = self.keys.range(prefix);
         if let Some(from) = from {
             start = start.max(self.keys.data(from));
@@ -308,7 +308,7 @@ impl Shared {
                 start = Bytes::from(next);
             }
             for kv in response.kvs {
-                records.push(self.keys.record(kv).map_err(Failure::Other)?);
+                records.push(self.keys.record(kv).map_err(EtcdError::Other)?);
             }
             let full = limit.is_some_and(|limit| records.len() >= limit);
             if full || !response.more {
@@ -385,15 +385,15 @@ impl Store for EtcdStore {
         let asked = at.unwrap_or(0);
         match self.shared.list(prefix, at, from, limit).await {
             Ok(listing) => Ok(listing),
-            Err(Failure::Compacted) => Err(Error::Compacted {
+            Err(EtcdError::Compacted) => Err(Error::Compacted {
                 asked,
                 oldest: self.shared.find_oldest().await?,
             }),
-            Err(Failure::Future) => Err(Error::Future {
+            Err(EtcdError::Future) => Err(Error::Future {
                 asked,
                 current: self.shared.current_revision().await?,
             }),
-            Err(Failure::Other(error)) => Err(error),
+            Err(EtcdError::Other(error)) => Err(error),
         }
     }
 

@@ -20,7 +20,7 @@ use ::redb::StorageBackend;
 
 use self::block::{BLOCK_BYTES, Block, PAYLOAD_BYTES};
 pub(super) use self::entry::Entry;
-pub(super) use self::replay::{Refusal, Replay};
+pub(super) use self::replay::{Replay, UnusableJournal};
 use super::tables::{FORMAT, io_failure};
 use crate::store::{Error, Revision};
 

@@ -12,7 +12,7 @@ use ::redb::{Database, ReadableDatabase};
 use runtime_kit::clock::SystemClock;
 
 use super::disk_reserve::{DiskSpace, JOURNAL};
-use super::journal::{self, Journal, JournalId, Refusal, Replay};
+use super::journal::{self, Journal, JournalId, Replay, UnusableJournal};
 use super::tables::{
     FORMAT, META, META_COMPACTED, META_FORMAT, META_JOURNAL, META_REVISION, closed, failure,
     io_failure,
@@ -153,15 +153,15 @@ fn set_journal(database: &Database, id: JournalId) -> Result<(), Error> {
     write.commit().map_err(failure)
 }
 
-fn refused(name: &str, refusal: &Refusal) -> Error {
+fn refused(name: &str, refusal: &UnusableJournal) -> Error {
     let usable = match refusal {
-        Refusal::Newer(_) => {
+        UnusableJournal::Newer(_) => {
             return closed(&format!(
                 "{name} {refusal}; run the version that wrote it, or a newer one"
             ));
         },
-        Refusal::Damaged(at) => *at,
-        Refusal::Foreign | Refusal::Ahead { .. } => 0,
+        UnusableJournal::Damaged(at) => *at,
+        UnusableJournal::Foreign | UnusableJournal::Ahead { .. } => 0,
     };
     Error::Corrupt(format!(
         "{name} {refusal}. Restore the database and its journal from one backup. Or, to continue without the latest \

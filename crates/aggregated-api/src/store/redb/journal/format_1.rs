@@ -7,7 +7,7 @@ use bytes::Buf;
 
 use super::FILE_BYTES;
 use super::block::{BLOCK_BYTES, checksum};
-use super::replay::{Refusal, Replay};
+use super::replay::{Replay, UnusableJournal};
 use crate::store::Revision;
 
 const SALT_BYTES: usize = 16;
@@ -55,7 +55,7 @@ impl Header {
 }
 
 /// Reads what follows the revision `last`.
-pub(super) fn read(file: &[u8], mut last: Revision) -> Result<Replay, Refusal> {
+pub(super) fn read(file: &[u8], mut last: Revision) -> Result<Replay, UnusableJournal> {
     let (mut replay, mut at) = (Replay::default(), BLOCK_BYTES);
     while let Some(header) = Header::read(file, at)
         && let Some(body) = header.body_after(file, last)
@@ -70,7 +70,7 @@ pub(super) fn read(file: &[u8], mut last: Revision) -> Result<Replay, Refusal> {
             // With a damaged salt no checksum is right, but the revisions still show that an entry follows.
             let next = Header::read(file, header.next_entry());
             if next.is_some_and(|next| (last + 1..=last + BATCH).contains(&next.before)) {
-                return Err(Refusal::Damaged(at));
+                return Err(UnusableJournal::Damaged(at));
             }
             true
         },

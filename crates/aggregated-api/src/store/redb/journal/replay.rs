@@ -16,7 +16,7 @@ pub(in crate::store::redb) struct Replay {
 
 /// Why a journal cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::store::redb) enum Refusal {
+pub(in crate::store::redb) enum UnusableJournal {
     #[error("has format {0}, and this version reads up to {FORMAT}")]
     Newer(u64),
     #[error("belongs to another database, or to another run of this one")]
@@ -36,9 +36,9 @@ impl Replay {
         file: &[u8],
         id: Option<JournalId>,
         last: Revision,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, UnusableJournal> {
         match (file_format(file), id) {
-            (Some(format), _) if format > FORMAT => Err(Refusal::Newer(format)),
+            (Some(format), _) if format > FORMAT => Err(UnusableJournal::Newer(format)),
             (None, None) => format_1::read(file, last),
             _ => Self::read_blocks(file, id, last),
         }
@@ -48,7 +48,7 @@ impl Replay {
         file: &[u8],
         id: Option<JournalId>,
         mut last: Revision,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, UnusableJournal> {
         let (mut replay, mut entry) = (Self::default(), Vec::new());
         for number in 1..BLOCKS {
             let Some(block) = Block::decode(file, number) else {
@@ -67,7 +67,7 @@ impl Replay {
         }
         for block in (1..BLOCKS).filter_map(|number| Block::decode(file, number)) {
             if id.is_some_and(|id| id != block.journal) {
-                return Err(Refusal::Foreign);
+                return Err(UnusableJournal::Foreign);
             }
             replay.check_reached(block.before, last)?;
         }
@@ -80,9 +80,9 @@ impl Replay {
         mut entry: &[u8],
         at: usize,
         last: &mut Revision,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), UnusableJournal> {
         while !entry.is_empty() {
-            let ops = read_transaction(&mut entry).ok_or(Refusal::Damaged(at))?;
+            let ops = read_transaction(&mut entry).ok_or(UnusableJournal::Damaged(at))?;
             self.transactions.push(ops);
             *last += 1;
         }
@@ -90,11 +90,15 @@ impl Replay {
     }
 
     /// Fails if the store had reached a later revision than the last one that was found.
-    pub(super) fn check_reached(&self, reached: Revision, found: Revision) -> Result<(), Refusal> {
+    pub(super) fn check_reached(
+        &self,
+        reached: Revision,
+        found: Revision,
+    ) -> Result<(), UnusableJournal> {
         match self.unreadable_at {
             _ if reached <= found => Ok(()),
-            Some(at) => Err(Refusal::Damaged(at)),
-            None => Err(Refusal::Ahead { reached, found }),
+            Some(at) => Err(UnusableJournal::Damaged(at)),
+            None => Err(UnusableJournal::Ahead { reached, found }),
         }
     }
 }
@@ -108,7 +112,7 @@ mod tests {
     fn a_newer_format_is_refused() {
         for id in [None, Some(1)] {
             let read = Replay::read(&file_header(FORMAT + 1), id, 0);
-            assert_eq!(read.unwrap_err(), Refusal::Newer(FORMAT + 1));
+            assert_eq!(read.unwrap_err(), UnusableJournal::Newer(FORMAT + 1));
         }
     }
 }
