@@ -23,7 +23,6 @@ optional() {
 "$step" "Clippy" cargo clippy --locked --workspace --all-targets -- -D warnings
 "$step" "Docs" env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
 "$step" "Dependencies and their features" ./hack/check-dependencies.sh
-"$step" "Paths in the docs" ./hack/check-paths.sh
 "$step" "crawl-api alone" cargo check --locked --quiet --package crawl-api
 "$step" "lease-client alone" cargo check --locked --quiet --package lease-client
 optional typos "Spelling" typos

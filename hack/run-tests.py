@@ -80,7 +80,7 @@ def build(flags, results):
     # The longest start first: integration tests, and of these the ones in LONGEST.
     programs.sort(key=lambda program: (program[0] not in LONGEST, "--test" not in program[0]))
     doc_tests = ["cargo", "test", *flags, "--quiet", "--workspace", "--doc"]
-    own_tests = ["sh", "-c", '"$(hack/python.sh)/pytest" -p no:cacheprovider hack/runner']
+    own_tests = ["sh", "-c", '"$(hack/python.sh)/pytest" -p no:cacheprovider hack/runner hack/test_links.py']
     return [*programs, ("--doc", doc_tests, REPOSITORY), ("runner", own_tests, REPOSITORY)]
 
 

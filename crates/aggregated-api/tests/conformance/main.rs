@@ -2,7 +2,7 @@
 //! upstream's, compares, and tells which rows of the specification hold.
 //!
 //! It is a test target without the test harness. Arguments select cases by a part of their id; a run
-//! of all cases also plays the deliberate faults and checks `docs/conformance.md`
+//! of all cases also plays the deliberate faults and checks `conformance.md`
 //! (`UPDATE_GOLDEN=1` rewrites it). Every run checks that no row is missing, and that the tests which rows cite exist.
 
 #![expect(clippy::print_stdout, reason = "the report of a run is what it prints")]
@@ -223,7 +223,7 @@ fn stale_page(page: &str) -> Option<String> {
     }
     let current = std::fs::read_to_string(&path).is_ok_and(|text| text == page);
     (!current).then(|| {
-        "docs/conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned()
+        "conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned()
     })
 }
 

@@ -1,4 +1,4 @@
-//! What is told of a run: the lines of the terminal and the page `docs/conformance.md`.
+//! What is told of a run: the lines of the terminal and the page `conformance.md`.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ pub(crate) type Results = Vec<(Case, Verdict)>;
 
 /// Where the page is.
 pub(crate) fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/conformance.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("conformance.md")
 }
 
 fn of_row<'a>(results: &'a Results, row: &Row) -> Vec<&'a (Case, Verdict)> {
@@ -133,7 +133,7 @@ fn line(results: &Results, row: &Row) -> String {
     let tests = row.tests.iter().flat_map(|(file, names)| {
         names
             .iter()
-            .map(move |name| format!("[`{name}`](../{file})"))
+            .map(move |name| format!("[`{name}`](../../{file})"))
     });
     let proof: Vec<_> = cases
         .map(|(case, _)| case.id.clone())
