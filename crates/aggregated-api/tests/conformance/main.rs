@@ -222,9 +222,8 @@ fn stale_page(page: &str) -> Option<String> {
             .map(|error| format!("{}: {error}", path.display()));
     }
     let current = std::fs::read_to_string(&path).is_ok_and(|text| text == page);
-    (!current).then(|| {
-        "conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned()
-    })
+    (!current)
+        .then(|| "conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned())
 }
 
 fn summary(results: &Results, problems: usize) -> bool {
