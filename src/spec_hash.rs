@@ -2,6 +2,9 @@
 //!
 //! Each hash has a version. A release that hashes other fields uses another version, and stores its
 //! own hash instead of replacing the existing instances.
+//!
+//! `spec.scheme` is not hashed, because `cloudInit` decides what an instance speaks. It has no default either, which
+//! could contradict `endpoint.scheme` of an External proxy.
 
 use crawl_api::proxy::{Placement, ProxySpec};
 use serde::Serialize;

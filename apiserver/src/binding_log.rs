@@ -2,6 +2,9 @@
 //!
 //! Every write that takes a proxy from a lease carries a hook, which logs when the write is committed. If the hook is dropped
 //! instead, the write may still have been committed. Then `controllers/ended_bindings.rs` reads the lease to find out.
+//!
+//! The line is JSON with every `--log-format`, so that one query works in all installations. A second watch of the
+//! store would not do: it would decode every renewal, and could not tell why a lease was deleted.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};

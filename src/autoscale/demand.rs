@@ -1,4 +1,7 @@
 //! How many proxies the demand for leases needs, and why crawlers wait. Pure.
+//!
+//! A proxy that is out of service is made up for only if it has worked before. A new instance fails its probes until
+//! cloud-init has finished, so counting it would add a machine for each machine that was added.
 
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::ConditionUpdate;

@@ -1,4 +1,7 @@
 //! The forecasts of an AutoScaler's metrics, what the status says about them, and how they survive a change of leader.
+//!
+//! The history is kept in the status, which works for every source. It is not loaded from Prometheus, whose old values
+//! do not say which scrapes had failed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

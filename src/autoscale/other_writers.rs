@@ -1,4 +1,7 @@
 //! Notices when somebody else keeps changing the replicas back.
+//!
+//! Only HorizontalPodAutoscalers, through which KEDA scales too, are recognised by their kind. Every further kind would
+//! need its own permissions and fields to read.
 
 use std::collections::VecDeque;
 use std::time::Duration;

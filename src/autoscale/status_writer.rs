@@ -1,4 +1,7 @@
 //! Writes the status of an AutoScaler when it matters.
+//!
+//! The engine's memory is one opaque string, so that it can change without changing the API. It is written only with a
+//! change of the replicas and when a leader stops, so an idle AutoScaler costs no writes.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Reads the workload of an AutoScaler, and changes its replicas.
+//!
+//! The workload is read once per poll, as a HorizontalPodAutoscaler does. A cache of all Deployments would need more
+//! memory than the rest of the operator.
 
 use std::collections::HashMap;
 use std::convert::Infallible;

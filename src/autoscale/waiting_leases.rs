@@ -1,4 +1,7 @@
 //! Starts an evaluation when a lease begins to wait for a pool, so that the pool does not wait for the next poll.
+//!
+//! It watches Pending leases. A long poll of `leasedemands` would also see denied ones, but each poll would occupy a
+//! seat in kube-apiserver's priority and fairness.
 
 use std::collections::HashSet;
 use std::future::ready;

@@ -2,6 +2,7 @@
 //! unhealthy, and after how many successes healthy again.
 //!
 //! Pure. [`ProbeHistory::record`] also decides which changes are worth a status write.
+//! Small changes of the latency are not, or a thousand proxies would write a thousand objects in every probe interval.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -4,6 +4,9 @@
 //! Each member records the template that was last applied to it
 //! ([`names::ANNOTATION_APPLIED_TEMPLATE`]). The patch has only the difference between this record
 //! and the present template. So a field that a user has set stays until the template changes it.
+//!
+//! Server-side apply is not used here: it needs `managedFields` in memory, and every default in a template would
+//! conflict with whoever has set that field.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,9 @@
 //! The arithmetic is that of a Deployment: at most `replicas + maxSurge` members, at least
 //! `replicas - maxUnavailable` of them available. One difference: terminating members count until
 //! their instances are gone.
+//! They count because their instances still cost money and quota. Once a surge has found no capacity,
+//! `status.deleteFirst` remembers that until the rollout ends, because trying again for each member would cost a
+//! refused create and a wait.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 

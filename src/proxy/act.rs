@@ -2,6 +2,10 @@
 //!
 //! Every write names the resourceVersion that the action was planned for. If the object has changed
 //! since, the API server refuses the write, and the pass is repeated.
+//!
+//! A new Proxy gets its hash together with its finalizer, and no status before the create, which saves two writes. The
+//! annotation with its original UID tells it from a restored Proxy. A pool does not add the finalizer itself, because a
+//! member with an unknown provider could then not be deleted.
 
 use crawl_api::proxy::{DeletionPolicy, Proxy, TerminationCause};
 use crawl_api::{conditions, names};

@@ -2,6 +2,10 @@
 //! budgets, and so do the proxies of a namespace that are in no pool. Pure.
 //!
 //! [`budget_state`](super::budget_state) provides the input.
+//!
+//! What a budget holds back has its own condition, `Withheld`, because a reason of Provisioned or Healthy would hide
+//! why the instance is in its state. A mass deletion is acknowledged with a time and not with a switch, which somebody
+//! would leave on.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! The hash of the create request covers the result, so a changed value replaces the instance. For
 //! the placeholders, see `docs/credentials.md`.
+//!
+//! Credentials are inserted in base64, which needs no quoting in YAML, in a shell or in the configuration of a proxy.
 
 use crawl_api::proxy_credentials::Credentials;
 

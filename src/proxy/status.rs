@@ -1,4 +1,7 @@
 //! Computes the status of a Proxy after a pass. Pure.
+//!
+//! The reason `Preempted` stays until the instance is deleted, even while the provider refuses the delete, because
+//! lease-apiserver revokes leases by this reason.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;

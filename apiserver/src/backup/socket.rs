@@ -1,5 +1,6 @@
 //! Backups of an embedded store that is in use. Only the server can read it, so it sends a backup to whoever connects to
 //! a Unix socket beside the database. That takes access to the volume, as reading the database does.
+//! A route of the API or of the admin port could be reached by more people.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! Stores what is remembered of bans after their cooldowns, and restores it at start.
+//!
+//! This happens after the response to a report, because the cooldown, which is stored before it, has the level too. A
+//! crash may lose the last reported successes, which only makes one cooldown longer.
 
 use aggregated_api::error::ApiError;
 use aggregated_api::store::Error;

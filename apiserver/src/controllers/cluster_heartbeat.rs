@@ -2,6 +2,9 @@
 //!
 //! Renewals come through kube-apiserver. So no lease expires while it does not answer, and afterwards holders get time to renew.
 //! And if the revision goes back, the cluster's etcd was restored. Running watches then miss changes, so the process stops.
+//!
+//! After an outage, a lease gets twice the length of the outage, up to its ttl. With a whole new ttl, frequent short
+//! outages would keep abandoned leases for ever.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Limits the rate at which `ProxyEndpoint` objects are written. Urgent changes are written at once.
+//!
+//! Thousands of clients send reports, so these are stored in steps of 15 seconds, and a crash may lose the last few.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

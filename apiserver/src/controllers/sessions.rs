@@ -1,4 +1,7 @@
 //! Writes the records of sessions that no grant has written, and deletes those of sessions that have ended.
+//!
+//! Only a grant that changes a session writes its record, so most grants cost nothing extra. The record has no time, so
+//! that releases need not write it; after a restart its ttl begins again.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Serving certificates with their authorities.
+//!
+//! Each certificate has its own authority, whose key is thrown away, so nobody can sign another certificate with it. A
+//! long-lived authority would need a stored key, and its own rotation would need the same steps.
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};

@@ -1,4 +1,7 @@
 //! Watches `Proxy` objects.
+//!
+//! The watch is trusted even if a resource version goes back. Each watch begins with a consistent list, so only a
+//! restore of etcd causes that, and ignoring the older state would leave the proxy unleasable.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Checks whether a response is what the target sends, and whether the proxy's exit is the expected
 //! one. Pure.
+//!
+//! An assertion that cannot be evaluated fails the check, because skipping it would hide that the proxy is not being
+//! checked.
 
 use std::net::IpAddr;
 use std::sync::Arc;

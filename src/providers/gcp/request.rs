@@ -1,4 +1,7 @@
 //! Builds the insert request for an instance. Pure.
+//!
+//! The request id also depends on the previous operation. Otherwise Compute Engine would answer the request for a
+//! replacement with the old operation, for an hour.
 
 use data_encoding::HEXLOWER;
 use google_cloud_compute::model::access_config::Type as AccessType;

@@ -1,4 +1,7 @@
 //! The HTTP client of Hetzner Cloud's API.
+//!
+//! We need only six calls. The generated client crate fails on any state that it does not know, and brings a second
+//! version of reqwest.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! It never waits for an action: a create returns when Hetzner Cloud has accepted it. Later the
 //! server exists, or the action has an error. Names are unique in a project, so a create can be
 //! repeated.
+//!
+//! A server that is `off` while an action runs counts as starting, because one action creates it and the next starts
+//! it. If it counted as stopped, the operator would delete and create servers without end.
 
 mod client;
 mod config;

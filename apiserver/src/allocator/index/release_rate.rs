@@ -1,4 +1,7 @@
 //! How often slots become free. From this, denied clients learn when another attempt is likely to succeed.
+//!
+//! They are told to come back one after the other, at this rate. If all were told when the next lease expires, they
+//! would wait for a minute while slots become free every second.
 
 use std::collections::HashMap;
 use std::sync::Arc;

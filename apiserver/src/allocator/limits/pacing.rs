@@ -5,6 +5,8 @@
 //!
 //! When the exits of a pool return, the site may still refuse them. So the pool is half-open, like a circuit breaker: its
 //! leases stay paced until a request through one of these exits succeeds, or for one more [`INTERVAL`].
+//! That time limit is needed because reports of success are optional. Pacing does not end as soon as the exits return,
+//! because exits with the same `Retry-After` return together, and all crawlers would reach the site in the same second.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! `csv_file` and `json_file` find the series of a file, with the help of `columns`, `times` and `numbers`. `recording`
 //! joins the files into a trace, and `summary` says what was read. What could mean two things is an error.
+//! A wrong guess about `1,234` or `3/4/2026` would give a plausible result that nobody doubts. There are no flags for
+//! formats, because most files need none, and no reader for `.xlsx`, because that is a large dependency.
 
 mod columns;
 mod csv_file;
