@@ -199,7 +199,7 @@ fn the_commands_for_lists_of_vendors_work(cluster: &Cluster) {
     let mut blocks = code_blocks("docs/vendors.md").into_iter();
     let (_, list) = blocks.find(|(language, _)| language.is_empty()).unwrap();
     std::fs::write(cluster.dir().join("proxies.txt"), list).unwrap();
-    for script in Commands::of(&["docs/vendors.md"]).take_all() {
+    for script in Commands::of(&["docs/credentials.md", "docs/vendors.md"]).take_all() {
         run(cluster, &script);
     }
     let get = "kubectl get secret vendor -n NAMESPACE -o jsonpath='{.data}'";
