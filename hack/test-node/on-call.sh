@@ -29,7 +29,7 @@ run kubectl rollout status --namespace proxy-operator --timeout=5m deployment le
 expect_same_lease
 expect "the later lease is gone" "" "$(kubectl get proxylease later --ignore-not-found)"
 
-step "docs/etcd.md moves the store to etcd"
+step "docs/store.md moves the store to etcd"
 issue ca etcd /CN=etcd -addext subjectAltName=IP:198.18.0.1
 issue ca etcd-client /CN=lease-apiserver
 etcd_url=https://198.18.0.1:12379
@@ -38,6 +38,6 @@ start lease-etcd etcd --data-dir "$dir/lease-etcd" --unsafe-no-fsync --log-level
     --client-cert-auth --trusted-ca-file "$pki/ca.crt"
 run kubectl create secret generic etcd-client --namespace proxy-operator --from-file="$pki/ca.crt" \
     --from-file="tls.crt=$pki/etcd-client.crt" --from-file="tls.key=$pki/etcd-client.key"
-commands etcd.md "## Move from the embedded store" | sed "s|^ETCD=.*|ETCD=$etcd_url|" | paste_in
+commands store.md "### Move from the embedded store" | sed "s|^ETCD=.*|ETCD=$etcd_url|" | paste_in
 run kubectl rollout status --namespace proxy-operator --timeout=5m deployment lease-apiserver
 expect_same_lease

@@ -92,21 +92,20 @@ impl Commands {
 }
 
 /// Tests run all commands of these pages.
-const TESTED_PAGES: [&str; 16] = [
+const TESTED_PAGES: &[&str] = &[
     "README.md",
     "docs/admission.md",
     "docs/autoscaling.md",
     "docs/cooldowns.md",
     "docs/crawlers.md",
+    "docs/credentials.md",
     "docs/forwarder.md",
     "docs/install.md",
     "docs/leasing.md",
     "docs/operations.md",
-    "docs/other-clients.md",
     "docs/replay.md",
     "docs/security.md",
     "docs/sidecar.md",
-    "docs/uninstall.md",
     "docs/upgrade.md",
     "docs/vendors.md",
 ];

@@ -48,7 +48,6 @@ async fn in_namespaces_of_its_own() {
     let mut docs = Commands::of(&[
         "docs/install.md",
         "docs/upgrade.md",
-        "docs/uninstall.md",
         "docs/security.md",
         "README.md",
     ]);
