@@ -106,6 +106,7 @@ const TESTED_PAGES: &[&str] = &[
     "docs/replay.md",
     "docs/security.md",
     "docs/sidecar.md",
+    "docs/tutorial.md",
     "docs/upgrade.md",
     "docs/vendors.md",
 ];
