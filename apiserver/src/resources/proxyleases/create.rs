@@ -122,10 +122,10 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         }
         let constraints = self.constraints(ctx, &lease).await?;
         let holder = self.assign_holder(&ctx.user, &mut lease).await?;
+        self.space.check().await?;
         if ctx.dry_run {
             return self.preview(ctx, lease, &constraints, holder).await;
         }
-        self.space.check().await?;
         Box::pin(self.grant(ctx, lease, &constraints, holder)).await
     }
 }
@@ -174,7 +174,7 @@ impl LeaseStrategy {
                     return Err(self.denial_error(ctx, &lease, constraints, &denial));
                 },
                 GrantOutcome::QuotaExceeded(exceeded) => {
-                    return Err(self.quota_error(&lease, &exceeded));
+                    return Err(self.quota_error(ctx, &lease, &exceeded));
                 },
                 GrantOutcome::Exists(name) => {
                     let base = lease.metadata.generate_name.as_deref();
@@ -227,7 +227,7 @@ impl LeaseStrategy {
         self.check_watched(lease, &ctx.namespace)?;
         match self.cluster.proxies_and_pools_watch() {
             WatchState::Synced => {},
-            WatchState::NotInstalled => return Err(self.not_installed(lease)),
+            WatchState::NotInstalled => return Err(self.not_installed(ctx, lease)),
             WatchState::Starting => return Err(not_listed("proxies")),
         }
         if !self.cluster.has_synced_quotas() {
@@ -243,8 +243,15 @@ impl LeaseStrategy {
         })
     }
 
-    fn not_installed(&self, lease: &ProxyLease) -> ApiError {
-        self.metrics.count_denial("NotInstalled");
+    /// Dry runs do not count, because doctor, the dashboard and waiting crawlers use them only to ask for the reason.
+    fn count_denial(&self, ctx: &RequestCtx, reason: &str) {
+        if !ctx.dry_run {
+            self.metrics.count_denial(reason);
+        }
+    }
+
+    fn not_installed(&self, ctx: &RequestCtx, lease: &ProxyLease) -> ApiError {
+        self.count_denial(ctx, "NotInstalled");
         let text = format!(
             "the CustomResourceDefinitions proxies.{GROUP} and proxypools.{GROUP} are not installed in this cluster"
         );
@@ -272,7 +279,7 @@ impl LeaseStrategy {
             },
             Ok(Decision::Waits) => status::set_pending(&mut lease, holder, ctx.now),
             Ok(Decision::QuotaExceeded(exceeded)) => {
-                return Err(self.quota_error(&lease, &exceeded));
+                return Err(self.quota_error(ctx, &lease, &exceeded));
             },
             Err(denial) => return Err(self.denial_error(ctx, &lease, constraints, &denial)),
         }
@@ -310,8 +317,13 @@ impl LeaseStrategy {
         }
     }
 
-    pub(super) fn quota_error(&self, lease: &ProxyLease, exceeded: &ExceededQuota) -> ApiError {
-        self.metrics.count_denial(denial::QUOTA_EXCEEDED);
+    pub(super) fn quota_error(
+        &self,
+        ctx: &RequestCtx,
+        lease: &ProxyLease,
+        exceeded: &ExceededQuota,
+    ) -> ApiError {
+        self.count_denial(ctx, denial::QUOTA_EXCEEDED);
         let why = exceeded.to_string();
         let error = ApiError::forbidden(self.resource(), &lease.name_any(), &why);
         match exceeded {
@@ -328,7 +340,7 @@ impl LeaseStrategy {
         constraints: &LeaseConstraints,
         denial: &Denial,
     ) -> ApiError {
-        self.metrics.count_denial(denial.main_reason());
+        self.count_denial(ctx, denial.main_reason());
         let now = ctx.clock.elapsed();
         denial.to_error(self.resource(), &lease.name_any(), constraints, now)
     }

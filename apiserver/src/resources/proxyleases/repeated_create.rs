@@ -161,7 +161,7 @@ impl LeaseStrategy {
             }
             let holder = self.assign_holder(&ctx.user, &mut lease).await?;
             let extras = self.allocator.move_to_pod(&key, holder.pod_uid.as_deref());
-            let extras = extras.map_err(|exceeded| self.quota_error(&lease, &exceeded))?;
+            let extras = extras.map_err(|exceeded| self.quota_error(ctx, &lease, &exceeded))?;
             let mut moved = existing;
             replace_pod_owner(&mut moved, &lease);
             if let Some(status) = &mut moved.status {

@@ -62,7 +62,7 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
             && let Some(exceeded @ ExceededQuota::Finalizers { .. }) =
                 self.allocator.exceeded_quota(&lease)
         {
-            return Err(self.quota_error(old, &exceeded));
+            return Err(self.quota_error(ctx, old, &exceeded));
         }
         Ok(TxnExtras::with_hook(ChangeFinalizers {
             ended_leases: Arc::clone(&self.ended_leases),

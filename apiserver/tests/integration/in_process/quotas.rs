@@ -48,10 +48,11 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
         assert_eq!(status["message"], expected);
         assert_eq!(status["details"]["causes"][0]["reason"], "QuotaExceeded");
     }
-    let denials = server.counted(
-        "lease_apiserver_denials_total",
-        &[("reason", "QuotaExceeded")],
-    );
+    let count_denials = || {
+        let labels = [("reason", "QuotaExceeded")];
+        server.counted("lease_apiserver_denials_total", &labels)
+    };
+    let denials = count_denials();
     assert!((denials - 14.0).abs() < f64::EPSILON, "{denials}");
 
     // A repeated create is the same lease.
@@ -64,6 +65,8 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
     assert_eq!(server.create(&CRAWLER, &patient).await.0, 403);
     let dry_run = server.create_at(&CRAWLER, &patient, "?dryRun=All").await;
     assert_eq!(dry_run.0, 403);
+    let with_dry_run = count_denials();
+    assert!((with_dry_run - 15.0).abs() < f64::EPSILON, "{with_dry_run}");
     quota(&server, "leases", Some(3));
     for _ in 0..3 {
         let dry_run = server.create_at(&CRAWLER, &patient, "?dryRun=All").await;
