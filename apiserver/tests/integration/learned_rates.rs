@@ -29,3 +29,12 @@ fn a_second_crawl_begins_at_the_learned_rate() {
     let second = crawl(&SITES[0].at_later_rate(), 10, 5.0, 2, first.learned);
     assert!(second.pages >= 0.9 && second.refused == 0.0, "{second:?}");
 }
+
+#[test]
+fn rare_random_refusals_do_not_slow_a_short_crawl_down() {
+    let site = SITES.iter().find(|site| site.name == "429 at random, 1 %");
+    let crawls = (0..10).map(|seed| crawl(site.unwrap(), 10, 30.0, seed, None));
+    let pages = crawls.map(|outcome| outcome.pages).sum::<f64>() / 10.0;
+    // The pauses alone cost a tenth.
+    assert!(pages >= 0.8, "{pages}");
+}

@@ -17,6 +17,9 @@ impl Learner {
             6.5
         } else if pause.seconds() >= PENALTY_SECONDS {
             0.5
+        } else if self.learned.rate.is_none() && pause.seconds() < SHORT_PAUSE_SECONDS {
+            // A limit refuses most exits at about the same time, and chance does not.
+            (0.45 * seen.exits).clamp(1.5, 4.5)
         } else {
             1.5
         };

@@ -26,6 +26,8 @@ const MIN_RATE: f64 = 1.0 / 60.0;
 const MARGIN: f64 = 0.975;
 /// This share of refusals never lowers the rate.
 const TOLERATED_SHARE: f64 = 0.005;
+/// A site that refuses a smaller share, with short pauses, gets no rate. Pacing it would cost more than the pauses.
+const SHARE_WITHOUT_RATE: f64 = 0.02;
 /// Above this share of refusals, the rate is far too high.
 const HIGH_SHARE: f64 = 0.06;
 /// Random refusals come with pauses shorter than this. A longer one is usually the rest of a window.
@@ -249,7 +251,13 @@ impl Learner {
     }
 
     fn tolerated_share(&self) -> f64 {
-        TOLERATED_SHARE.max(2.0 * self.learned.random_share)
+        let is_cheap = self.learned.pause_seconds < SHORT_PAUSE_SECONDS;
+        let share = if self.learned.rate.is_none() && is_cheap {
+            SHARE_WITHOUT_RATE
+        } else {
+            TOLERATED_SHARE
+        };
+        share.max(2.0 * self.learned.random_share)
     }
 
     fn count_successes(&mut self, exit: &str, run: &ExitRun, seen: &Observation, now: f64) {
