@@ -11,7 +11,7 @@ import math
 import os
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from time import monotonic
@@ -72,6 +72,8 @@ class LeaseManager:
         self._has_waiters = False
         #: The successes that threads have put back themselves, with their end and their size.
         self._uncounted: deque[tuple[Use, float, int]] = deque()
+        #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
+        self._worked_at: dict[tuple[str | None, str], float] = {}
         _open[self] = os.getpid()
 
     async def wait_turn(self, use: Use, gives_up: Callable[[], bool] = lambda: False) -> bool:
@@ -172,7 +174,7 @@ class LeaseManager:
             self.update_soon()
 
         self._count_successes()
-        reporting = use.member.holding.count(result, use.exit, use.started, monotonic(), size)
+        reporting = self._count(use, result, monotonic(), size)
         if reporting is not None and result == "Error":
             waiting = _background.keep_running(asyncio.wait([reporting], timeout=ERROR_PAUSE_SECONDS))
             waiting.add_done_callback(free_place)
@@ -182,7 +184,12 @@ class LeaseManager:
     def _count_successes(self) -> None:
         while self._uncounted:
             use, ended, size = self._uncounted.popleft()
-            use.member.holding.count("OK", use.exit, use.started, ended, size)
+            self._count(use, "OK", ended, size)
+
+    def _count(self, use: Use, result: str | None, ended: float, size: int) -> asyncio.Task[Any] | None:
+        if result == "OK":
+            self._worked_at[use.leases.wanted.pool, use.exit.name] = ended
+        return use.member.holding.count(result, use.exit, use.started, ended, size)
 
     def _pause(self, use: Use, status: int | None, retry_after: int | None, counts: bool) -> None:
         self._count_successes()
@@ -250,6 +257,9 @@ class LeaseManager:
         others = (other for other in self._sets.values() if other is not leases and _compete(leases, other))
         return any(other.waiters or {member.exit.proxy_uid for member in other.ready} - own for other in others)
 
+    def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool:
+        return any(its_pool == pool and exit not in besides for its_pool, exit in self._worked_at)
+
     async def wait_for_release(self, seconds: float) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -285,6 +295,7 @@ class LeaseManager:
                     if leases.is_unused:
                         del self._sets[wanted]
                 self._release_idle([])
+            self._worked_at = {key: at for key, at in self._worked_at.items() if monotonic() < at + IDLE_SECONDS}
             for leases in self._sets.values():
                 self._log_wait(leases)
                 for waiter in leases.waiters:

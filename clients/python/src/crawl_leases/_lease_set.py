@@ -27,6 +27,8 @@ EXPLAIN_AFTER = 2.0
 EXPLANATION_SECONDS = 5.0
 #: Seconds that a retry waits for an exit that this crawler uses for another site.
 HANDOVER_SECONDS = 2.0
+#: The same if its own exits may be broken, and the other one is known to work. A busy server needs some seconds.
+SLOW_HANDOVER_SECONDS = 15.0
 #: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
 OUTAGE_SECONDS = 3600.0
 #: Unless the user sets a number, a lease takes so many requests at a time if no more leases can be had.
@@ -154,6 +156,7 @@ class Owner(Protocol):
     def track(self, task: asyncio.Task[Any] | None) -> None: ...
     def may_create(self, leases: "LeaseSet") -> bool: ...
     def has_other_proxy(self, leases: "LeaseSet") -> bool: ...
+    def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool: ...
     async def wait_for_release(self, seconds: float) -> None: ...
 
 
@@ -362,8 +365,8 @@ class LeaseSet:
         members = [member for member in ready if member.exit.name not in tried.exits]
         if not members and self._must_repeat_exit(tried):
             members = ready
-            if EndedBy.TIME in self._denial_ends():
-                # Better exits will return. Until then, a broken one must not use up the retries.
+            if self._expects_better_exit(tried):
+                # Until it comes, a broken one must not use up the retries.
                 members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
         proven = [member for member in members if member.history.has_worked]
         return [member for member in proven if not member.history.has_failed] or proven or members
@@ -375,6 +378,12 @@ class LeaseSet:
             return True
         expects_handover = monotonic() < tried.at + HANDOVER_SECONDS and self._owner.has_other_proxy(self)
         return self.denial is not None and self._owner.api.outage is None and not expects_handover
+
+    def _expects_better_exit(self, tried: Tried) -> bool:
+        if EndedBy.TIME in self._denial_ends():
+            return True
+        may_wait = self._may_grow_for(tried) and monotonic() < tried.at + SLOW_HANDOVER_SECONDS
+        return may_wait and self._owner.knows_working_exit(self.wanted.pool, besides=tried.exits)
 
     def _may_grow_for(self, tried: Tried) -> bool:
         return self.wanted.session is None and len(self.ready) < self._max_leases + len(tried.exits)

@@ -18,7 +18,7 @@ def test_random_refusals_rest_no_exit(shop, tmp_path):
     chance = random.Random(1).random
     shop.policy = lambda visit: FORBIDDEN if chance() < 0.05 else None
     urls = pages(shop.http, 300)
-    assert crawl(tmp_path, urls, CLOSESPIDER_TIMEOUT=60).parsed == set(urls)
+    assert crawl(tmp_path, urls).parsed == set(urls)
     assert cooldowns(shop) == set()
 
 

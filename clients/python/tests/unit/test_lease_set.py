@@ -2,12 +2,14 @@
 
 import asyncio
 from dataclasses import replace
+from time import monotonic
 
 import pytest
 
 from crawl_leases import ApiError, LeaseError, NoProxyAvailable, _background, _lease_manager
 from crawl_leases._api import Lease
 from crawl_leases._lease_manager import LeaseManager
+from crawl_leases._lease_set import HANDOVER_SECONDS, Tried
 from crawl_leases._wanted import Wanted
 
 WANTED = Wanted(None, "shop.example.com", None, ("http",), 300, 60, None)
@@ -30,6 +32,9 @@ class FakeApi:
 
     async def wait_while_pending(self, lease):
         return lease
+
+    async def report(self, name, spec):
+        return {}
 
     async def delete(self, name, patience):
         self.free.append(name)
@@ -81,6 +86,24 @@ def test_requests_share_the_leases_that_a_quota_allows(target):
         assert (await second).exit == first.exit
 
     run(crawl, FakeApi(1, QUOTA))
+
+
+@pytest.mark.parametrize("other_exit_works", [True, False])
+def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(other_exit_works):
+    async def crawl(leases):
+        other_site = replace(WANTED, target="other.test")
+        leases.put_back_soon(await take(leases, other_site), "OK" if other_exit_works else None)
+        other, broken = await take(leases, other_site), await take(leases)
+        leases.put_back_soon(broken)
+        tried = Tried({broken.exit.name}, {broken.exit.name}, monotonic() - HANDOVER_SECONDS, 0)
+        retry = asyncio.wrap_future(leases.take_soon(WANTED, tried, lambda: False))
+        while not retry.done() and leases.obstacle(WANTED) is None:
+            await asyncio.sleep(0.01)
+        leases.update_now()
+        leases.put_back_soon(other)
+        assert (await retry).exit == (other if other_exit_works else broken).exit
+
+    run(crawl, FakeApi(2, QUOTA))
 
 
 def test_idle_leases_are_released(monkeypatch):
