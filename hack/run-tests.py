@@ -76,7 +76,8 @@ def build(flags, results):
             if separate := SEPARATE.get(title):
                 programs.append((f"{title} {separate}", [*command, separate], folder))
                 command += ["--skip", separate]
-            programs.append((title, command, folder))
+            # The separate tests run one after the other. With an equal share of the cores, they would end long after all others.
+            programs.append((title, ["nice", "-n", "3", *command], folder))
     # The longest start first: integration tests, and of these the ones in LONGEST.
     programs.sort(key=lambda program: (program[0] not in LONGEST, "--test" not in program[0]))
     doc_tests = ["cargo", "test", *flags, "--quiet", "--workspace", "--doc"]

@@ -43,7 +43,7 @@ def test_the_links_of_all_pages_lead_somewhere() -> None:
         (file, link)
         for file, text in tracked_texts()
         if file.suffix == ".md"
-        for link in re.findall(r'(?:\]\(|src=")([^):" ]+)[)"]', without_code_blocks(text))
+        for link in re.findall(r'(?:\]\(|src=")([^):" ]+)[)"]', re.sub("`[^`\n]*`", "", without_code_blocks(text)))
     ]
     assert links
     assert [f"{file.relative_to(REPOSITORY)}: {link}" for file, link in links if not leads_somewhere(link, file)] == []

@@ -6,6 +6,8 @@ from xml.etree import ElementTree
 
 # The last line of Rust's test harness, or of the conformance cases.
 COUNTS = re.compile(r"^(?:test result: \w+\. )?(\d+) passed[;,] (\d+) failed[;,]", re.MULTILINE)
+# Where a Rust test has panicked, and the first line of its message.
+PANIC = re.compile(r"^thread '[^\n]* panicked at [^\n]*\n[^\n]{0,1500}", re.MULTILINE)
 
 
 @dataclass
@@ -34,6 +36,8 @@ class Results:
             # A program that crashes prints no counts.
             self.failed += max(1, sum(int(failed) for _, failed in counts))
             self.notes.append(f"failed: cargo test {title}" if title.startswith("-") else f"failed: {title}")
+            # The logs of a failed test are long, and a CI service may show only the end of the output.
+            self.notes += PANIC.findall(output)
 
     def add_pytest(self, junit_xml: str) -> None:
         for case in ElementTree.fromstring(junit_xml).iter("testcase"):

@@ -18,6 +18,13 @@ def test_programs_are_counted_once_and_a_crash_is_a_failure() -> None:
     assert results.summary().endswith("\n125 passed, 3 failed, 0 skipped")
 
 
+def test_the_summary_says_why_a_rust_test_has_failed() -> None:
+    results = Results(skips_fail=False)
+    panic = "thread 'a::b' (17) panicked at tests/a.rs:3:5:\nno lease came\n"
+    results.add_program("--lib", 101, f"a long log\n{panic}more of it\n{RUST.format('FAILED', 0, 1)}")
+    assert results.summary() == f"failed: cargo test --lib\n{panic}0 passed, 1 failed, 0 skipped"
+
+
 def test_skips_of_pytest_are_named_and_fail_in_ci(tmp_path: Path) -> None:
     (tmp_path / "test_a.py").write_text(
         "import pytest\ndef test_good(): pass\ndef test_bad(): 1 / 0\ndef test_page(): pytest.skip('no browser')"
