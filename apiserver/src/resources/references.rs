@@ -9,7 +9,7 @@ use runtime_kit::names;
 pub(super) fn validate_candidates(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if let Some(pool) = &spec.pool_ref {
-        for why in names::subdomain_errors(&pool.name) {
+        for why in pool_name_errors(&pool.name) {
             errors.push(FieldError::invalid("spec.poolRef.name", &pool.name, &why));
         }
         if let Some(namespace) = &pool.namespace {
@@ -30,6 +30,21 @@ pub(super) fn validate_candidates(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
         ));
     }
     errors
+}
+
+/// The plugins and clients write a pool as `NAMESPACE/NAME`, so people also try that in a manifest.
+fn pool_name_errors(text: &str) -> Vec<String> {
+    match text.split_once('/') {
+        Some((namespace, name))
+            if names::dns_label_errors(namespace).is_empty()
+                && names::subdomain_errors(name).is_empty() =>
+        {
+            vec![format!(
+                "must be only the name of the pool: write {name:?} here, and {namespace:?} in spec.poolRef.namespace"
+            )]
+        },
+        Some(_) | None => names::subdomain_errors(text),
+    }
 }
 
 /// Whether an object of some kind could have the name of this owner. Most kinds have stricter rules.

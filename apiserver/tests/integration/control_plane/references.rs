@@ -83,6 +83,10 @@ async fn an_invalid_reference_or_time_is_refused_with_the_name_of_its_field() {
         assert_eq!(found, (422, Some(field)), "{path} {body}: {status:?}");
         assert!(!status.message.contains('\n'), "{status:?}");
     }
+    let with_slash = with_spec(json!({"poolRef": {"name": "fleet/eu"}}));
+    let status = refusal(&client, &cluster.namespace, "proxyleases", &with_slash).await;
+    let remedy = r#"write "eu" here, and "fleet" in spec.poolRef.namespace"#;
+    assert!(status.message.contains(remedy), "{status:?}");
     let status = refusal(&client, "a%20b", "proxyleases", &with_spec(json!({}))).await;
     assert_eq!(status.code, 404, "{status:?}");
 
