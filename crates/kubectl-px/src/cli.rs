@@ -15,6 +15,8 @@ use crate::doctor::Doctor;
 use crate::error::Error;
 use crate::lease::create::CreateLease;
 use crate::lease::hold::Hold;
+use crate::lease::list::List;
+use crate::lease::release::Release;
 use crate::lease::renew::Renew;
 use crate::lease::report::Report;
 use crate::lease::rotate::Rotate;
@@ -22,12 +24,11 @@ use crate::resume::Resume;
 use crate::session::GLOBAL_FLAGS;
 use crate::terminal::{exit_code, print};
 use crate::top::Top;
+use crate::version::Version;
 use crate::why::Why;
 
-/// The order of kubectl's own help texts.
-const HELP_TEMPLATE: &str = "\
-{about}{after-help}
-
+/// What follows the description and the examples, in the order of kubectl's own help texts.
+const HELP_TEMPLATE_END: &str = "\
 {usage-heading} {usage}
 
 {all-args}
@@ -54,7 +55,8 @@ Examples:
   kubectl px doctor
 
   # Show the state of a proxy or pool, and what happens next
-  kubectl px doctor eu-1";
+  kubectl px doctor eu-1
+  kubectl px doctor --pool eu";
 
 const CORDON_EXAMPLES: &str = "\
 Examples:
@@ -79,13 +81,13 @@ Examples:
 
 const COOL_EXAMPLES: &str = "\
 Examples:
-  # Use the exit of a proxy no more for a site today
-  kubectl px cool eu-1 --target shop.example.com --for 24h";
+  # Lease the exit of a proxy to nobody for this site, for a day
+  kubectl px cool eu-1 --site shop.example.com --for 24h";
 
 const FORGIVE_EXAMPLES: &str = "\
 Examples:
   # Allow leases for a site again after a wrong report of a ban
-  kubectl px forgive eu-1 --target shop.example.com
+  kubectl px forgive eu-1 --site shop.example.com
 
   # End all cooldowns of a pool
   kubectl px forgive --pool eu";
@@ -101,15 +103,33 @@ Examples:
 const WHY_EXAMPLES: &str = "\
 Examples:
   # Find out why there is no proxy for a site
-  kubectl px why eu --target shop.example.com";
+  kubectl px why --pool eu --site shop.example.com";
 
 const RESUME_EXAMPLES: &str = "\
 Examples:
   # Let a pool create instances again
-  kubectl px resume eu
+  kubectl px resume --pool eu
 
   # The same for a proxy that belongs to no pool
   kubectl px resume --proxy eu-1";
+
+const LIST_EXAMPLES: &str = "\
+Examples:
+  # Show the leases of your namespace
+  kubectl px lease list
+
+  # Show who crawls a site through the pool eu of the namespace fleet
+  kubectl px lease list -A --pool fleet/eu --site shop.example.com";
+
+const RELEASE_EXAMPLES: &str = "\
+Examples:
+  # Give a proxy back
+  kubectl px lease release shop-0";
+
+const VERSION_EXAMPLES: &str = "\
+Examples:
+  # Show what runs here and in the cluster
+  kubectl px version";
 
 const RENEW_EXAMPLES: &str = "\
 Examples:
@@ -121,7 +141,7 @@ Examples:
   # The site has answered, even if it refused the request
   kubectl px lease report shop-0 --result OK --http-status 404
 
-  # The site has banned the exit IP. It rests for this site, and the lease ends
+  # The site has banned the exit IP. Start a cooldown, and end the lease
   kubectl px lease report shop-0 --result Banned --http-status 403 --then Release";
 
 const ROTATE_EXAMPLES: &str = "\
@@ -171,7 +191,7 @@ enum PxCommand {
     /// Allows no new leases. Existing leases end within spec.drainTimeoutSeconds of the proxy.
     #[command(after_help = DRAIN_EXAMPLES)]
     Drain(Box<DrainFlags>),
-    /// Let the exits of proxies rest for a site.
+    /// Put the exits of proxies into cooldown for a site.
     ///
     /// Allows no new leases for the site. Existing leases stay, and exits that are created later
     /// are not covered. To keep all exits from a site, set spec.blocked in its ProxySite.
@@ -187,7 +207,7 @@ enum PxCommand {
     Top(Box<Top>),
     /// Show which proxies of a pool can be leased for a site, and why not the others.
     ///
-    /// With --target, it also says what limits the rate of the crawl, and whether more exits would
+    /// With --site, it also says what limits the rate of the crawl, and whether more exits would
     /// help.
     #[command(after_help = WHY_EXAMPLES)]
     Why(Box<Why>),
@@ -210,6 +230,9 @@ enum PxCommand {
         /// Shell that runs the script.
         shell: Shell,
     },
+    /// Show the version of the plugins, and the images of the servers.
+    #[command(after_help = VERSION_EXAMPLES)]
+    Version(Box<Version>),
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -222,13 +245,23 @@ enum Shell {
 #[derive(Debug, clap::Subcommand)]
 enum LeaseCommand {
     Hold(Box<Hold>),
-    /// Let the time of leases begin again.
+    /// Show leases with their pool, site and exit.
+    ///
+    /// These objects are proxyleases. `kubectl get leases` shows Kubernetes' own Leases instead.
+    #[command(after_help = LIST_EXAMPLES)]
+    List(Box<List>),
+    /// End leases, and free their proxies.
+    ///
+    /// This does the same as `kubectl delete proxylease`.
+    #[command(after_help = RELEASE_EXAMPLES)]
+    Release(Box<Release>),
+    /// Renew leases, so that their TTL starts again.
     #[command(after_help = RENEW_EXAMPLES)]
     Renew(Box<Renew>),
     /// Report the result of a request through a leased proxy.
     ///
     /// Reports keep a proxy healthy that works for you although its probes fail. An exit that is banned or
-    /// rate limited rests for the site.
+    /// rate limited goes into cooldown for the site.
     #[command(after_help = REPORT_EXAMPLES)]
     Report(Box<Report>),
     /// Give a lease another exit.
@@ -258,6 +291,8 @@ pub fn run_px() -> ExitCode {
         Ok(Px { command }) => match command {
             PxCommand::Connect(connect) => Box::pin(connect.run()).await,
             PxCommand::Lease(LeaseCommand::Hold(hold)) => Box::pin(hold.run()).await,
+            PxCommand::Lease(LeaseCommand::List(list)) => Box::pin(list.run()).await,
+            PxCommand::Lease(LeaseCommand::Release(release)) => Box::pin(release.run()).await,
             PxCommand::Lease(LeaseCommand::Renew(renew)) => Box::pin(renew.run()).await,
             PxCommand::Lease(LeaseCommand::Report(report)) => Box::pin(report.run()).await,
             PxCommand::Lease(LeaseCommand::Rotate(rotate)) => Box::pin(rotate.run()).await,
@@ -272,6 +307,7 @@ pub fn run_px() -> ExitCode {
             PxCommand::Why(why) => Box::pin(why.run()).await,
             PxCommand::Resume(resume) => Box::pin(resume.run()).await,
             PxCommand::Autoscaler(command) => Box::pin(command.run()).await,
+            PxCommand::Version(version) => Box::pin(version.run()).await,
             PxCommand::Completion { shell } => exit_code(print(match shell {
                 Shell::Bash => include_str!("completion/bash.sh"),
                 Shell::Fish => include_str!("completion/fish.fish"),
@@ -326,8 +362,11 @@ fn parse<C: Parser>() -> Result<C, ExitCode> {
 
 /// Shows help texts as kubectl does: examples first, and no global flags.
 fn with_kubectl_help(command: Command) -> Command {
+    // As a part of the template, the examples are never wrapped. A wrapped command could not be pasted.
+    let examples = command.get_after_help().map(|text| format!("{text}\n\n"));
+    let examples = examples.unwrap_or_default();
     command
-        .help_template(HELP_TEMPLATE)
+        .help_template(format!("{{about}}\n\n{examples}{HELP_TEMPLATE_END}"))
         .mut_args(|flag| {
             let is_global = flag.get_help_heading() == Some(GLOBAL_FLAGS);
             flag.hide_short_help(is_global).hide_long_help(is_global)
@@ -353,145 +392,4 @@ fn with_runtime(main: impl AsyncFnOnce() -> ExitCode) -> ExitCode {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_lines_are_valid() {
-        with_kubectl_help(Px::command()).debug_assert();
-        with_kubectl_help(CreateLease::command()).debug_assert();
-    }
-
-    #[test]
-    fn help_shows_examples_first_and_no_global_flags() {
-        let mut command = with_kubectl_help(Px::command());
-        let drain = command.find_subcommand_mut("drain").expect("a command");
-        let help = drain.render_long_help().to_string();
-        let position = |text: &str| {
-            help.find(text)
-                .unwrap_or_else(|| panic!("{text} in {help}"))
-        };
-        assert!(position("Examples:") < position("Usage:"));
-        assert!(position("--namespace") < position("kubectl options"));
-        assert!(!help.contains("--kubeconfig"), "{help}");
-    }
-
-    #[test]
-    fn hold_needs_a_command_after_the_dashes() {
-        let parse = |args: &[&str]| Px::try_parse_from([&["x", "lease", "hold"], args].concat());
-        assert!(parse(&["--pool", "eu"]).is_err());
-        assert!(parse(&["shop-0", "--pool", "eu", "--", "curl", "--pool", "x"]).is_ok());
-    }
-
-    #[test]
-    fn a_report_needs_a_result() {
-        let parse = |args: &[&str]| Px::try_parse_from([&["x", "lease", "report"], args].concat());
-        assert!(parse(&["shop-0", "--result", "OK", "--http-status", "403"]).is_ok());
-        assert!(parse(&["shop-0", "--result", "Error"]).is_ok());
-        assert!(parse(&["shop-0"]).is_err());
-        assert!(parse(&["shop-0", "--result", "banned", "--then", "release"]).is_ok());
-        assert!(parse(&["shop-0", "--result", "Blocked"]).is_err());
-        assert!(parse(&["shop-0", "--result", "OK", "--http-status", "600"]).is_err());
-    }
-
-    #[test]
-    fn proxies_are_named_or_selected_and_not_both() {
-        let parse = |args: &[&str]| Px::try_parse_from([&["x"], args].concat());
-        assert!(parse(&["drain", "a", "b", "--wait", "--timeout", "5m"]).is_ok());
-        assert!(parse(&["cordon", "-l", "geo=eu", "--pool", "eu", "--zone", "z"]).is_ok());
-        assert!(parse(&["cordon", "a", "--pool", "eu"]).is_err());
-        assert!(parse(&["uncordon", "--all", "-o", "json"]).is_ok());
-        assert!(
-            parse(&["cordon", "a", "--wait"]).is_err(),
-            "there is nothing to wait for"
-        );
-        let cool = ["cool", "a", "--target", "shop.example.com", "--for", "2h"];
-        assert!(parse(&cool).is_ok());
-        assert!(parse(&["cool", "a"]).is_err(), "without a duration");
-        assert!(parse(&["forgive", "--pool", "eu"]).is_ok());
-        assert!(parse(&["resume"]).is_err());
-        assert!(parse(&["resume", "eu"]).is_ok());
-        assert!(parse(&["resume", "--proxy", "eu-1"]).is_ok());
-        assert!(parse(&["doctor"]).is_ok());
-        assert!(parse(&["top", "--pool", "eu", "--by", "site"]).is_ok());
-        assert!(parse(&["why", "eu", "--target", "shop.example.com"]).is_ok());
-        assert!(parse(&["why"]).is_err(), "without a pool");
-        assert!(parse(&["lease", "renew", "a", "b"]).is_ok());
-        assert!(parse(&["lease", "renew"]).is_err());
-    }
-
-    #[test]
-    fn a_boost_has_replicas_and_a_duration_or_ends() {
-        let parse = |args: &[&str]| {
-            Px::try_parse_from([&["x", "as", "boost", "shop"], args].concat()).is_ok()
-        };
-        assert!(parse(&["--min", "20", "--for", "2h"]));
-        assert!(parse(&["--end"]));
-        for invalid in [
-            &["--min", "20"][..],
-            &["--for", "2h"],
-            &[],
-            &["--end", "--min", "2"],
-        ] {
-            assert!(!parse(invalid), "{invalid:?}");
-        }
-    }
-
-    #[test]
-    fn commands_flags_values_and_names_are_completed() {
-        // Stands for the names of objects.
-        let placeholder = |argument: &Arg| {
-            let placeholder = argument.get_value_names().unwrap_or_default().first();
-            placeholder.map(ToString::to_string).into_iter().collect()
-        };
-        let px = |words: &[&str]| {
-            let mut command = Px::command();
-            command.build();
-            let words: Vec<_> = words.iter().map(ToString::to_string).collect();
-            completion::complete(&command, &words, placeholder)
-        };
-        let create = |words: &[&str]| {
-            let words: Vec<_> = words.iter().map(ToString::to_string).collect();
-            completion::complete(&CreateLease::command(), &words, placeholder)
-        };
-        assert_eq!(
-            px(&["le"]),
-            "lease\tUse a proxy, and report how it works\n:4\n"
-        );
-        let commands = px(&["lease", "h"]);
-        assert!(commands.starts_with("hold\tRun a command with a leased proxy\n"));
-        assert!(px(&["lease", "hold", "--po"]).contains("--pool\tPool to lease from"));
-        assert!(px(&["completion", ""]).contains("bash\n"));
-        assert!(px(&["dr"]).starts_with("drain\tMove crawlers away from proxies"));
-        assert!(
-            px(&["drain", "--z"]).contains("--zone\tSelect proxies whose instance is in this zone")
-        );
-        assert_eq!(px(&["doctor", "-o", "j"]), "json\tJSON for programs\n:4\n");
-        assert_eq!(px(&["lease", "hold", "--pool", "eu", "--", ""]), ":0\n");
-        assert_eq!(create(&["--scheme", "so"]), "socks5\n:4\n");
-        assert_eq!(create(&["--scheme=so"]), "--scheme=socks5\n:4\n");
-        assert_eq!(create(&["--kubeconfig", "x"]), ":0\n");
-        assert_eq!(create(&["--pool", ""]), "POOL\n:4\n");
-        assert_eq!(px(&["drain", ""]), "PROXY\n:4\n");
-        assert_eq!(px(&["drain", "eu-1", "P"]), "PROXY\n:4\n");
-        assert_eq!(px(&["drain", "x"]), ":4\n");
-        assert_eq!(px(&["cordon", "--pool=P"]), "--pool=POOL\n:4\n");
-        assert_eq!(px(&["doctor", ""]), "PROXY|POOL\n:4\n");
-        assert_eq!(px(&["lease", "report", ""]), "LEASE\n:4\n");
-        assert_eq!(px(&["lease", "renew", ""]), "LEASE\n:4\n");
-        assert_eq!(px(&["why", ""]), "POOL\n:4\n");
-        assert_eq!(px(&["as", "why", ""]), "AUTOSCALER\n:4\n");
-        assert_eq!(px(&["top", "--by", "si"]), "site\tEach site\n:4\n");
-    }
-
-    #[test]
-    fn a_negative_duration_is_refused_with_the_range() {
-        for (flag, range) in [("--ttl", "10 to 86400"), ("--wait", "0 to 3600")] {
-            for value in ["-5", "-5m"] {
-                let parsed = CreateLease::try_parse_from(["x", "--pool", "eu", flag, value]);
-                let message = parsed.expect_err(flag).to_string();
-                assert!(message.contains(range), "{message}");
-            }
-        }
-    }
-}
+mod tests;

@@ -13,11 +13,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::duration::{parse_seconds, parse_ttl, parse_wait};
 use crate::error::Error;
+use crate::pool_flags::PoolFlags;
 use crate::session::KubeFlags;
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
 /// The default of `--leases-per-site` with `--rotate`.
 const LEASES_FOR_ROTATION: usize = 16;
+
+const POOL_VARIABLE: &str = "PX_POOL";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,22 +40,21 @@ Examples:
 /// a client is a session, or pool=NAME,session=NAME,site=HOST. The password is ignored.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(mut_arg("pool", |pool| {
+    pool.env(POOL_VARIABLE)
+        .help("Pool to lease from, as NAME or NAMESPACE/NAME. By default any proxy of the namespace")
+}))]
 #[expect(clippy::struct_field_names, reason = "the fields are the flags")]
 pub(crate) struct Connect {
-    /// Pool to lease from, as NAME or NAMESPACE/NAME. By default any proxy of the namespace.
-    #[arg(long, env = "PX_POOL", value_name = "POOL")]
-    pool: Option<String>,
-
-    /// Namespace of the pool, if it is another one.
-    #[arg(long, value_name = "NAME", requires = "pool")]
-    pool_namespace: Option<String>,
+    #[command(flatten)]
+    pool: PoolFlags,
 
     /// Session of clients that name none. A session keeps its exit.
     #[arg(long, env = "PX_SESSION", value_name = "SESSION")]
     session: Option<String>,
 
     /// Site of clients that name none. All hosts use the lease for this site.
-    #[arg(long, env = "PX_SITE", value_name = "SITE")]
+    #[arg(long, alias = "target", env = "PX_SITE", value_name = "HOST")]
     site: Option<String>,
 
     /// Loopback address for clients that send a user name. Port 0 chooses a free one.
@@ -252,6 +254,11 @@ impl Connect {
         let ports: Vec<_> = [first].into_iter().chain(second).chain(metrics).collect();
         let own: Vec<_> = ports.iter().map(Port::address).collect();
         let session = self.kube.session_avoiding(&own).await?;
+        if self.names_its_source() {
+            session
+                .require_lease_source(config.lease.pool_ref.as_ref())
+                .await?;
+        }
         print(&text)?;
         forwarder::serve(
             config,
@@ -263,6 +270,16 @@ impl Connect {
         )
         .await;
         Ok(())
+    }
+
+    /// Whether the command line names the pool or the namespace. A sidecar gets its pool from the environment, and has to
+    /// start although that pool does not exist yet: the other containers of its pod wait for it.
+    fn names_its_source(&self) -> bool {
+        let variable = std::env::var_os(POOL_VARIABLE);
+        match self.pool.text() {
+            Some(pool) => variable.is_none_or(|variable| variable != pool),
+            None => self.kube.has_namespace(),
+        }
     }
 
     /// Nobody has asked for this port, so it is no error if it is taken.
@@ -284,11 +301,10 @@ impl Connect {
         let mut config = Config::new(self.proxy_ca_file.as_deref())?;
         self.forwarding.apply_to(&mut config);
         let lease = &mut config.lease;
-        let pool = match (&self.pool_namespace, &self.pool) {
-            (Some(namespace), Some(pool)) => Some(format!("{namespace}/{pool}")),
-            (_, pool) => pool.clone(),
-        };
-        lease.pool_ref = parse_flag("--pool or PX_POOL", pool.as_deref(), forwarder::parse_pool)?;
+        // An empty value counts as none, as in `parse_flag`.
+        if self.pool.text() != Some("") {
+            lease.pool_ref = self.pool.resolve()?;
+        }
         lease.session = parse_flag(
             "--session or PX_SESSION",
             self.session.as_deref(),

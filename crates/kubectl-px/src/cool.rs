@@ -15,8 +15,9 @@ use runtime_kit::{Clock, SystemClock};
 
 use crate::duration::parse_timeout;
 use crate::error::Error;
+use crate::lease::flags::check_site;
 use crate::selection::Selection;
-use crate::session::{KubeFlags, Session};
+use crate::session::KubeFlags;
 use crate::terminal::{exit_code, print, print_to_stderr};
 
 const PLURAL: &str = "proxycooldowns";
@@ -27,10 +28,10 @@ pub(crate) struct Cool {
     selection: Selection,
 
     /// Site, as a host name or URL. Default: all sites.
-    #[arg(long, value_name = "HOST")]
+    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
     target: Option<String>,
 
-    /// How long the exits rest, for example 30m or 12h.
+    /// How long the cooldown lasts, for example 30m or 12h.
     #[arg(long = "for", value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_timeout)]
     duration: u32,
 
@@ -43,8 +44,8 @@ pub(crate) struct Forgive {
     #[command(flatten)]
     selection: Selection,
 
-    /// Site, as a host name or URL. Default: every site for which the exits rest.
-    #[arg(long, value_name = "HOST")]
+    /// Site, as a host name or URL. Default: every site for which the exits are in cooldown.
+    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
     target: Option<String>,
 
     #[command(flatten)]
@@ -57,8 +58,7 @@ impl Cool {
     }
 
     async fn create(&self) -> Result<(), Error> {
-        let session = self.kube.session().await?;
-        let proxies = selected(&self.selection, &session).await?;
+        let (session, proxies) = self.selection.read(&self.kube).await?;
         let until = SystemClock::new().now() + Duration::from_secs(self.duration.into());
         let api: Api<ProxyCooldown> = session.api();
         for proxy in proxies {
@@ -98,8 +98,7 @@ impl Forgive {
     }
 
     async fn delete(&self) -> Result<(), Error> {
-        let session = self.kube.session().await?;
-        let proxies = selected(&self.selection, &session).await?;
+        let (session, proxies) = self.selection.read(&self.kube).await?;
         let api: Api<ProxyCooldown> = session.api();
         let params = ListParams::default();
         let mut found = session.list(&params).await?.skip_unreadable();
@@ -120,15 +119,6 @@ impl Forgive {
         }
         Ok(())
     }
-}
-
-async fn selected(selection: &Selection, session: &Session) -> Result<Vec<Proxy>, Error> {
-    let proxies = selection.read(session).await?;
-    if proxies.is_empty() {
-        let namespace = &session.namespace;
-        print_to_stderr(&format!("No proxies found in {namespace} namespace."));
-    }
-    Ok(proxies)
 }
 
 fn qualified_name(cooldown: &ProxyCooldown) -> String {

@@ -115,12 +115,7 @@ async fn drain(flags: &DrainFlags) -> Result<(), Error> {
 
 /// Changes the selected proxies, prints them, and returns them as they are now.
 async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Vec<Proxy>), Error> {
-    let session = flags.kube.session().await?;
-    let selected = flags.selection.read(&session).await?;
-    if selected.is_empty() {
-        let namespace = &session.namespace;
-        print_to_stderr(&format!("No proxies found in {namespace} namespace."));
-    }
+    let (session, selected) = flags.selection.read(&flags.kube).await?;
     let api = session.proxies();
     let params = patch_params();
     let patch = Patch::Merge(json!({"spec": operation.spec()}));

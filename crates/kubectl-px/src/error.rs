@@ -2,6 +2,7 @@
 
 use crawl_api::text::single_line;
 use kube::core::Status;
+use kube::core::response::StatusDetails;
 use lease_client::{is_connection_refused, is_object_missing};
 use runtime_kit::chain;
 
@@ -51,6 +52,34 @@ impl Error {
 
     pub(crate) fn is_forbidden(&self) -> bool {
         self.has_code(403)
+    }
+
+    /// Whether a lease or a review was refused because its pool does not exist. [`PoolFlags`](crate::pool_flags::PoolFlags)
+    /// has checked the syntax of the name, so that is the only fault that this field can have.
+    pub(crate) fn is_pool_missing(&self) -> bool {
+        let mut causes = self.details(422).into_iter().flat_map(|all| &all.causes);
+        causes.any(|cause| cause.field == "spec.poolRef.name")
+    }
+
+    /// Whether the server forbids the lease that a review describes, and not just the review.
+    pub(crate) fn is_lease_forbidden(&self) -> bool {
+        self.details(403)
+            .is_some_and(|details| details.kind == "proxyleases")
+    }
+
+    fn details(&self, code: u16) -> Option<&StatusDetails> {
+        let Self::Request(kube::Error::Api(status)) = self else {
+            return None;
+        };
+        status.details.as_ref().filter(|_| status.code == code)
+    }
+
+    /// Adds a sentence to the message of the server.
+    pub(crate) fn with_hint(mut self, hint: Option<String>) -> Self {
+        if let (Self::Request(kube::Error::Api(status)), Some(hint)) = (&mut self, hint) {
+            status.message = format!("{}. {hint}", status.message);
+        }
+        self
     }
 
     fn has_code(&self, code: u16) -> bool {
@@ -123,7 +152,10 @@ fn describe_status(status: &Status) -> String {
                     field => single_line(&format!("{field}: {}", cause.message)),
                 })
                 .collect();
-            let head = format!("The {} {:?} is invalid:", details.kind, details.name);
+            let head = match details.name.as_str() {
+                "" => format!("The {} is invalid:", details.kind),
+                name => format!("The {} {name:?} is invalid:", details.kind),
+            };
             match causes.as_slice() {
                 [cause] => format!("{head} {cause}"),
                 causes => format!("{head} \n* {}", causes.join("\n* ")),

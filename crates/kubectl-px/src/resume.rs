@@ -4,20 +4,26 @@ use std::process::ExitCode;
 
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
-use kube::Api;
+use crawl_api::proxy::Proxy;
 use kube::api::Patch;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 
 use crate::error::Error;
-use crate::session::{KubeFlags, patch_params};
+use crate::existing::NamespacedKind;
+use crate::pool_flags::PoolFlags;
+use crate::session::{KubeFlags, Session, patch_params};
 use crate::terminal::{exit_code, print};
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("pool", |pool| pool.help("Pool to resume, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Resume {
-    /// Names of pools.
-    #[arg(value_name = "POOL", required_unless_present = "proxy")]
+    /// Pools to resume, instead of --pool.
+    #[arg(value_name = "POOL", required_unless_present_any = ["pool", "proxy"])]
     pools: Vec<String>,
+
+    #[command(flatten)]
+    pool: PoolFlags,
 
     /// Name of a proxy that belongs to no pool. Can be repeated.
     #[arg(long, value_name = "PROXY")]
@@ -33,29 +39,36 @@ impl Resume {
     }
 
     async fn resume(&self) -> Result<(), Error> {
-        let session = self.kube.session().await?;
-        let now = SystemClock::new().now();
-        let annotations = json!({"metadata": {"annotations": {names::ANNOTATION_RESUME: now}}});
-        let patch = Patch::Merge(annotations);
-        let params = patch_params();
-        let pools: Api<ProxyPool> = session.api();
-        for name in &self.pools {
-            session
-                .request("patch", async || {
-                    pools.patch_metadata(name, &params, &patch).await
-                })
-                .await?;
-            print(&format!("proxypool.{}/{name} resumed\n", names::GROUP))?;
+        let mut pools = Vec::new();
+        for argument in &self.pools {
+            pools.extend(self.pool.resolve_with(Some(argument))?);
         }
-        let proxies = session.proxies();
+        if pools.is_empty() {
+            pools.extend(self.pool.resolve()?);
+        }
+        for pool in &pools {
+            let session = self.kube.session_for_pool(Some(pool)).await?;
+            annotate::<ProxyPool>(&session, &pool.name).await?;
+        }
         for name in &self.proxy {
-            session
-                .request("patch", async || {
-                    proxies.patch_metadata(name, &params, &patch).await
-                })
-                .await?;
-            print(&format!("proxy.{}/{name} resumed\n", names::GROUP))?;
+            annotate::<Proxy>(&self.kube.session().await?, name).await?;
         }
         Ok(())
     }
+}
+
+async fn annotate<K: NamespacedKind>(session: &Session, name: &str) -> Result<(), Error> {
+    let now = SystemClock::new().now();
+    let annotations = json!({"metadata": {"annotations": {names::ANNOTATION_RESUME: now}}});
+    let (api, params, patch) = (
+        session.api::<K>(),
+        patch_params(),
+        Patch::Merge(annotations),
+    );
+    let request = session.request("patch", async || {
+        api.patch_metadata(name, &params, &patch).await
+    });
+    session.for_object::<K, _>(name, request).await?;
+    let kind = K::kind(&()).to_lowercase();
+    print(&format!("{kind}.{}/{name} resumed\n", names::GROUP))
 }

@@ -1,6 +1,5 @@
 //! Connects to the API server, with the flags that kubectl has for this.
 
-use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,11 +14,12 @@ use kube::{Api, Client, Config, Resource};
 use lease_client::is_object_missing;
 use runtime_kit::decode::RawObject;
 use runtime_kit::managed_fields;
-use serde::de::DeserializeOwned;
+use runtime_kit::names::dns_label_errors;
 use serde_json::json;
 
 use crate::duration::parse_timeout;
 use crate::error::Error;
+use crate::existing::NamespacedKind;
 use crate::listing::Listing;
 use crate::warnings;
 
@@ -31,7 +31,7 @@ pub(crate) const GLOBAL_FLAGS: &str = "Global flags";
 #[command(next_help_heading = GLOBAL_FLAGS)]
 pub(crate) struct KubeFlags {
     /// Namespace. By default that of the kubeconfig's context.
-    #[arg(short, long, value_name = "NAME", help_heading = None::<&str>)]
+    #[arg(short, long, value_name = "NAME", help_heading = None::<&str>, value_parser = parse_namespace)]
     namespace: Option<String>,
 
     /// Path to the kubeconfig file to use.
@@ -136,6 +136,14 @@ pub(crate) const AUTOSCALERS: &str = "autoscalers";
 const ATTEMPTS: u32 = 5;
 
 impl Session {
+    /// A copy of the session for another namespace.
+    pub(crate) fn in_namespace(&self, namespace: &str) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            ..self.clone()
+        }
+    }
+
     /// The objects of a kind in the session's namespace.
     pub(crate) fn api<K>(&self) -> Api<K>
     where
@@ -149,26 +157,30 @@ impl Session {
     }
 
     /// Lists objects in the session's namespace.
-    pub(crate) async fn list<K>(&self, params: &ListParams) -> Result<Listing<K>, Error>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + Debug
-            + DeserializeOwned,
-    {
+    pub(crate) async fn list<K: NamespacedKind>(
+        &self,
+        params: &ListParams,
+    ) -> Result<Listing<K>, Error> {
         let (api, plural) = (self.api::<RawObject<K>>(), K::plural(&()));
         let list = self.request_for(&plural, "list", async || api.list(params).await);
         Ok(Listing::of(list.await?))
     }
 
+    /// Gets an object that the user has named. If it is missing, the error names those that exist.
+    pub(crate) async fn get<K: NamespacedKind>(&self, name: &str) -> Result<K, Error> {
+        self.for_object::<K, _>(name, self.read(name)).await
+    }
+
+    /// Gets an object that need not exist.
+    pub(crate) async fn find<K: NamespacedKind>(&self, name: &str) -> Result<Option<K>, Error> {
+        match self.read(name).await {
+            Err(error) if error.is_object_missing() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// Gets an object in the session's namespace. If it is unreadable, the error names the field.
-    pub(crate) async fn get<K>(&self, name: &str) -> Result<K, Error>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + Debug
-            + DeserializeOwned,
-    {
+    async fn read<K: NamespacedKind>(&self, name: &str) -> Result<K, Error> {
         let (api, plural) = (self.api::<RawObject<K>>(), K::plural(&()));
         let object = self.request_for(&plural, "get", async || api.get(name).await);
         object
@@ -371,6 +383,14 @@ fn host_and_port(url: &http::Uri) -> String {
         443
     };
     format!("{host}:{}", url.port_u16().unwrap_or(default_port))
+}
+
+/// Accepts only names that a namespace can have, because they become parts of URLs.
+pub(crate) fn parse_namespace(text: &str) -> Result<String, &'static str> {
+    let is_valid = dns_label_errors(text).is_empty();
+    is_valid.then(|| text.to_owned()).ok_or(
+        "the name of a namespace has 1 to 63 lower-case letters, digits and '-', and no '-' at its ends",
+    )
 }
 
 fn parse_server(value: &str) -> Result<http::Uri, ConfigError> {

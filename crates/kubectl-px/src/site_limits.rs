@@ -49,11 +49,8 @@ impl SiteLimits {
             ..Self::default()
         };
         for namespace in namespaces {
-            let mut session = session.clone();
-            session.namespace.clone_from(namespace);
-            match session.get(&name).await {
-                Ok(site) => limits.sites.push(site),
-                Err(error) if error.is_object_missing() => {},
+            match session.in_namespace(namespace).find(&name).await {
+                Ok(site) => limits.sites.extend(site),
                 Err(error) if error.is_resource_missing() => return Self::default(),
                 Err(error) => limits.unknown.push(unknown(namespace, &name, &error)),
             }

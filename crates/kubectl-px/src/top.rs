@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use crawl_api::lease::PoolRef;
 use crawl_api::names::LABEL_POOL;
 use crawl_api::proxy_metrics::{ProxyMetrics, RequestTotals};
+use crawl_api::target;
 use kube::ResourceExt;
 use kube::api::ListParams;
 
 use crate::error::Error;
+use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
 use crate::table::render_table;
 use crate::terminal::{exit_code, print, print_to_stderr};
@@ -17,14 +20,18 @@ use crate::terminal::{exit_code, print, print_to_stderr};
 pub(crate) const OTHER_SITES: &str = "(others)";
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("pool", |pool| pool.help("Only the members of a pool, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Top {
     /// What has a row of its own.
     #[arg(long, value_enum, value_name = "KEY", default_value = "exit")]
     by: Key,
 
-    /// Only the members of a pool.
-    #[arg(long, value_name = "POOL")]
-    pool: Option<String>,
+    #[command(flatten)]
+    pool: PoolFlags,
+
+    /// Only the requests to this site, as a host name or URL.
+    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = target::registrable)]
+    domain: Option<String>,
 
     #[command(flatten)]
     kube: KubeFlags,
@@ -46,25 +53,51 @@ impl Top {
     }
 
     async fn show(&self) -> Result<(), Error> {
-        let session = self.kube.session().await?;
-        let metrics = self.read(&session).await?;
+        let pool = self.pool.resolve()?;
+        let session = self.kube.session_for_pool(pool.as_ref()).await?;
+        let metrics = self.read(&session, pool.as_ref()).await?;
         if metrics.is_empty() {
+            session.require_namespace().await?;
+            if let Some(pool) = &pool {
+                session.require_pool(pool).await?;
+            }
             let namespace = &session.namespace;
+            let to_site = self.domain.as_ref().map(|domain| format!(" to {domain}"));
+            let to_site = to_site.unwrap_or_default();
             print_to_stderr(&format!(
-                "No requests were reported in the last hour for proxies in {namespace} namespace."
+                "No requests{to_site} were reported in the last hour for proxies in {namespace} namespace."
             ));
             return Ok(());
         }
         print(&render(self.by, &metrics))
     }
 
-    async fn read(&self, session: &Session) -> Result<Vec<ProxyMetrics>, Error> {
+    async fn read(
+        &self,
+        session: &Session,
+        pool: Option<&PoolRef>,
+    ) -> Result<Vec<ProxyMetrics>, Error> {
         let mut params = ListParams::default();
-        if let Some(pool) = &self.pool {
-            params = params.labels(&format!("{LABEL_POOL}={pool}"));
+        if let Some(pool) = pool {
+            params = params.labels(&format!("{LABEL_POOL}={}", pool.name));
         }
-        Ok(session.list(&params).await?.skip_unreadable())
+        let mut all = session.list(&params).await?.skip_unreadable();
+        if let Some(domain) = &self.domain {
+            all.retain_mut(|metrics| keep_only_site(metrics, domain));
+        }
+        Ok(all)
     }
+}
+
+/// Removes the requests to other sites. Returns whether any are left.
+fn keep_only_site(metrics: &mut ProxyMetrics, domain: &str) -> bool {
+    let status = metrics.status.get_or_insert_default();
+    status
+        .sites
+        .retain(|site| site.target.as_deref() == Some(domain));
+    let site = status.sites.first();
+    status.total = site.map(|site| site.requests).unwrap_or_default();
+    site.is_some()
 }
 
 /// The busiest rows come first.
@@ -176,6 +209,15 @@ mod tests {
             lines(Key::Both)[1],
             "b 203.0.113.7 x.example 5 0 0 0 100% 5Mi"
         );
+    }
+
+    #[test]
+    fn one_site_can_be_selected() {
+        let mut both = metrics("a", &[(Some("x.example"), 5, 1), (None, 2, 0)]);
+        assert!(keep_only_site(&mut both, "x.example"));
+        let status = both.status.clone().expect("a status");
+        assert_eq!((status.total.requests(), status.sites.len()), (6, 1));
+        assert!(!keep_only_site(&mut both, "y.example"));
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use crawl_api::lease::PoolRef;
 use crawl_api::lease::denial::Reason;
 use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::text::single_line;
@@ -10,7 +9,8 @@ use kube::Api;
 use kube::api::PostParams;
 
 use crate::error::Error;
-use crate::lease::flags::{SchemeFlag, scheme};
+use crate::lease::flags::{SchemeFlag, check_site, scheme};
+use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
 use crate::site_limits::SiteLimits;
 use crate::table::render_table;
@@ -20,16 +20,15 @@ const PLURAL: &str = "leasereviews";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Why {
-    /// Name of the pool.
-    #[arg(value_name = "POOL")]
-    pool: String,
+    /// The pool, instead of --pool.
+    #[arg(value_name = "POOL", required_unless_present = "pool")]
+    argument: Option<String>,
 
-    /// Namespace of the pool, if it is another one.
-    #[arg(long, value_name = "NAME")]
-    pool_namespace: Option<String>,
+    #[command(flatten)]
+    pool: PoolFlags,
 
-    /// Site that you want to crawl, as host name or URL.
-    #[arg(long, value_name = "SITE")]
+    /// Site that you want to crawl, as a host name or URL.
+    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
     target: Option<String>,
 
     /// Schemes of proxies that your client supports, separated by commas.
@@ -52,17 +51,18 @@ impl Why {
     }
 
     async fn review(&self) -> Result<(), Error> {
+        let pool = self.pool.resolve_with(self.argument.as_deref())?;
         let session = self.kube.session().await?;
         let spec = LeaseReviewSpec {
-            pool_ref: Some(PoolRef {
-                name: self.pool.clone(),
-                namespace: self.pool_namespace.clone(),
-            }),
+            pool_ref: pool.clone(),
             selector: None,
             target: self.target.clone(),
             schemes: self.schemes.iter().copied().map(scheme).collect(),
         };
-        let status = review(&session, spec.clone()).await?;
+        let status = match review(&session, spec.clone()).await {
+            Ok(status) => status,
+            Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
+        };
         let limits = SiteLimits::read(&session, &spec).await;
         print(&render(&status, &limits))
     }

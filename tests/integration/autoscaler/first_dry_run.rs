@@ -42,7 +42,7 @@ async fn the_first_dry_run_works_as_the_docs_say() {
 
     assert!(!explanation.contains("ATTENTION"), "{explanation}");
     // No kubelet runs here.
-    let printed = explanation.replace(", 0 of them ready", "");
+    let printed = explanation.replace("; none is ready yet", "");
     let shown = blocks.iter().find(|(language, _)| language == "text");
     let (_, shown) = shown.unwrap();
     for line in shown.lines().filter(|line| !line.starts_with("DECISION")) {

@@ -117,7 +117,7 @@ async fn a_pool_grows_to_the_needed_size_without_a_poll_and_says_when_it_cannot(
         why.contains("no proxy: the load needs more replicas than maxReplicas"),
         "{why}"
     );
-    assert!(!why.contains("This is what it should have"), "{why}");
+    assert!(!why.contains("keeps this number"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,6 @@ use crate::error::Error;
 use crate::session::{AUTOSCALERS, KubeFlags, Session};
 use crate::terminal::{print, print_to_stderr};
 
-const HPAS: &str = "horizontalpodautoscalers";
 const PROFILES: &str = "metricprofiles";
 
 const WEEK_SECONDS: i64 = 7 * 24 * 3600;
@@ -68,9 +67,8 @@ fn parse_hpa(text: &str) -> Result<String, String> {
 impl Import {
     pub(super) async fn run(&self) -> Result<(), Error> {
         let session = self.kube.session().await?;
-        let hpas: Api<HorizontalPodAutoscaler> = session.api();
-        let hpa = session.request_for(HPAS, "get", async || hpas.get(&self.hpa).await);
-        let imported = convert(&hpa.await?).map_err(Error::Usage)?;
+        let hpa: HorizontalPodAutoscaler = session.get(&self.hpa).await?;
+        let imported = convert(&hpa).map_err(Error::Usage)?;
         if !self.create {
             print(&to_yaml(&imported)?)?;
         }

@@ -145,6 +145,7 @@ impl Selected {
         let changed = session.request_for(AUTOSCALERS, "patch", async || {
             api.patch(&self.name, &params, &patch).await
         });
+        let changed = session.for_object::<AutoScaler, _>(&self.name, changed);
         print(&describe(&changed.await?))
     }
 }

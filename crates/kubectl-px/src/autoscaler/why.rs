@@ -8,7 +8,7 @@ use crawl_api::conditions::{find, is_true};
 use crawl_api::text::single_line;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use runtime_kit::plural::count;
+use runtime_kit::plural::{count, count_with};
 
 use super::workload;
 use crate::terminal::escape_control_characters;
@@ -60,10 +60,11 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
     let Some(present) = status.target_replicas else {
         return format!("{workload} cannot be scaled.");
     };
-    let ready = status.ready_replicas.filter(|ready| *ready != present);
-    let ready = ready
-        .map(|ready| format!(", {ready} of them ready"))
-        .unwrap_or_default();
+    let ready = match status.ready_replicas.filter(|ready| *ready != present) {
+        None => String::new(),
+        Some(0) => "; none is ready yet".to_owned(),
+        Some(ready) => format!("; {} ready", count_with(ready, "is", "are")),
+    };
     let present = count(present, "replica");
     let served = find(&status.conditions, c::LEASES_SERVED);
     let leases_wait = served.is_some_and(|served| served.status == "False");
@@ -77,7 +78,13 @@ fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
             "This is outside of its bounds.".to_owned()
         },
         Some(desired) if status.target_replicas == Some(desired) => {
-            "This is what it should have.".to_owned()
+            let is_needed = status
+                .recommended_replicas
+                .is_none_or(|needed| needed == desired);
+            if is_needed && status.hold.is_none() {
+                return format!("{workload} has the {present} that it needs{ready}.");
+            }
+            "The AutoScaler keeps this number for now, for the reasons below.".to_owned()
         },
         Some(desired) if spec.dry_run => {
             format!("It should have {desired}. This is a dry run, so nothing changes.")
@@ -277,7 +284,7 @@ mod tests {
         });
         assert_eq!(
             render_status(&json!({}), &status),
-            "Deployment shop has 6 replicas, 4 of them ready. It should have 10.\n\
+            "Deployment shop has 6 replicas; 4 are ready. It should have 10.\n\
              \n\
              DECISION since 2026-12-24T10:00:00Z\n\
              request-rate is 1180.4. That needs 12 replicas.\n\
@@ -327,7 +334,7 @@ mod tests {
         });
         assert_eq!(
             render_status(&json!({}), &status),
-            "Deployment shop has 6 replicas. This is what it should have.\n\
+            "Deployment shop has 6 replicas. The AutoScaler keeps this number for now, for the reasons below.\n\
              \n\
              DECISION since 2026-12-24T10:00:00Z\n\
              request-rate is 100. That needs 1 replica or more, because the last scrape is older than 45 s.\n\
@@ -351,6 +358,11 @@ mod tests {
                 json!({}),
                 found.clone(),
                 "Deployment shop has 1 replica. It should have 4.\n",
+            ),
+            (
+                json!({}),
+                json!({"observedGeneration": 3, "targetReplicas": 9, "readyReplicas": 0, "recommendedReplicas": 9, "desiredReplicas": 9}),
+                "Deployment shop has the 9 replicas that it needs; none is ready yet.\n",
             ),
             (
                 json!({"dryRun": true}),

@@ -1,23 +1,15 @@
 //! Lists names of objects for shell completion.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use clap::builder::Str;
 use clap::{Arg, CommandFactory, Parser};
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::lease::ProxyLease;
-use crawl_api::names::LABEL_POOL;
-use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
-use crawl_api::proxy_endpoint::ProxyEndpoint;
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use kube::api::{ListParams, PartialObjectMeta};
-use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
 
-use crate::session::{KubeFlags, Session};
+use crate::session::{KubeFlags, Session, parse_namespace};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -40,19 +32,20 @@ pub(crate) async fn list(argument: &Arg, words: &[String]) -> Vec<String> {
     let listing = async {
         let mut names = Vec::new();
         if has("PROXY") {
-            names.extend(names_of::<Proxy>(&session).await.unwrap_or_default());
+            names.extend(session.names::<Proxy>().await.unwrap_or_default());
         }
         if has("POOL") {
-            names.extend(pool_names(&session).await.unwrap_or_default());
+            let typed = words.last().map(String::as_str).unwrap_or_default();
+            names.extend(pool_names(&session, typed).await.unwrap_or_default());
         }
         if has("LEASE") {
-            names.extend(names_of::<ProxyLease>(&session).await.unwrap_or_default());
+            names.extend(session.names::<ProxyLease>().await.unwrap_or_default());
         }
         if has("AUTOSCALER") {
-            names.extend(names_of::<AutoScaler>(&session).await.unwrap_or_default());
+            names.extend(session.names::<AutoScaler>().await.unwrap_or_default());
         }
         if has("hpa/NAME") {
-            let hpas = names_of::<HorizontalPodAutoscaler>(&session).await;
+            let hpas = session.names::<HorizontalPodAutoscaler>().await;
             names.extend(
                 hpas.unwrap_or_default()
                     .iter()
@@ -65,43 +58,15 @@ pub(crate) async fn list(argument: &Arg, words: &[String]) -> Vec<String> {
     names.unwrap_or_default()
 }
 
-/// A kind that kube can list.
-trait Listed:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned
-{
-}
-
-impl<K> Listed for K where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Debug
-        + DeserializeOwned
-{
-}
-
-async fn names_of<K: Listed>(session: &Session) -> kube::Result<Vec<String>> {
-    let objects = metadata::<K>(session).await?;
-    Ok(objects.iter().map(ResourceExt::name_any).collect())
-}
-
-/// Crawlers may not list pools, so falls back to the pool labels of ProxyEndpoints.
-async fn pool_names(session: &Session) -> kube::Result<Vec<String>> {
-    if let Ok(names) = names_of::<ProxyPool>(session).await {
-        return Ok(names);
-    }
-    let endpoints = metadata::<ProxyEndpoint>(session).await?;
-    let pools = endpoints.iter();
-    let mut pools: Vec<_> = pools
-        .filter_map(|endpoint| endpoint.labels().get(LABEL_POOL).cloned())
-        .collect();
-    pools.sort();
-    pools.dedup();
-    Ok(pools)
-}
-
-async fn metadata<K: Listed>(session: &Session) -> kube::Result<Vec<PartialObjectMeta<K>>> {
-    let api: Api<K> = session.api();
-    Ok(api.list_metadata(&ListParams::default()).await?.items)
+/// The pools of the session's namespace, or of the one that the user has typed before a slash.
+async fn pool_names(session: &Session, typed: &str) -> Option<Vec<String>> {
+    let value = typed.rsplit('=').next().unwrap_or_default();
+    let Some((namespace, _)) = value.split_once('/') else {
+        return session.pool_names().await;
+    };
+    let session = session.in_namespace(&parse_namespace(namespace).ok()?);
+    let names = session.pool_names().await?.into_iter();
+    Some(names.map(|name| format!("{namespace}/{name}")).collect())
 }
 
 #[derive(Debug, Parser)]

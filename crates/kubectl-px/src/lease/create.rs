@@ -15,22 +15,27 @@ use crate::terminal::{print, print_to_stderr};
 
 const EXAMPLES: &str = "\
 Examples:
-  # Lease a proxy of pool eu for five minutes
-  kubectl create lease --pool eu --ttl 5m
+  # Lease a proxy of pool eu for five minutes, and call the lease shop-0
+  kubectl create lease shop-0 --pool eu --ttl 5m
+
+  # Show the leases, and release the proxy
+  kubectl get proxyleases
+  kubectl delete proxylease shop-0
 
   # Fetch a page through a leased proxy
-  curl -x \"$(kubectl create lease --pool eu --target shop.example.com -o url)\" https://shop.example.com/
+  proxy=$(kubectl create lease --pool eu --site shop.example.com -o url)
+  curl -x \"$proxy\" https://shop.example.com/
 
   # Wait up to 30 seconds for a proxy with these labels, and use it in this shell
   eval \"$(kubectl create lease -l geo=eu,tier!=free --wait 30s -o env)\"
 
-  # Release the proxy
-  kubectl delete proxylease shop-0
-
-  # Print a manifest
-  kubectl create lease shop-0 --pool eu --dry-run=client -o yaml";
+  # Print a manifest for the pool eu of the namespace fleet
+  kubectl create lease shop-0 --pool fleet/eu --dry-run=client -o yaml";
 
 /// Create a lease for a crawling proxy.
+///
+/// The object is a proxylease, so `kubectl get proxyleases` and `kubectl px lease list` show it. `kubectl get leases` does
+/// not: that means Kubernetes' own Leases, which are for leader election and the heartbeats of nodes.
 ///
 /// The lease ends when you delete it, when it expires, or when the pod ends that created it. Without
 /// a name, the server generates one.
@@ -78,15 +83,16 @@ impl CreateLease {
 
     async fn create(&self) -> Result<ExitCode, Error> {
         let name = self.lease_name();
+        let pool = self.lease.pool.resolve()?;
         if self.dry_run == DryRun::Client {
             let namespace = self.kube.read_namespace().await?;
-            let manifest = self.lease.build_manifest(namespace.as_deref(), &name);
+            let manifest = self.lease.build_manifest(namespace.as_deref(), &name)?;
             print(&render_object(&manifest, self.output, self.dry_run)?)?;
             return Ok(ExitCode::SUCCESS);
         }
         let session = self.kube.session().await?;
         let client = session.leases();
-        let manifest = self.lease.build_manifest(Some(&session.namespace), &name);
+        let manifest = self.lease.build_manifest(Some(&session.namespace), &name)?;
         let params = PostParams {
             dry_run: self.dry_run == DryRun::Server,
             field_manager: Some(self.field_manager.clone()),
@@ -95,10 +101,14 @@ impl CreateLease {
         if self.lease.name.is_none() && self.request_id.is_none() {
             mark_random_id(&mut object.metadata);
         }
-        let mut lease = client
-            .create(&object, &params)
-            .await
-            .map_err(|error| session.lease_error(error))?;
+        let mut lease = match client.create(&object, &params).await {
+            Ok(lease) => lease,
+            Err(error) => {
+                return Err(session
+                    .explain_refusal(session.lease_error(error), pool.as_ref())
+                    .await);
+            },
+        };
         if self.dry_run == DryRun::Server {
             let object = serde_json::to_value(&lease.object)
                 .map_err(|error| Error::Output(std::io::Error::other(error)))?;
@@ -122,7 +132,22 @@ impl CreateLease {
             &self.no_proxy,
             host,
         )?)?;
+        if self.output.is_none() {
+            print_to_stderr(&self.describe_next_step(&session.namespace));
+        }
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// After `kubectl create lease`, people try `kubectl get leases`, and find nothing.
+    fn describe_next_step(&self, namespace: &str) -> String {
+        let flag = self
+            .kube
+            .has_namespace()
+            .then(|| format!(" -n {namespace}"));
+        format!(
+            "See it with \"kubectl get proxyleases{}\". \"kubectl get leases\" shows Kubernetes' own Leases instead.",
+            flag.unwrap_or_default()
+        )
     }
 
     fn lease_name(&self) -> LeaseName {

@@ -1,7 +1,7 @@
 //! The flags that describe a lease, and the manifest that is built from them.
 
 use crawl_api::endpoint::Scheme;
-use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION, PoolRef, ProxyLeaseSpec};
+use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION, ProxyLeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::DynamicObject;
 use serde_json::{Map, Value, json};
@@ -10,6 +10,7 @@ use super::label_selector::parse_selector;
 use crate::connect::parse_flag;
 use crate::duration::{parse_ttl, parse_wait};
 use crate::error::Error;
+use crate::pool_flags::PoolFlags;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Lease options")]
@@ -18,20 +19,15 @@ pub(crate) struct LeaseFlags {
     #[arg(value_name = "NAME", help_heading = None::<&str>)]
     pub(crate) name: Option<String>,
 
-    /// Pool to lease from.
-    #[arg(long, value_name = "POOL", conflicts_with = "selector")]
-    pool: Option<String>,
-
-    /// Namespace of the pool, if it is another one.
-    #[arg(long, value_name = "NAME", requires = "pool")]
-    pool_namespace: Option<String>,
+    #[command(flatten)]
+    pub(crate) pool: PoolFlags,
 
     /// Lease any proxy with these labels, for example geo=eu,tier!=free.
-    #[arg(short = 'l', long, value_name = "SELECTOR", value_parser = parse_selector)]
+    #[arg(short = 'l', long, value_name = "SELECTOR", value_parser = parse_selector, conflicts_with = "pool")]
     selector: Option<LabelSelector>,
 
-    /// Site that you crawl, as host name or URL.
-    #[arg(long, value_name = "SITE")]
+    /// Site that you crawl, as a host name or URL.
+    #[arg(long = "site", alias = "target", value_name = "HOST")]
     target: Option<String>,
 
     /// Identity of your crawler, such as an account. The same session gets the same exit IP again.
@@ -71,6 +67,11 @@ pub(crate) fn scheme(flag: SchemeFlag) -> Scheme {
     }
 }
 
+/// Checks the value of `--site`, and returns it as it is.
+pub(crate) fn check_site(text: &str) -> Result<String, String> {
+    forwarder::parse_site(text).map(|_| text.to_owned())
+}
+
 /// Both variants make a repeated create safe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LeaseName {
@@ -89,12 +90,9 @@ pub(crate) fn to_object(manifest: Value) -> Result<DynamicObject, Error> {
 impl LeaseFlags {
     /// Changes what the leases of a forwarder ask for.
     pub(crate) fn apply_to(&self, spec: &mut ProxyLeaseSpec) -> Result<(), Error> {
-        spec.pool_ref = self.pool.clone().map(|name| PoolRef {
-            name,
-            namespace: self.pool_namespace.clone(),
-        });
+        spec.pool_ref = self.pool.resolve()?;
         spec.selector.clone_from(&self.selector);
-        spec.target = parse_flag("--target", self.target.as_deref(), forwarder::parse_site)?;
+        spec.target = parse_flag("--site", self.target.as_deref(), forwarder::parse_site)?;
         spec.session = parse_flag(
             "--session",
             self.session.as_deref(),
@@ -109,7 +107,11 @@ impl LeaseFlags {
     }
 
     /// Leaves out what the flags do not set, so that the server's defaults apply.
-    pub(crate) fn build_manifest(&self, namespace: Option<&str>, name: &LeaseName) -> Value {
+    pub(crate) fn build_manifest(
+        &self,
+        namespace: Option<&str>,
+        name: &LeaseName,
+    ) -> Result<Value, Error> {
         let mut metadata = Map::new();
         let mut spec = Map::new();
         match name {
@@ -129,7 +131,7 @@ impl LeaseFlags {
                 spec.insert(key.to_owned(), value);
             }
         };
-        set("poolRef", self.build_pool_ref());
+        set("poolRef", self.pool.resolve()?.map(|pool| json!(pool)));
         set(
             "selector",
             self.selector.as_ref().map(|selector| json!(selector)),
@@ -142,20 +144,12 @@ impl LeaseFlags {
         set("ttlSeconds", self.ttl.map(|ttl| json!(ttl)));
         set("waitSeconds", (self.wait > 0).then(|| json!(self.wait)));
         set("schemes", self.build_schemes());
-        json!({
+        Ok(json!({
             "apiVersion": format!("{LEASE_GROUP}/{LEASE_VERSION}"),
             "kind": "ProxyLease",
             "metadata": metadata,
             "spec": spec,
-        })
-    }
-
-    fn build_pool_ref(&self) -> Option<Value> {
-        let name = self.pool.as_ref()?;
-        Some(match &self.pool_namespace {
-            Some(namespace) => json!({ "name": name, "namespace": namespace }),
-            None => json!({ "name": name }),
-        })
+        }))
     }
 
     fn build_schemes(&self) -> Option<Value> {
@@ -201,8 +195,9 @@ mod tests {
             "http,socks5",
         ])
         .expect("valid");
-        let manifest =
-            flags.build_manifest(Some("crawlers"), &LeaseName::Fixed("shop-0".to_owned()));
+        let manifest = flags
+            .build_manifest(Some("crawlers"), &LeaseName::Fixed("shop-0".to_owned()))
+            .expect("valid");
         assert_eq!(
             manifest,
             json!({
@@ -226,7 +221,8 @@ mod tests {
         };
         let manifest = flags(&["-l", "geo=eu"])
             .expect("valid")
-            .build_manifest(None, &name);
+            .build_manifest(None, &name)
+            .expect("valid");
         assert_eq!(manifest["metadata"], json!({"generateName": "lease-"}));
         let spec = json!({"requestID": "r", "selector": {"matchLabels": {"geo": "eu"}}});
         assert_eq!(manifest["spec"], spec);
@@ -236,7 +232,7 @@ mod tests {
     fn contradicting_and_malformed_flags_are_refused() {
         for args in [
             &["--pool", "eu", "--selector", "geo=eu"][..],
-            &["--pool-namespace", "fleet"],
+            &["--site", "a.example", "--target", "b.example"],
             &["--ttl", "5s"],
             &["--wait", "never"],
             &["--scheme", "ftp"],

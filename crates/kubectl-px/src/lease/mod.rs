@@ -1,21 +1,25 @@
-//! Commands that work with leases: `kubectl create lease`, and `kubectl px lease hold`, `renew`, `report` and `rotate`.
+//! Commands that work with leases: `kubectl create lease`, and the subcommands of `kubectl px lease`.
 
 pub(crate) mod create;
 pub(crate) mod flags;
 pub(crate) mod hold;
 mod label_selector;
+pub(crate) mod list;
 mod output;
 mod proxy_environment;
+pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod report;
 pub(crate) mod rotate;
 
-use crawl_api::lease::LEASE_GROUP;
+use crawl_api::lease::{LEASE_GROUP, ProxyLease};
 use lease_client::{LeaseClient, Notice};
 
 use crate::error::Error;
 use crate::session::Session;
 use crate::terminal::print_warning;
+
+const PLURAL: &str = "proxyleases";
 
 impl Session {
     /// Prints its notices as warnings.
@@ -23,6 +27,17 @@ impl Session {
         LeaseClient::new(self.client.clone(), &self.namespace)
             .with_request_timeout(self.request_timeout)
             .on_notice(|notice: Notice| print_warning(&notice.to_string()))
+    }
+
+    /// Sends a request of [`Self::leases`] about the lease that the user has named.
+    async fn for_lease<T>(
+        &self,
+        name: &str,
+        request: impl Future<Output = Result<T, lease_client::Error>>,
+    ) -> Result<T, Error> {
+        let request = Box::pin(request);
+        let request = async { request.await.map_err(|error| self.lease_error(error)) };
+        self.for_object::<ProxyLease, _>(name, request).await
     }
 
     /// Puts an error of [`Self::leases`] into the words of kubectl.
@@ -33,7 +48,7 @@ impl Session {
         let lease_client::Error::Request { verb, error } = error else {
             return Error::Lease(error);
         };
-        let resource = format!("proxyleases.{LEASE_GROUP}");
+        let resource = format!("{PLURAL}.{LEASE_GROUP}");
         Error::Request(error).in_request(&self.server, verb, &resource)
     }
 }
@@ -41,4 +56,12 @@ impl Session {
 /// `proxylease.leases.crawl.example.com`, as kubectl prints it.
 fn resource_name() -> String {
     format!("proxylease.{LEASE_GROUP}")
+}
+
+/// The name in an argument, which may also be what `-o name` prints.
+fn lease_name(argument: &str) -> &str {
+    match argument.split_once('/') {
+        Some((kind, name)) if kind == "proxylease" || kind == resource_name() => name,
+        Some(_) | None => argument,
+    }
 }

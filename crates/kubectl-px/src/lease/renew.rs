@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::resource_name;
+use super::{lease_name, resource_name};
 use crate::error::Error;
 use crate::session::KubeFlags;
 use crate::terminal::{exit_code, print, print_warning};
@@ -26,10 +26,8 @@ impl Renew {
         let session = self.kube.session().await?;
         let client = session.leases();
         for name in &self.names {
-            let renewed = client
-                .renew(name, None)
-                .await
-                .map_err(|error| session.lease_error(error))?;
+            let name = lease_name(name);
+            let renewed = session.for_lease(name, client.renew(name, None)).await?;
             let expires_at = renewed.expires_at.0;
             print(&format!(
                 "{}/{name} renewed until {expires_at}\n",

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult};
 
-use super::resource_name;
+use super::{lease_name, resource_name};
 use crate::error::Error;
 use crate::session::KubeFlags;
 use crate::terminal::{exit_code, print};
@@ -19,8 +19,8 @@ pub(crate) struct Report {
     #[arg(long, value_enum, ignore_case = true)]
     result: ResultFlag,
 
-    /// Site that answered, as a host name or URL. Default: the target of the lease.
-    #[arg(long, value_name = "HOST")]
+    /// Site that answered, as a host name or URL. Default: the site of the lease.
+    #[arg(long = "site", alias = "target", value_name = "HOST")]
     target: Option<String>,
 
     /// Status code of the answer.
@@ -90,10 +90,8 @@ impl Report {
             ..LeaseReportSpec::default()
         };
         let client = session.leases();
-        client
-            .report(&self.name, report)
-            .await
-            .map_err(|error| session.lease_error(error))?;
-        print(&format!("{}/{} reported\n", resource_name(), self.name))
+        let name = lease_name(&self.name);
+        session.for_lease(name, client.report(name, report)).await?;
+        print(&format!("{}/{name} reported\n", resource_name()))
     }
 }

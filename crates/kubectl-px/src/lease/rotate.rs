@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::output::{DryRun, OutputFormat, render_lease};
 use super::proxy_environment::NoProxyFlags;
-use super::resource_name;
+use super::{lease_name, resource_name};
 use crate::duration::parse_wait;
 use crate::error::Error;
 use crate::session::KubeFlags;
@@ -41,12 +41,10 @@ impl Rotate {
         let session = self.kube.session().await?;
         let client = session.leases();
         let wait = Duration::from_secs(self.wait.into());
-        let lease = client
-            .rotate(&self.name, wait)
-            .await
-            .map_err(|error| session.lease_error(error))?;
+        let name = lease_name(&self.name);
+        let lease = session.for_lease(name, client.rotate(name, wait)).await?;
         if self.output.is_none() {
-            return print(&format!("{}/{} rotated\n", resource_name(), self.name));
+            return print(&format!("{}/{name} rotated\n", resource_name()));
         }
         let host = session.server_host.as_deref();
         print(&render_lease(

@@ -115,7 +115,7 @@ async fn wrong_flags_are_refused_at_the_start() {
             "is not a loopback address",
         ),
         (&["--listen=3128"], "write an address and a port"),
-        (&["--pool=a b"], "--pool or PX_POOL must be NAME"),
+        (&["--pool=a b"], "must be NAME or NAMESPACE/NAME"),
         (&["--site=a b"], "--site or PX_SITE must be a host"),
         (&["--session-policy=always"], "preferred, required"),
         (&["--metrics-listen=9128"], "write an address and a port"),

@@ -12,7 +12,8 @@ async fn a_named_lease_is_reported_like_any_created_object() {
         .create(&["shop-0", "--pool", "eu", "--ttl", "5m"])
         .await;
     assert_eq!(done.stdout, format!("{RESOURCE}/shop-0 created\n"));
-    assert_eq!((done.code, done.stderr.as_str()), (Some(0), ""));
+    let note = "See it with \"kubectl get proxyleases\". \"kubectl get leases\" shows Kubernetes' own Leases instead.\n";
+    assert_eq!((done.code, done.stderr.as_str()), (Some(0), note));
     let (sent, _) = fake.api.lock().creates[0].clone();
     assert_eq!(
         sent["metadata"]["namespace"], "crawlers",
@@ -200,4 +201,5 @@ async fn an_unreachable_server_and_wrong_flags_end_with_status_1() {
     let help = fake.create(&["--help"]).await;
     assert_eq!(help.code, Some(0));
     assert!(help.stdout.contains("Examples:") && help.stdout.contains("kubectl create lease"));
+    assert!(help.stdout.contains("The object is a proxylease"));
 }

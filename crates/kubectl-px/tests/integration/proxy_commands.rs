@@ -172,6 +172,9 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     }
     let (_, stderr) = fails(&cluster, &["cordon", "nobody"]);
     assert!(stderr.contains("\"nobody\" not found"), "{stderr}");
+    let (_, stderr) = fails(&cluster, &["drain", "--zone", "c"]);
+    assert!(stderr.contains("in these zones: a, b."), "{stderr}");
+    succeeds(&cluster, &["drain", "-l", "geo=none", "--zone", "b"]);
     let (_, stderr) = fails(&cluster, &["cordon"]);
     assert!(stderr.contains("select proxies by name"), "{stderr}");
     let (_, stderr) = fails(&cluster, &["cordon", "eu-1", "--as", "jane"]);
@@ -237,7 +240,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         "LIVE\nto see the instance and the probes right now: kubectl port-forward",
         "Withheld=True since 2030-03-17T17:46:40Z",
         "NEXT\n",
-        "kubectl px resume POOL",
+        "kubectl px resume --proxy us-1 -n default",
     ] {
         assert!(text.contains(part), "{part:?} not in {text}");
     }
@@ -308,8 +311,9 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         .patch_status("us", &PatchParams::default(), &patch)
         .await
         .expect("written");
-    let text = succeeds(&cluster, &["doctor", "us"]);
+    let (text, _) = fails(&cluster, &["doctor", "--pool", "default/us"]);
     for part in [
+        "LEASES\nFAIL  leases  pool default/us grants no lease",
         "proxypool.crawl.example.com/us, 0 of 0 members are ready",
         "MEMBERS\n1 Ready\nus-1 has no condition Ready yet",
         "Withheld=True since 1970-01-01T00:00:00Z, ReplicaLimit: limits.replicas is 5",
@@ -318,7 +322,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         assert!(text.contains(part), "{part:?} not in {text}");
     }
     let view: Value =
-        serde_json::from_str(&succeeds(&cluster, &["doctor", "us", "-o", "json"])).expect("JSON");
+        serde_json::from_str(&fails(&cluster, &["doctor", "us", "-o", "json"]).0).expect("JSON");
     assert_eq!(view["members"][0]["metadata"]["name"], "us-1");
     let (_, stderr) = fails(&cluster, &["doctor", "nowhere"]);
     assert!(stderr.contains("no proxy and no pool is named"), "{stderr}");
@@ -334,6 +338,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     };
     assert_eq!(complete(&["drain", ""]), "eu-1\neu-2\nus-1\n:4\n");
     assert_eq!(complete(&["drain", "--pool", "u"]), "us\n:4\n");
+    assert_eq!(complete(&["why", "--pool", "default/"]), "default/us\n:4\n");
     assert_eq!(complete(&["doctor", "us"]), "us-1\nus\n:4\n");
     assert_eq!(complete(&["drain", "-n", "kube-system", ""]), ":4\n");
 

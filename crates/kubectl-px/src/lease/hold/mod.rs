@@ -19,7 +19,7 @@ use lease_client::{Lease, Notice};
 use runtime_kit::SystemClock;
 
 use self::acquire::{Acquisition, Outcome};
-use self::child::{Child, OnLoss};
+use self::child::{Child, OnLoss, code_for_signal};
 use self::signals::Signals;
 use super::flags::{LeaseFlags, LeaseName, to_object};
 use super::proxy_environment::{NoProxyFlags, build_variables};
@@ -34,10 +34,10 @@ Examples:
   kubectl px lease hold --pool eu -- python crawl.py
 
   # Move the crawler to another proxy when its proxy is drained or dies
-  kubectl px lease hold --pool eu --target shop.example.com --forward -- ./crawl
+  kubectl px lease hold --pool eu --site shop.example.com --forward -- ./crawl
 
   # Wait up to ten minutes for a proxy, and let the crawler go on if it loses the lease
-  kubectl px lease hold --pool eu --target shop.example.com --wait 10m --on-loss=warn -- ./crawl";
+  kubectl px lease hold --pool eu --site shop.example.com --wait 10m --on-loss=warn -- ./crawl";
 
 /// Run a command with a leased proxy.
 ///
@@ -100,6 +100,7 @@ impl Hold {
 
     async fn hold(&self) -> Result<u8, Error> {
         let mut signals = Signals::new()?;
+        let pool = self.lease.pool.resolve()?;
         let session = self.kube.session().await?;
         if self.forward {
             return self.run_with_forwarder(session, &mut signals).await;
@@ -110,7 +111,7 @@ impl Hold {
         let lease_name = LeaseName::Fixed(name.clone());
         let manifest = self
             .lease
-            .build_manifest(Some(&session.namespace), &lease_name);
+            .build_manifest(Some(&session.namespace), &lease_name)?;
         let mut manifest = to_object(manifest)?;
         if self.lease.name.is_none() {
             mark_random_id(&mut manifest.metadata);
@@ -124,9 +125,10 @@ impl Hold {
             clock: &SystemClock::new(),
         };
         let outcome = acquisition.acquire(&mut signals).await;
-        let lease = match outcome.map_err(|error| session.lease_error(error))? {
-            Outcome::Leased(lease) => *lease,
-            Outcome::Interrupted(code) => return Ok(code),
+        let lease = match outcome.map_err(|error| session.lease_error(error)) {
+            Ok(Outcome::Leased(lease)) => *lease,
+            Ok(Outcome::Interrupted(code)) => return Ok(code),
+            Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
         };
         let (url, held) = match lease
             .proxy_url()
@@ -156,6 +158,10 @@ impl Hold {
         self.lease.apply_to(&mut config.lease)?;
         self.forwarding.apply_to(&mut config);
         let metrics = self.forwarding.open_metrics_port()?;
+        tokio::select! {
+            checked = session.require_lease_source(config.lease.pool_ref.as_ref()) => checked?,
+            signal = signals.next() => return Ok(code_for_signal(signal)),
+        }
         let password = uuid::Uuid::new_v4().simple().to_string();
         let port = Port::with_auth(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
         let url = format!("http://{DEFAULT_USER}:{password}@{}", port.address());

@@ -1,0 +1,173 @@
+//! `kubectl px lease list`: shows leases with their pool, site and exit.
+
+use std::process::ExitCode;
+
+use crawl_api::lease::{PoolRef, ProxyLease};
+use crawl_api::target;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+use runtime_kit::decode::RawObject;
+use serde_json::json;
+
+use super::{PLURAL, resource_name};
+use crate::error::Error;
+use crate::listing::Listing;
+use crate::pool_flags::PoolFlags;
+use crate::session::{KubeFlags, Session};
+use crate::table::render_table;
+use crate::terminal::{exit_code, print, print_to_stderr};
+
+const COLUMNS: [&str; 9] = [
+    "NAMESPACE",
+    "NAME",
+    "PHASE",
+    "POOL",
+    "SITE",
+    "PROXY",
+    "EXIT-IP",
+    "EXPIRES",
+    "HOLDER",
+];
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("pool", |pool| {
+    pool.help("Only the leases that ask for this pool, as NAME or NAMESPACE/NAME")
+}))]
+pub(crate) struct List {
+    #[command(flatten)]
+    pool: PoolFlags,
+
+    /// Only the leases for this site, as a host name or URL.
+    #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = target::registrable)]
+    domain: Option<String>,
+
+    /// Show the leases of all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+
+    /// Output format.
+    #[arg(short, long, value_enum, value_name = "FORMAT")]
+    output: Option<ListOutput>,
+
+    #[command(flatten)]
+    kube: KubeFlags,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum ListOutput {
+    /// proxylease.leases.crawl.example.com/NAME, one per line.
+    Name,
+    /// A List of the objects.
+    Json,
+}
+
+impl List {
+    pub(crate) async fn run(self) -> ExitCode {
+        exit_code(self.show().await)
+    }
+
+    async fn show(&self) -> Result<(), Error> {
+        let pool = self.pool.resolve()?;
+        let session = self.kube.session().await?;
+        let leases = self.read(&session, pool.as_ref()).await?;
+        if leases.is_empty() {
+            self.explain_absence(&session, pool.as_ref()).await?;
+        }
+        match self.output {
+            None if leases.is_empty() => Ok(()),
+            None => print(&render(&leases, self.all_namespaces)),
+            Some(ListOutput::Name) => leases.iter().try_for_each(|lease| {
+                print(&format!("{}/{}\n", resource_name(), lease.name_any()))
+            }),
+            Some(ListOutput::Json) => {
+                let list = json!({"apiVersion": "v1", "kind": "List", "items": leases});
+                print(&format!("{list:#}\n"))
+            },
+        }
+    }
+
+    async fn read(
+        &self,
+        session: &Session,
+        pool: Option<&PoolRef>,
+    ) -> Result<Vec<ProxyLease>, Error> {
+        let api: Api<RawObject<ProxyLease>> = if self.all_namespaces {
+            Api::all(session.client.clone())
+        } else {
+            session.api()
+        };
+        let params = ListParams::default();
+        let list = session.request_for(PLURAL, "list", async || api.list(&params).await);
+        let mut leases = Listing::of(list.await?).skip_unreadable();
+        if let Some(pool) = pool {
+            let wanted = full_name(pool, &session.namespace);
+            leases.retain(|lease| {
+                let namespace = lease.namespace().unwrap_or_default();
+                let asked = lease.spec.pool_ref.as_ref();
+                asked.is_some_and(|asked| full_name(asked, &namespace) == wanted)
+            });
+        }
+        if self.domain.is_some() {
+            leases.retain(|lease| domain_of(lease) == self.domain);
+        }
+        Ok(leases)
+    }
+
+    /// Fails if a mistyped name is the reason why there are no leases.
+    async fn explain_absence(
+        &self,
+        session: &Session,
+        pool: Option<&PoolRef>,
+    ) -> Result<(), Error> {
+        if let Some(pool) = pool {
+            session.require_pool(pool).await?;
+        }
+        if self.all_namespaces {
+            print_to_stderr("No proxyleases found.");
+        } else {
+            session.require_namespace().await?;
+            let namespace = &session.namespace;
+            print_to_stderr(&format!("No proxyleases found in {namespace} namespace."));
+        }
+        Ok(())
+    }
+}
+
+fn full_name(pool: &PoolRef, default_namespace: &str) -> String {
+    let namespace = pool.namespace.as_deref().unwrap_or(default_namespace);
+    format!("{namespace}/{}", pool.name)
+}
+
+fn domain_of(lease: &ProxyLease) -> Option<String> {
+    target::registrable(lease.spec.target.as_deref()?).ok()
+}
+
+fn render(leases: &[ProxyLease], with_namespace: bool) -> String {
+    let first = usize::from(!with_namespace);
+    let header: Vec<_> = COLUMNS.into_iter().skip(first).collect();
+    let row = |lease| {
+        let cells = cells(lease).into_iter().skip(first);
+        let cells = cells.map(|cell| cell.unwrap_or_else(|| "<none>".to_owned()));
+        cells.collect()
+    };
+    render_table(&header, &leases.iter().map(row).collect::<Vec<_>>())
+}
+
+fn cells(lease: &ProxyLease) -> [Option<String>; COLUMNS.len()] {
+    let status = lease.status.clone().unwrap_or_default();
+    let pool = lease.spec.pool_ref.as_ref();
+    [
+        lease.namespace(),
+        Some(lease.name_any()),
+        Some(format!("{:?}", status.phase)),
+        pool.map(|pool| match &pool.namespace {
+            Some(namespace) => full_name(pool, namespace),
+            None => pool.name.clone(),
+        }),
+        domain_of(lease),
+        status.proxy.map(|proxy| proxy.name),
+        status.exit_ip,
+        status.expires_at.map(|time| time.0.to_string()),
+        status.holder.map(|holder| holder.username),
+    ]
+}
