@@ -46,7 +46,8 @@ def test_the_links_of_all_pages_lead_somewhere() -> None:
         for link in re.findall(r'(?:\]\(|src=")([^):" ]+)[)"]', re.sub("`[^`\n]*`", "", without_code_blocks(text)))
     ]
     assert links
-    assert [f"{file.relative_to(REPOSITORY)}: {link}" for file, link in links if not leads_somewhere(link, file)] == []
+    broken = [f"{file.relative_to(REPOSITORY)}: {link}" for file, link in links if not leads_somewhere(link, file)]
+    assert not broken, "\n".join(broken)
 
 
 def test_the_pages_that_programs_and_alerts_name_exist() -> None:
@@ -58,7 +59,7 @@ def test_the_pages_that_programs_and_alerts_name_exist() -> None:
         for link in re.findall(r"\bdocs/[a-z/-]+\.md(?:#[a-z0-9-]+)?", text)
         if not leads_somewhere(link, REPOSITORY / "README.md")
     ]
-    assert broken == []
+    assert not broken, "\n".join(broken)
 
 
 def test_the_paths_in_all_pages_exist() -> None:
@@ -71,7 +72,7 @@ def test_the_paths_in_all_pages_exist() -> None:
         for pattern in [re.sub(r"/[A-Z]+(?=/|$)", "/*", path)]
         if not any(REPOSITORY.glob(pattern)) and not any(file.parent.glob(pattern))
     ]
-    assert broken == []
+    assert not broken, "\n".join(broken)
 
 
 def test_the_readme_leads_to_every_page() -> None:
