@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     fmt,
-    net::{Ipv4Addr, SocketAddrV4, TcpListener},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener},
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -47,6 +47,8 @@ pub struct Config {
     pub first_address: Option<Ipv4Addr>,
     /// The only address of this computer that others can reach. All instances get it, with a port each.
     pub shared_address: Option<Ipv4Addr>,
+    /// Host names that the proxies do not resolve. They connect to the address instead, whatever port a client asks for.
+    pub connect_to: Vec<(String, SocketAddr)>,
     pub faults: Vec<FaultRule>,
 }
 
@@ -61,6 +63,7 @@ pub(crate) enum Outcome<T> {
 pub struct Cloud {
     clock: Arc<dyn Clock>,
     shared_address: Option<Ipv4Addr>,
+    connect_to: Arc<[(String, SocketAddr)]>,
     inner: Mutex<Inner>,
     disk: Option<Arc<Disk>>,
     /// The version of the state on disk. Locked during a write.
@@ -92,6 +95,7 @@ impl Cloud {
             delete_delay,
             first_address,
             shared_address,
+            connect_to,
             faults,
         } = config;
         let disk = directory.as_deref().map(Disk::open).transpose()?;
@@ -119,6 +123,7 @@ impl Cloud {
         Ok(Arc::new(Self {
             clock,
             shared_address,
+            connect_to: connect_to.into(),
             inner: Mutex::new(Inner { state, version: 1 }),
             disk: disk.map(Arc::new),
             durable: Arc::new(AsyncMutex::new(0)),
@@ -376,7 +381,7 @@ impl Cloud {
                 .filter(|(r, state)| {
                     *state == InstanceState::Running && r.behaviour != Behaviour::Dead
                 })
-                .map(|(record, _)| (record.id, proxy::Spec::of(record)))
+                .map(|(record, _)| (record.id, proxy::Spec::of(record, &self.connect_to)))
                 .collect()
         };
         let stale: Vec<u64> = proxies

@@ -49,6 +49,9 @@ enum Command {
         /// Address of all instances, with a port each. For pods, whose loopback addresses other pods cannot reach.
         #[arg(long, value_name = "IP", value_parser = shared, conflicts_with = "first_address")]
         shared_address: Option<Ipv4Addr>,
+        /// Makes the proxies connect to this address when a client asks for HOST, on any port. May be repeated.
+        #[arg(long, value_name = "HOST=ADDRESS:PORT", value_parser = host_and_address)]
+        connect_to: Vec<(String, SocketAddr)>,
         #[command(flatten)]
         log: LogArgs,
     },
@@ -57,6 +60,13 @@ enum Command {
 fn shared(text: &str) -> Result<Ipv4Addr, &'static str> {
     text.parse()
         .map_err(|_| "instances need an IPv4 address; on an IPv6 cluster, install without the demo")
+}
+
+fn host_and_address(text: &str) -> Result<(String, SocketAddr), &'static str> {
+    text.split_once('=')
+        .filter(|(host, _)| !host.is_empty() && !host.contains([':', '/']))
+        .and_then(|(host, address)| Some((host.to_owned(), address.parse().ok()?)))
+        .ok_or("write a host name and an address, such as shop.example.com=127.0.0.1:8099")
 }
 
 fn loopback(text: &str) -> Result<Ipv4Addr, String> {
@@ -97,6 +107,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
         delete_delay,
         first_address,
         shared_address,
+        connect_to,
         log,
     } = command;
     logging::init(&log)?;
@@ -107,6 +118,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
             delete_delay,
             first_address,
             shared_address,
+            connect_to,
             faults: Vec::new(),
         },
         SystemClock::shared(),
@@ -125,6 +137,20 @@ async fn run(command: Command) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connect_to_needs_a_host_name_and_an_address_with_a_port() {
+        let expected = ("shop.test".to_owned(), ([127, 0, 0, 1], 80).into());
+        assert_eq!(host_and_address("shop.test=127.0.0.1:80"), Ok(expected));
+        for other in [
+            "shop.test",
+            "=127.0.0.1:80",
+            "shop.test=127.0.0.1",
+            "shop.test:80=127.0.0.1:80",
+        ] {
+            assert!(host_and_address(other).is_err(), "{other}");
+        }
+    }
 
     #[test]
     fn the_first_address_must_be_a_loopback_address() {

@@ -11,6 +11,8 @@ use tokio::{
     time::timeout,
 };
 
+use super::Spec;
+
 /// Timeout of a DNS lookup, and of each attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -28,8 +30,24 @@ pub(crate) enum Error {
 }
 
 /// Connects to the first address of the host that answers.
-pub(crate) async fn dial(host: &str, port: u16, exit: Ipv4Addr) -> Result<TcpStream, Error> {
-    let unresolved = || Error::Resolve(host.to_owned());
+pub(crate) async fn dial(host: &str, port: u16, spec: &Spec) -> Result<TcpStream, Error> {
+    let mut listed = spec.connect_to.iter();
+    let addresses = match listed.find(|(name, _)| name.eq_ignore_ascii_case(host)) {
+        Some((_, address)) => vec![*address],
+        None => resolve(host, port).await?,
+    };
+    let mut last = Error::Resolve(host.to_owned());
+    for address in addresses {
+        match timeout(CONNECT_TIMEOUT, connect(address, spec.exit)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(source)) => last = Error::Connect { address, source },
+            Err(_) => last = Error::Timeout(address.to_string()),
+        }
+    }
+    Err(last)
+}
+
+async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {
     // URIs have brackets around IPv6 addresses, but resolvers do not accept them.
     let bare = host
         .strip_prefix('[')
@@ -38,19 +56,11 @@ pub(crate) async fn dial(host: &str, port: u16, exit: Ipv4Addr) -> Result<TcpStr
     let found = timeout(CONNECT_TIMEOUT, lookup_host((bare, port)))
         .await
         .map_err(|_| Error::Timeout(host.to_owned()))?
-        .map_err(|_| unresolved())?;
+        .map_err(|_| Error::Resolve(host.to_owned()))?;
     let mut addresses: Vec<SocketAddr> = found.collect();
     // Only IPv4 connections can have the instance's address.
     addresses.sort_by_key(SocketAddr::is_ipv6);
-    let mut last = unresolved();
-    for address in addresses {
-        match timeout(CONNECT_TIMEOUT, connect(address, exit)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(source)) => last = Error::Connect { address, source },
-            Err(_) => last = Error::Timeout(address.to_string()),
-        }
-    }
-    Err(last)
+    Ok(addresses)
 }
 
 async fn connect(address: SocketAddr, exit: Ipv4Addr) -> io::Result<TcpStream> {

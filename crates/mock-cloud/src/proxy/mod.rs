@@ -38,15 +38,18 @@ pub(crate) struct Spec {
     pub(crate) exit: Ipv4Addr,
     pub(crate) auth: Option<ProxyAuth>,
     pub(crate) behaviour: Behaviour,
+    /// See [`crate::Config::connect_to`].
+    pub(crate) connect_to: Arc<[(String, SocketAddr)]>,
 }
 
 impl Spec {
-    pub(crate) fn of(record: &Record) -> Self {
+    pub(crate) fn of(record: &Record, connect_to: &Arc<[(String, SocketAddr)]>) -> Self {
         Self {
             listen: record.socket(),
             exit: record.exit(),
             auth: record.request.auth.clone(),
             behaviour: record.behaviour.clone(),
+            connect_to: Arc::clone(connect_to),
         }
     }
 }

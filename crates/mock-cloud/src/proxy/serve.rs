@@ -164,7 +164,7 @@ async fn tunnel(
         .authority()
         .and_then(|authority| Some((authority.host().to_owned(), authority.port_u16()?)))
         .ok_or(Error::NotForProxy)?;
-    let mut upstream = dial(&host, port, connection.spec.exit).await?;
+    let mut upstream = dial(&host, port, &connection.spec).await?;
     let Connection {
         spec: _,
         shutdown,
@@ -196,7 +196,7 @@ async fn forward(
         _ => return Err(Error::NotForProxy),
     };
     let port = authority.port_u16().unwrap_or(80);
-    let upstream = dial(authority.host(), port, connection.spec.exit).await?;
+    let upstream = dial(authority.host(), port, &connection.spec).await?;
     let (mut sender, running) = hyper::client::conn::http1::Builder::new()
         .max_buf_size(MAX_HEAD)
         .handshake(TokioIo::new(upstream))

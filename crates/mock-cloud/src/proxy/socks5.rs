@@ -49,7 +49,7 @@ pub(super) async fn serve(mut client: TcpStream, spec: &Spec) -> io::Result<()> 
             .await
             .map(drop);
     }
-    match dial(&host, port, spec.exit).await {
+    match dial(&host, port, spec).await {
         Ok(mut upstream) => {
             answer(&mut client, reply::SUCCEEDED).await?;
             tokio::io::copy_bidirectional(&mut client, &mut upstream)

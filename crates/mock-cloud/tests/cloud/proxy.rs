@@ -6,7 +6,7 @@ use crate::common::{
     DEADLINE, ZONE, connect, echo_target, exchange, read_head, request, running, start, target,
     tunnel, with_auth, without_delays,
 };
-use mock_cloud::{faults::Behaviour, model::CreateInstance};
+use mock_cloud::{Config, faults::Behaviour, model::CreateInstance};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -40,6 +40,22 @@ async fn a_forwarded_request_has_the_instances_exit_ip() {
     );
     assert!(head.contains("x-mine: 1"), "{head}");
     assert!(!head.contains("proxy-connection"), "{head}");
+    cloud.stop().await;
+}
+
+#[tokio::test]
+async fn a_listed_host_is_reached_at_its_address() {
+    let config = Config {
+        connect_to: vec![("shop.localhost".to_owned(), target().await)],
+        ..without_delays()
+    };
+    let cloud = start(config).await;
+    let (instance, proxy) = running(&cloud.client(), &request("one")).await;
+    let get = "GET http://Shop.localhost/ HTTP/1.1\r\nConnection: close\r\n\r\n";
+    let answer = exchange(proxy, get).await.to_ascii_lowercase();
+    let exit = instance.ip.unwrap();
+    assert!(answer.contains(&format!("\n{exit}\n")), "{answer}");
+    assert!(answer.contains("host: shop.localhost\r\n"), "{answer}");
     cloud.stop().await;
 }
 
