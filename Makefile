@@ -10,7 +10,7 @@ help: ## Show this help
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ## Run the whole system on this machine and try it out (DEMO_ONESHOT=1: stop it afterwards)
+demo: ## Start the whole system on this machine and show it at work (DEMO_PROGRAMS=target/debug: compile nothing)
 	@./hack/demo.sh
 
 .PHONY: demo-stop
@@ -24,8 +24,10 @@ test: control-plane ## Run all tests
 	@./hack/run-tests.py $(CARGO_FLAGS)
 
 .PHONY: test-demo
-test-demo: ## Run the demo, paste the commands that it prints into a clean shell, and stop it
-	@./hack/test-demo.sh
+test-demo: ## Run the demo, paste the README and the tutorial into a clean shell, and walk through the other commands
+	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --workspace --bins
+	@$(STEP) "Demo, README and tutorial" env DEMO_PROGRAMS=$(or $(CARGO_TARGET_DIR),target)/debug ./hack/test-demo.py
+	@$(STEP) "Walk-through" ./hack/test-walk-through.sh
 
 .PHONY: test-stress
 test-stress: ## Run all tests several times on busy cores (TIMES=5)

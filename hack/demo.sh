@@ -1,35 +1,31 @@
 #!/usr/bin/env bash
-# Runs the whole system on this machine: a real control plane, mock-cloud, the operator and
-# lease-apiserver. Then runs the commands that users need, and prints each of them.
+# Starts the whole system on this machine, and shows a crawl that meets a rate limit and a ban. Ends with an error if a step has
+# an unexpected result.
 #
 #   demo.sh         everything keeps running afterwards; with DEMO_ONESHOT=1 it is stopped
 #   demo.sh stop    stops everything
 #
-# Ends with an error if a command has an unexpected result.
+# DEMO_PROGRAMS names a folder with programs that are built already, such as target/debug.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Relative, so that the printed commands are short.
-readonly dir=.demo
+readonly dir=.demo programs_dir=.demo/bin
 . hack/local-system.sh
+. hack/tools.sh
+. hack/demo-build.sh
 
-# run_refused TEXT COMMAND ...: prints a command and runs it. It must fail with TEXT in its output.
-run_refused() {
-    local text=$1 output
-    shift
-    printf '%s$ %s%s\n' "$dim" "$*" "$plain"
-    if output=$(eval "$*" 2>&1); then
-        fail "this command should have failed: $output"
-    fi
-    printf '%s\n' "$output"
-    grep -qF -- "$text" <<<"$output" || fail "the error does not contain \"$text\""
-}
+# The demo crawls one site, and leaves the other untouched for the README and the tutorial.
+readonly site=news.example.org tutorial_site=shop.example.com
+readonly progress=$dir/progress
+# Only a broken demo waits this many seconds.
+readonly patience=180
 
-show_logs_on_failure() {
+finish() {
     local status=$?
     if [ "$status" -ne 0 ]; then
-        printf '\n%sthe demo failed%s in step: %s\n' "$red" "$plain" "$step_title" >&2
         show_logs
+        printf '\n%sThe demo has failed.%s Its logs are in %s.\n' "$red" "$plain" "$dir/logs" >&2
     fi
     if [ "$status" -ne 0 ] || [ "${DEMO_ONESHOT:-}" = 1 ]; then
         stop_all || true
@@ -37,209 +33,116 @@ show_logs_on_failure() {
     exit "$status"
 }
 
-# --- Steps -------------------------------------------------------------------------------------
+# --- Setup -------------------------------------------------------------------------------------
 
-start_everything() {
-    start_control_plane
-
-    step "Start mock-cloud, the echo target, a scripted Prometheus, the operator and lease-apiserver"
+start_system() {
+    local address
+    start_built_control_plane
+    start site python3 hack/demo/web_site.py "$dir/site-port"
+    wait_until "$patience" "the start of the web site" test -s "$dir/site-port"
+    address=127.0.0.1:$(cat "$dir/site-port")
+    connect_to=("$site=$address" "$tutorial_site=$address")
     start_mock_cloud
-    prometheus_port=$(free_port)
-    start prometheus hack/scripted-prometheus.py "$prometheus_port" "$dir/requests-per-second"
-    printf 'sources:\n- {name: main, url: "http://127.0.0.1:%s"}\n' "$prometheus_port" >"$dir/metric-sources.yaml"
-    start_operator "${mock_cloud_flags[@]}" --metric-sources "$dir/metric-sources.yaml"
+    # The operator ends when it loses its leadership, for example while a laptop sleeps.
+    operator_wrapper=(hack/keep-running.sh)
+    start_operator "${mock_cloud_flags[@]}"
     start_lease_apiserver
-    run kubectl api-resources --api-group "$group"
 }
 
-create_identities() {
-    step "Two ServiceAccounts: one may lease, the other may not"
-    run kubectl create namespace crawlers
-    run kubectl config set-context --current --namespace=crawlers
-    run kubectl create serviceaccount crawler -n crawlers
-    run kubectl create serviceaccount somebody-else -n crawlers
-    run kubectl create rolebinding crawler-leases -n crawlers --clusterrole=crawl-leaser \
-        --serviceaccount=crawlers:crawler
-    start_crawler
-    kubeconfig_with_token "$dir/somebody-else.kubeconfig" \
-        "$(kubectl create token somebody-else -n crawlers --duration=24h)" crawlers
-}
-
-# Creates a crawler's pod, and a kubeconfig with its identity. The pod stays Pending, because no kubelet runs
-# here. That is enough for leases.
-start_crawler() {
-    run "kubectl run crawler-0 -n crawlers --image=crawler --overrides='{\"spec\":{\"serviceAccountName\":\"crawler\"}}'"
-    kubeconfig_with_token "$dir/crawler.kubeconfig" "$(kubectl create token crawler -n crawlers \
-        --bound-object-kind Pod --bound-object-name crawler-0 --duration=24h)" crawlers
-}
-
-three_proxies_exist() {
-    [ "$(kubectl get proxies -n crawlers -o name | wc -l)" -eq 3 ]
-}
-
-three_endpoints_accept() {
-    local accepting='{.items[?(@.status.accepting==true)].metadata.name}'
-    [ "$(kubectl get pxe -n crawlers -o jsonpath="$accepting" | wc -w)" -eq 3 ]
-}
-
-one_lease_is_counted() {
-    kubectl get pxe -n crawlers -o jsonpath='{.items[*].status.active}' | grep -qw 1
-}
-
-no_lease_is_left() {
-    [ -z "$(kubectl get pxl -n crawlers -o name)" ]
-}
-
-use_the_forwarder() {
-    local address account exits=()
-    address=127.0.0.1:$(free_port)
-    local command=("KUBECONFIG=$dir/crawler.kubeconfig" kubectl px connect --pool eu --site news.example.org --listen "$address"
-        --listen-without-auth none)
-    printf '%s$ %s &%s\n' "$dim" "${command[*]}" "$plain"
-    start forwarder env "${command[@]}"
-    wait_until 20 "the start of the forwarder" kubectl px connect --check --listen "$address"
-    for account in account-7 account-8 account-7; do
-        exits+=("$(run curl --silent --show-error --fail --noproxy "''" --cacert "$dir/echo/ca.crt" -x "http://$account:x@$address" \
-            "https://127.0.0.1:$echo_port/ip" | tee >(cat >&2) | tail -n 1)")
-    done
-    if [ "${exits[0]}" != "${exits[2]}" ] || [ "${exits[0]}" = "${exits[1]}" ]; then
-        fail "each account should have one exit of its own, but the target saw ${exits[*]}"
-    fi
-    run kubectl get proxyleases -n crawlers -o wide
-    # It releases its leases.
-    stop_process "$dir/pids/forwarder"
-}
-
-walk_through() {
-    step "The proxies of this namespace may have passwords"
+create_accounts() {
+    kubectl create namespace crawlers
+    kubectl config set-context --current --namespace=crawlers
     allow_passwords crawlers
+    kubectl create serviceaccount crawler
+    kubectl create serviceaccount intern
+    kubectl create rolebinding crawler-leases --clusterrole=crawl-leaser --serviceaccount=crawlers:crawler
+    kubeconfig_with_token "$dir/crawler.kubeconfig" "$(kubectl create token crawler --duration=24h)" crawlers
+}
 
-    step "A pool of three proxies becomes Ready"
-    run kubectl apply -n crawlers -f config/samples/proxypool.yaml
-    wait_until 60 "the creation of three proxies" three_proxies_exist
-    run kubectl wait -n crawlers --for=condition=Ready proxies --all --timeout=60s
-    run kubectl get proxies -n crawlers
-    run kubectl get proxypools -n crawlers
-    wait_until 30 "the acceptance of leases" three_endpoints_accept
+write_env_file() {
+    cat >"$dir/env" <<END
+# Source this file to use the demo's cluster as its administrator, in the namespace crawlers.
+export KUBECONFIG=$(printf %q "$KUBECONFIG")
+# kubectl, its plugins, and a Python that has requests and crawl_leases
+export PATH=$(printf %q "$PWD/$bin:$python_bin"):\$PATH
+export PYTHONPATH=$(printf %q "$PWD/clients/python/src")
+END
+}
 
-    step "A crawler's pod takes a lease"
-    run KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --target shop.example.com
-    run kubectl get proxyleases -n crawlers -o wide
-    # The count changes up to five seconds later.
-    wait_until 20 "the count of the lease" one_lease_is_counted
-    run kubectl get pxe -n crawlers
+# --- Conditions --------------------------------------------------------------------------------
 
-    step "The proxy refuses requests without its password, which only the holder of the lease gets"
-    url=$(kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.proxyURL}')
-    run_refused 407 curl --silent --show-error --max-time 5 -x "$url" --cacert "$dir/echo/ca.crt" "https://127.0.0.1:$echo_port/ip"
+# has OBJECT FIELD [PATTERN]: whether the field matches the pattern. Without one, whether it is set.
+has() {
+    [[ $(kubectl get "$1" -o jsonpath="{$2}") =~ ^${3:-.+}$ ]]
+}
 
-    step "Send an HTTPS request through the leased proxy; the target returns the exit IP"
-    run "kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.exitIP}{\"\\n\"}'"
-    seen=$(run "curl --silent --show-error --fail --cacert $dir/echo/ca.crt -x \"\$(KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --target shop.example.com -o url)\" https://127.0.0.1:$echo_port/ip" | tee >(cat >&2) | tail -n 1)
-    [ "$seen" = "$(kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.exitIP}')" ] ||
-        fail "the target saw $seen, which is not the exit IP of the lease"
-    echo "(the second create with the same name returned the same lease)"
+progress_has_lines() {
+    [ "$(wc -l <"$progress")" -ge "$1" ]
+}
 
-    step "Hold a lease while a command runs"
-    run "KUBECONFIG=$dir/crawler.kubeconfig kubectl px lease hold --pool eu --no-proxy '' -- curl --silent --show-error --fail --cacert $dir/echo/ca.crt https://127.0.0.1:$echo_port/ip"
-
-    step "The forwarder leases proxies for any program; the user name is the session, which keeps its exit"
-    use_the_forwarder
-
-    step "A ServiceAccount without permission cannot create leases"
-    run_refused Forbidden KUBECONFIG=$dir/somebody-else.kubeconfig kubectl create lease shop-1 --pool eu
-
-    step "When all slots are taken, a create fails with 409"
-    slots=$(kubectl get pxe -n crawlers -o jsonpath='{.items[*].status.max}' | tr ' ' '\n' | awk '{n += $1} END {print n}')
-    printf '%s# one of %s slots is taken: take the others%s\n' "$dim" "$slots" "$plain"
-    for n in $(seq 2 "$slots"); do
-        KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease "filler-$n" --pool eu -o name
+# show_progress NUMBER: prints the crawler's next lines as they come.
+lines_shown=0
+show_progress() {
+    for _ in $(seq "$1"); do
+        lines_shown=$((lines_shown + 1))
+        wait_until "$patience" "the progress of the crawl" progress_has_lines "$lines_shown"
+        sed -n "${lines_shown}p" "$progress"
     done
-    run_refused NoProxyAvailable KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease one-too-many --pool eu
-
-    step "Release a lease; a second release fails with 404"
-    run KUBECONFIG=$dir/crawler.kubeconfig kubectl delete proxylease shop-0
-    run_refused NotFound KUBECONFIG=$dir/crawler.kubeconfig kubectl delete proxylease shop-0
-
-    step "Delete a pod; its leases end"
-    run kubectl delete pod crawler-0 -n crawlers
-    wait_until 30 "the release of the pod's leases" no_lease_is_left
-    run kubectl get pxl -n crawlers
-    # The user of the demo needs its kubeconfig.
-    start_crawler
-
-    step "Delete a proxy; its port no longer accepts connections"
-    proxy=$(kubectl get proxies -n crawlers -o jsonpath='{.items[0].metadata.name}')
-    url=$(kubectl get pxe "$proxy" -n crawlers -o jsonpath='{.status.url}')
-    run kubectl delete proxy "$proxy" -n crawlers
-    run_refused "onnect" curl --silent --show-error --max-time 5 -x "$url" --cacert "$dir/echo/ca.crt" "https://127.0.0.1:$echo_port/ip"
-    run kubectl get events -n crawlers --field-selector "involvedObject.name=$proxy"
 }
 
-two_leases_wait() {
-    [ "$(kubectl get leasedemand eu -n crawlers -o jsonpath='{.status.waiting}')" = 2 ]
+skip_progress() {
+    lines_shown=$(wc -l <"$progress")
 }
 
-# pool_has NUMBER: whether this many proxies are wanted, and all of them accept leases.
-pool_has() {
-    [ "$(kubectl get proxypool eu -n crawlers -o jsonpath='{.spec.replicas}')" = "$1" ] &&
-        [ "$(kubectl get leasedemand eu -n crawlers -o jsonpath='{.status.leasable}')" = "$1" ]
+# --- The story ---------------------------------------------------------------------------------
+
+create_a_pool() {
+    step "A pool comes up: the operator creates three proxies in the mock cloud and tests them"
+    run kubectl apply -f config/samples/proxypool.yaml
+    wait_until "$patience" "three proxies that accept leases" has leasedemand/eu .status.leasable 3
+    run kubectl get proxies
 }
 
-# activate NAMESPACE AUTOSCALER: ends the dry run. Short windows make the demo short.
-activate() {
-    local behavior='{"scaleDownMaxStep": "100%", "scaleDownStabilizationSeconds": 5, "scaleDownMinIntervalSeconds": 0}'
-    run kubectl patch autoscaler "$2" -n "$1" --type=merge -p \
-        "'{\"spec\": {\"dryRun\": false, \"floors\": null, \"pollIntervalSeconds\": 5, \"behavior\": $behavior}}'"
+take_a_lease() {
+    step "The ServiceAccount crawler leases a proxy, and the site sees that proxy's exit IP"
+    run "proxy=\$(kubectl create lease first --pool eu --site $site -o url --as system:serviceaccount:crawlers:crawler)"
+    run "curl -sS --fail -x \"\$proxy\" http://$site/"
+    run kubectl delete proxylease first
+
+    step "RBAC refuses an account that has no permission to lease"
+    run_refused Forbidden kubectl create lease --pool eu --as system:serviceaccount:crawlers:intern
 }
 
-scale_a_pool() {
-    step "Five crawlers want the same site, and each exit serves one: the pool grows"
-    wait_until 30 "the replacement of the deleted proxy" pool_has 3
-    local crawlers=() n
-    for n in 1 2 3 4 5; do
-        KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease "shop-$n" --pool eu --target shop.example.com \
-            --wait 1m -o name >/dev/null &
-        crawlers+=("$!")
-    done
-    wait_until 20 "two crawlers that wait" two_leases_wait
-    run kubectl get leasedemands -n crawlers
-    run kubectl apply -n crawlers -f config/samples/autoscaler_proxypool.yaml
-    activate crawlers eu
-    wait_until 60 "two more proxies" pool_has 5
-    wait "${crawlers[@]}"
-    run kubectl get leasedemands -n crawlers
-    run kubectl px autoscaler why eu -n crawlers
-
-    step "The crawlers leave, and the pool shrinks"
-    run kubectl delete pxl --all -n crawlers
-    wait_until 60 "the smaller pool" pool_has 2
-    run kubectl get autoscalers -n crawlers
+meet_the_rate_limit() {
+    step "A crawl starts too fast for $site. The lease server learns the site's limit, and the crawl settles at it"
+    : >"$progress"
+    start crawler env KUBECONFIG="$dir/crawler.kubeconfig" PYTHONPATH=clients/python/src \
+        "$python_bin/python" hack/demo/crawler.py "http://$site/" "$progress"
+    show_progress 4
+    wait_until "$patience" "the learned rate" has proxysites '.items[*].status.learnedRequestsPerSecond'
+    run kubectl get proxysites
 }
 
-shop_has() {
-    [ "$(kubectl get deployment shop -n production -o jsonpath='{.spec.replicas}')" = "$1" ]
+get_banned() {
+    step "The crawler follows a trap link, and the site bans that exit. The exit cools down, and the crawl goes on"
+    skip_progress
+    kill -USR1 "$(cat "$dir/pids/crawler")"
+    show_progress 2
+    wait_until "$patience" "the cooldown" has proxycooldowns '.items[*].spec.exitIP'
+    run kubectl get proxycooldowns
 }
 
-metrics_fail() {
-    kubectl get autoscaler shop -n production -o jsonpath='{.status.conditions[*].reason}' | grep -qw AllMetricsFailed
-}
-
-scale_a_deployment() {
-    step "A Deployment gets a replica for each 100 requests per second"
-    run kubectl create namespace production
-    run kubectl create deployment shop -n production --image=shop --replicas=2
-    run "echo 900 > $dir/requests-per-second"
-    run kubectl apply -n production -f config/samples/autoscaler.yaml
-    activate production shop
-    wait_until 60 "nine replicas" shop_has 9
-    run kubectl get autoscalers -n production
-
-    step "Prometheus fails, and no replicas are removed"
-    run rm "$dir/requests-per-second"
-    wait_until 30 "the failure of the metric" metrics_fail
-    run kubectl px autoscaler why shop -n production
-    shop_has 9 || fail "the Deployment has lost replicas"
+grow_the_pool() {
+    step "The crawler waits for more exits, so an AutoScaler grows the pool"
+    run kubectl apply -f hack/demo/autoscaler.yaml
+    wait_until "$patience" "five proxies that accept leases" has leasedemand/eu .status.leasable 5
+    run kubectl get proxypools
+    skip_progress
+    show_progress 2
+    stop_process "$dir/pids/crawler"
+    tail -n 1 "$progress"
+    # If the crawler had to be killed, its leases would keep the exits for some minutes.
+    kubectl delete proxyleases --all >/dev/null
 }
 
 # --- Main --------------------------------------------------------------------------------------
@@ -249,44 +152,27 @@ if [ "${1:-}" = stop ]; then
     exit 0
 fi
 
-trap show_logs_on_failure EXIT
+trap finish EXIT
+reset_dir >/dev/null
 
-start_everything
-create_identities
-walk_through
-scale_a_pool
-scale_a_deployment
-end_step
+step "Start Kubernetes, the operator, the lease server, a mock cloud and a web site, all on loopback"
+build_demo
+start_system >"$dir/logs/setup.log"
+create_accounts >>"$dir/logs/setup.log"
+write_env_file
+echo "Everything runs, after $SECONDS s."
 
-printf '\n%sTime of each step%s\n' "$bold" "$plain"
-printf '%s\n' "${timings[@]}"
-printf '%4ds  in all\n' "$SECONDS"
+create_a_pool
+take_a_lease
+meet_the_rate_limit
+get_banned
+grow_the_pool
 
 if [ "${DEMO_ONESHOT:-}" != 1 ]; then
-    cat <<EOF
-
-${bold}Everything keeps running.${plain} To use it:
-
-    export KUBECONFIG=$(printf %q "$KUBECONFIG")
-    export PATH=$(printf %q "$(dirname "$(command -v kubectl)"):$(realpath "$bin")"):\$PATH
-
-    kubectl get proxies
-    kubectl create lease mine --pool eu
-    curl --cacert $(printf %q "$PWD")/$dir/echo/ca.crt -x "\$(kubectl create lease mine --pool eu -o url)" https://127.0.0.1:$echo_port/ip
-
-To see pools, proxies, bans and AutoScalers in your browser, until Ctrl-C:
-
-    kubectl px dashboard
-
-You are the administrator, in the namespace crawlers. To become the crawler's pod instead:
-
-    export KUBECONFIG=$(printf %q "$PWD")/$dir/crawler.kubeconfig
-
-The commands of docs/leasing.md work here, too. Replace https://shop.example.com/ with the URL above.
-kubectl px lease hold needs --no-proxy '', because the target has a loopback address.
-
-The logs are in $PWD/$dir/logs. To stop everything:
-
-    make demo-stop
-EOF
+    step "Your turn: everything keeps running, and docs/tutorial.md goes on from here"
+    cat <<END
+    source $dir/env        # sets up kubectl, its plugins and Python in this shell
+    kubectl px dashboard    # shows the pool, the ban and the rate in your browser
+    make demo-stop          # stops everything
+END
 fi

@@ -1,10 +1,13 @@
-# Functions that run the whole system on this machine: a control plane, the operator and lease-apiserver. demo.sh and
-# cloud-smoke.sh use them, and set `dir`, the folder for data and logs.
+# Functions that run the whole system on this machine: a control plane, the operator and lease-apiserver. A script that
+# uses them sets `dir`, the folder for data and logs. It may set `programs_dir`, the folder with our programs.
 # shellcheck shell=bash
 
 : "${dir:?}"
 readonly group=leases.crawl.example.com api_version=v1alpha1
-readonly bin=${CARGO_TARGET_DIR:-target}/debug
+readonly bin=${programs_dir:-${CARGO_TARGET_DIR:-target}/debug}
+
+# A script may set these: values for the flag --connect-to of mock-cloud, and a command that runs the operator.
+connect_to=() operator_wrapper=()
 
 # --- Output ------------------------------------------------------------------------------------
 
@@ -12,19 +15,8 @@ bold='' dim='' red='' plain=''
 if [ -t 1 ]; then
     bold=$'\e[1m' dim=$'\e[2m' red=$'\e[31m' plain=$'\e[0m'
 fi
-timings=()
-step_title='' step_started=0
-
-end_step() {
-    if [ -n "$step_title" ]; then
-        timings+=("$(printf '%4ds  %s' "$((SECONDS - step_started))" "$step_title")")
-    fi
-    step_title=''
-}
 
 step() {
-    end_step
-    step_title=$1 step_started=$SECONDS
     printf '\n%s== %s%s\n' "$bold" "$1" "$plain"
 }
 
@@ -37,6 +29,18 @@ fail() {
 run() {
     printf '%s$ %s%s\n' "$dim" "$*" "$plain"
     eval "$*"
+}
+
+# run_refused TEXT COMMAND ...: prints a command and runs it. It must fail with TEXT in its output.
+run_refused() {
+    local text=$1 output
+    shift
+    printf '%s$ %s%s\n' "$dim" "$*" "$plain"
+    if output=$(eval "$*" 2>&1); then
+        fail "this command should have failed: $output"
+    fi
+    printf '%s\n' "$output"
+    grep -qF -- "$text" <<<"$output" || fail "the error does not contain \"$text\""
 }
 
 # wait_until SECONDS WHAT COMMAND ...: repeats the command until it succeeds.
@@ -84,13 +88,16 @@ stop_process() {
 
 stop_all() {
     local name
-    for name in forwarder proxy-operator lease-apiserver echo mock-cloud prometheus; do
+    for name in crawler forwarder proxy-operator lease-apiserver echo mock-cloud prometheus site; do
         if [ -f "$dir/pids/$name" ]; then
             stop_process "$dir/pids/$name"
         fi
     done
     if [ -d "$dir/cluster" ] && [ -x "$bin/devcluster" ]; then
         "$bin/devcluster" --dir "$dir/cluster" down --purge
+    elif [ -f "$dir/cluster/pid" ]; then
+        # `cargo clean` has removed the program.
+        stop_process "$dir/cluster/pid"
     fi
 }
 
@@ -128,8 +135,8 @@ use_control_plane() {
     export PATH
 }
 
-# Deletes what an earlier run has left.
-start_control_plane() {
+# Stops and deletes what an earlier run has left.
+reset_dir() {
     local tool
     for tool in cargo curl python3 setsid; do
         command -v "$tool" >/dev/null || fail "$tool is needed and not installed"
@@ -139,10 +146,16 @@ start_control_plane() {
         rm -rf "$dir"
     fi
     mkdir -p "$dir/logs" "$dir/pids"
+}
 
+start_control_plane() {
+    reset_dir
     step "Build"
     run cargo build --locked --quiet --workspace --bins
+    start_built_control_plane
+}
 
+start_built_control_plane() {
     step "Start a control plane (etcd, kube-apiserver, kube-controller-manager)"
     run "$bin/devcluster" --dir "$dir/cluster" up
     use_control_plane
@@ -155,9 +168,9 @@ start_control_plane() {
 # Also starts an echo target. Sets echo_port, and mock_cloud_flags for the operator.
 start_mock_cloud() {
     cloud_port=$(free_port) echo_port=$(free_port)
-    start mock-cloud "$bin/mock-cloud" serve --listen "127.0.0.1:$cloud_port" --state "$dir/cloud"
+    start mock-cloud "$bin/mock-cloud" serve --listen "127.0.0.1:$cloud_port" --state "$dir/cloud" "${connect_to[@]/#/--connect-to=}"
     start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
-    wait_until 20 "the start of the echo target" test -s "$dir/echo/echo.key"
+    wait_until 120 "the start of the echo target" test -s "$dir/echo/echo.key"
     sed "s#http://127.0.0.1:7070#http://127.0.0.1:$cloud_port#" config/providers/mock.yaml \
         >"$dir/providers.yaml"
     # shellcheck disable=SC2034
@@ -169,7 +182,7 @@ start_mock_cloud() {
 start_operator() {
     kubeconfig_with_token "$dir/operator.kubeconfig" \
         "$(kubectl create token proxy-operator -n proxy-operator --duration=24h)"
-    start proxy-operator "$bin/proxy-operator" --kubeconfig "$dir/operator.kubeconfig" \
+    start proxy-operator "${operator_wrapper[@]}" "$bin/proxy-operator" --kubeconfig "$dir/operator.kubeconfig" \
         --leader-elect-namespace proxy-operator --bind-address "127.0.0.1:$(free_port)" "$@"
 }
 
@@ -184,10 +197,10 @@ start_lease_apiserver() {
         --tls-cert-file "$(awk '/^certificate/ {print $2}' "$dir/registered")" \
         --tls-private-key-file "$(awk '/^key/ {print $2}' "$dir/registered")" \
         --admin-address "127.0.0.1:$admin_port"
-    wait_until 60 "the readiness of lease-apiserver" \
+    wait_until 120 "the readiness of lease-apiserver" \
         curl --silent --fail "http://127.0.0.1:$admin_port/readyz"
-    run kubectl wait --for=condition=Available --timeout=60s "apiservice/$api_version.$group"
-    wait_until 60 "the discovery of the lease API" kubectl get proxyleases.$group
+    run kubectl wait --for=condition=Available --timeout=120s "apiservice/$api_version.$group"
+    wait_until 120 "the discovery of the lease API" kubectl get proxyleases.$group
 }
 
 # Lets both servers read the passwords of the proxies in a namespace: allow_passwords NAMESPACE

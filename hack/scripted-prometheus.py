@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Answers queries as Prometheus does, for hack/demo.sh.
+"""Answers queries as Prometheus does, for hack/test-walk-through.sh.
 
     scripted-prometheus.py PORT FILE
 

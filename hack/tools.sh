@@ -1,4 +1,4 @@
-# Functions that install tools on first use and put them on the PATH. Scripts source this after shipped.sh.
+# Functions that install tools on first use and put them on the PATH.
 # shellcheck shell=bash
 
 cache=${PROXY_OPERATOR_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/proxy-operator}
@@ -13,13 +13,18 @@ use_devcluster_tools() {
     done <<<"$paths"
 }
 
+# conda_environment PACKAGE=VERSION ...: prints the folder for these packages. It has the file `complete` once they are installed.
+conda_environment() {
+    echo "$cache/conda-$(sha256sum <<<"$*" | cut -c1-12)"
+}
+
 # use_conda_tools PACKAGE=VERSION ...: they come last on the PATH, so that their dependencies hide nothing.
 use_conda_tools() {
     local environment
-    environment=$cache/conda-$(sha256sum <<<"$*" | cut -c1-12)
+    environment=$(conda_environment "$@")
     if [ ! -f "$environment/complete" ]; then
         command -v micromamba >/dev/null || fail "install micromamba (https://mamba.readthedocs.io), which gets $*"
-        micromamba create --quiet --yes --prefix "$environment" --channel conda-forge "$@"
+        micromamba create --quiet --yes --prefix "$environment" --override-channels --channel conda-forge "$@" || return
         touch "$environment/complete"
     fi
     PATH=$PATH:$environment/bin

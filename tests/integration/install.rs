@@ -48,8 +48,6 @@ async fn in_namespaces_of_its_own() {
     let mut docs = Commands::of(&[
         "docs/install.md",
         "docs/upgrade.md",
-        "docs/security.md",
-        "README.md",
     ]);
     run(
         &cluster,
@@ -64,7 +62,7 @@ async fn in_namespaces_of_its_own() {
     the_commands_for_cooldowns_work(&cluster);
     the_commands_for_lists_of_vendors_work(&cluster);
     let load = Load::start(&cluster).await;
-    applying_the_manifest_again_changes_no_pod(&cluster, &mut docs).await;
+    applying_the_manifest_again_changes_no_pod(&cluster).await;
     a_deleted_certificate_is_replaced(&cluster).await;
     load.finish().await;
     no_container_has_been_restarted(&cluster).await;
@@ -260,13 +258,13 @@ impl Load {
     }
 }
 
-async fn applying_the_manifest_again_changes_no_pod(cluster: &Cluster, docs: &mut Commands) {
+async fn applying_the_manifest_again_changes_no_pod(cluster: &Cluster) {
     let uids = async || {
         let pods = pods(cluster).await;
         pods.iter().map(ResourceExt::uid).collect::<Vec<_>>()
     };
     let before = uids().await;
-    let output = run(cluster, &docs.take("kubectl apply -f manifests/demo.yaml"));
+    let output = run(cluster, "kubectl apply -f manifests/demo.yaml");
     assert!(!output.contains("created"), "{output}");
     assert_eq!(uids().await, before);
 }

@@ -1,4 +1,4 @@
-"""Runs the code blocks of docs/crawlers.md, and the crawler of the README.
+"""Runs the code blocks of docs/crawlers.md.
 
 shop.example.com is replaced by TEST_TARGET, an HTTPS URL with a certificate of TEST_TARGET_CA. TEST_ACCOUNT is a folder
 like the one that a pod has, and TEST_SERVER the URL of the API server.
@@ -21,8 +21,7 @@ NOT_RUN = "The tests do not run this block"
 
 def code_blocks() -> Iterator[tuple[str, str, str]]:
     """Yields the last heading, the language and the text of each block."""
-    page = (REPOSITORY / "README.md").read_text().partition("On a cluster")[0]
-    page += (REPOSITORY / "docs/crawlers.md").read_text()
+    page = (REPOSITORY / "docs/crawlers.md").read_text()
     heading = ""
     for part in re.finditer(r"^#+ ([^\n]*)$|^(<!--.*?-->\n)?```(\w+)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
         title, comment, language, text = part.groups()
