@@ -400,7 +400,7 @@ pub(super) fn build_listed_member(pool: &ProxyPool, name: &str, line: &ListedEnd
     member.spec.endpoint = Some(line.endpoint.clone());
     member.spec.auth = line.credentials.as_ref().map(|_| Auth {
         secret_ref: Some(SecretRef {
-            name: list_secrets::secret_name(name),
+            name: crawl_api::proxy::generated_secret_name(name),
         }),
         ..Auth::default()
     });

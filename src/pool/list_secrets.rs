@@ -10,7 +10,7 @@ use crawl_api::conditions as c;
 use crawl_api::endpoint::Scheme;
 use crawl_api::names;
 use crawl_api::pool::{ListSecretRef, ProxyPool};
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, generated_secret_name};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -71,11 +71,6 @@ pub(super) struct StoredCredentials {
 pub(super) struct Unreadable {
     pub reason: &'static str,
     pub message: String,
-}
-
-/// The Secret with the credentials of a member.
-pub(super) fn secret_name(member: &str) -> String {
-    format!("{member}-proxy-auth")
 }
 
 /// Reads the list, and the credentials of the members. `None` during the first download of the list.
@@ -156,7 +151,7 @@ pub(super) async fn write(
     let Some(Credentials { username, password }) = &listed.credentials else {
         return Ok(());
     };
-    let name = secret_name(member);
+    let name = generated_secret_name(member);
     let data = [("username", username), ("password", password)];
     let data = data.map(|(key, value)| (key.to_owned(), ByteString(value.clone().into_bytes())));
     let annotations = [

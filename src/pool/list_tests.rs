@@ -9,7 +9,7 @@ use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Scheme;
 use crawl_api::names;
 use crawl_api::pool::{ExternalMembers, ListSecretRef, ListSource, ProxyPool, ProxyPoolSpec};
-use crawl_api::proxy::{Proxy, ProxyStatus};
+use crawl_api::proxy::{Proxy, ProxyStatus, generated_secret_name};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::reflector;
@@ -20,7 +20,7 @@ use serde_json::json;
 use super::endpoint_list::ListedEndpoint;
 use super::expectations::Expectations;
 use super::kept_members::Download;
-use super::list_secrets::{ListData, StoredCredentials, Unreadable, secret_name};
+use super::list_secrets::{ListData, StoredCredentials, Unreadable};
 use super::placement::ExhaustedPlacements;
 use super::plan::{Action, plan};
 use super::read::read;
@@ -150,7 +150,7 @@ impl Cluster {
                 for member in members {
                     assert!(!self.leased.contains(&member.name), "a lease was cut");
                     self.proxies.remove(&member.name).unwrap();
-                    self.secrets.remove(&secret_name(&member.name));
+                    self.secrets.remove(&generated_secret_name(&member.name));
                 }
             },
             Action::Nothing
@@ -169,7 +169,7 @@ impl Cluster {
                 owner: Some(owner.to_owned()),
                 issued_for: Some(line.endpoint.to_string()),
             };
-            self.secrets.insert(secret_name(member), stored);
+            self.secrets.insert(generated_secret_name(member), stored);
         }
     }
 
@@ -204,7 +204,7 @@ impl Cluster {
     fn members(&self) -> BTreeMap<String, String> {
         let line = |(name, proxy): (&String, &Proxy)| {
             let endpoint = proxy.spec.endpoint.as_ref().unwrap().to_string();
-            let login = match self.secrets.get(&secret_name(name)) {
+            let login = match self.secrets.get(&generated_secret_name(name)) {
                 Some(StoredCredentials { credentials, .. }) => {
                     format!("{}:{}@", credentials.username, credentials.password)
                 },

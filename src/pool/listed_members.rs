@@ -10,16 +10,15 @@ use std::sync::Arc;
 
 use crawl_api::conditions as c;
 use crawl_api::endpoint::Endpoint;
-use crawl_api::names;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
-use kube::ResourceExt;
+use crawl_api::proxy::{Proxy, generated_secret_name};
+use runtime_kit::plural::count_with;
 use sha2::{Digest, Sha256};
 
 use super::endpoint_list::{ListedEndpoint, UnusedLine};
 use super::expectations::Expected;
 use super::kept_members::{Counts, Doubt, History};
-use super::list_secrets::{ListData, Unreadable, secret_name};
+use super::list_secrets::{ListData, Unreadable};
 use super::member::{self, Member, Readiness};
 
 /// A condition names at most so many lines.
@@ -101,7 +100,7 @@ impl ListState {
             .collect();
         candidates.sort_by_cached_key(|candidate| {
             let Member { created, name, .. } = &candidate.member;
-            (is_unlisted(&candidate.proxy), *created, name.clone())
+            (candidate.proxy.is_unlisted(), *created, name.clone())
         });
         let ambiguous = ambiguous_logins(list, &candidates);
         let unambiguous = |listed: &ListedEndpoint| {
@@ -120,7 +119,7 @@ impl ListState {
             |candidate| {
                 let listed = candidate.listed.as_ref();
                 listed
-                    .filter(|_| !is_unlisted(&candidate.proxy))
+                    .filter(|_| !candidate.proxy.is_unlisted())
                     .and_then(unambiguous)
             },
         ));
@@ -144,14 +143,14 @@ impl ListState {
             } else if candidate.needs_secret(line) {
                 state.outdated_secrets.push((member.clone(), line.clone()));
             }
-            if is_unlisted(&candidate.proxy) {
+            if candidate.proxy.is_unlisted() {
                 state.relisted.push(member.clone());
             }
             staying.push(member);
         }
         for Candidate { proxy, member, .. } in candidates {
             let drained = proxy.condition(c::DRAINED);
-            if !is_unlisted(&proxy) {
+            if !proxy.is_unlisted() {
                 state.unlisted.push(member);
             } else if drained.is_some_and(|drained| drained.status == "True") {
                 state.drained.push(member);
@@ -191,14 +190,19 @@ impl ListState {
         let mut doubts = Vec::new();
         if keep > 0 {
             doubts.push(format!(
-                "{keep} members stay although the downloaded list lacks their lines, because {doubt}"
+                "{}, because {doubt}",
+                count_with(
+                    keep,
+                    "member stays although the downloaded list lacks its line",
+                    "members stay although the downloaded list lacks their lines"
+                )
             ));
             self.needs_download |= doubt == Doubt::Shorter;
         }
         if !self.new_passwords.is_empty() {
             doubts.push(format!(
-                "{} members keep the password that works until a probe with their new password succeeds",
-                self.new_passwords.len()
+                "{} the password that works until a probe with the new password succeeds",
+                count_with(self.new_passwords.len(), "member keeps", "members keep")
             ));
             self.needs_download = true;
         }
@@ -219,7 +223,7 @@ impl ListState {
         members: Vec<(Arc<Proxy>, Member)>,
     ) -> (Self, Vec<Member>) {
         let members = members.into_iter();
-        let members = members.filter(|(proxy, _)| !is_unlisted(proxy));
+        let members = members.filter(|(proxy, _)| !proxy.is_unlisted());
         let staying: Vec<_> = members.map(|(_, member)| member).collect();
         let state = Self {
             problem: Some((reason, message)),
@@ -232,7 +236,7 @@ impl ListState {
 
 impl Candidate {
     fn new(proxy: Arc<Proxy>, member: Member, list: &ListData) -> Self {
-        let stored = list.stored.get(&secret_name(&member.name));
+        let stored = list.stored.get(&generated_secret_name(&member.name));
         // Somebody may have given the member another Secret. It still belongs to the same line.
         let credentials = match proxy.credentials_secret() {
             None => Some(None),
@@ -269,11 +273,6 @@ impl Candidate {
 
 fn works(member: &Member) -> bool {
     member.readiness == Readiness::Ready
-}
-
-/// Whether the pool drains a member because its line was removed.
-fn is_unlisted(proxy: &Proxy) -> bool {
-    proxy.annotations().contains_key(names::ANNOTATION_UNLISTED)
 }
 
 /// Takes lines and members with equal keys out of both lists, in pairs.
@@ -326,7 +325,7 @@ fn ambiguous_logins(list: &ListData, candidates: &[Candidate]) -> HashSet<Login>
     let mut members = HashSet::new();
     let listed = candidates
         .iter()
-        .filter(|candidate| !is_unlisted(&candidate.proxy));
+        .filter(|candidate| !candidate.proxy.is_unlisted());
     for member in listed.filter_map(|candidate| candidate.listed.as_ref()) {
         let login = without_password(member);
         if !members.insert(login.clone()) {

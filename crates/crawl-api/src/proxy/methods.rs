@@ -8,6 +8,7 @@ use super::{Phase, Proxy};
 use crate::conditions;
 use crate::endpoint::Endpoint;
 use crate::lease::denial;
+use crate::names::ANNOTATION_UNLISTED;
 use crate::progress::NOT_OBSERVED;
 
 /// Why a proxy gets no new leases.
@@ -30,6 +31,12 @@ impl NotAccepting {
     pub fn reason(self) -> &'static str {
         denial::Reason::from(self).name()
     }
+}
+
+/// The name of the Secret in which the operator keeps the credentials that it has generated for a proxy, or has taken from
+/// the list of its pool.
+pub fn generated_secret_name(proxy: &str) -> String {
+    format!("{proxy}-proxy-auth")
 }
 
 impl Proxy {
@@ -58,6 +65,12 @@ impl Proxy {
         self.metadata.deletion_timestamp.is_some()
             || self.spec.drain
             || self.condition(conditions::DRAINED).is_some()
+    }
+
+    /// Whether its pool drains the proxy because its line was removed from the pool's list.
+    pub fn is_unlisted(&self) -> bool {
+        let annotations = self.metadata.annotations.as_ref();
+        annotations.is_some_and(|annotations| annotations.contains_key(ANNOTATION_UNLISTED))
     }
 
     /// The address of the proxy, once it has one. Probes and leases use this address only.
@@ -111,9 +124,8 @@ impl Proxy {
         let auth = self.spec.auth.as_ref()?;
         match &auth.secret_ref {
             Some(secret) => Some(secret.name.clone()),
-            None if auth.generate => Some(format!(
-                "{}-proxy-auth",
-                self.metadata.name.as_deref().unwrap_or_default()
+            None if auth.generate => Some(generated_secret_name(
+                self.metadata.name.as_deref().unwrap_or_default(),
             )),
             None => None,
         }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::health_check::{Expectations, HealthCheck};
 pub use self::instance_fields::{InstanceFields, ManagedFields};
-pub use self::methods::NotAccepting;
+pub use self::methods::{NotAccepting, generated_secret_name};
 pub use self::parts::{
     Auth, CloudInit, Exit, ExitMode, ExitSession, Placement, SecretKeyRef, SecretRef,
 };
