@@ -147,7 +147,11 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     page.goto(url)
     found = problem(page, f"banning.example bans 2 of 3 exits of pool {NAMESPACE}/eu")
     expect(found).to_contain_text("2 bans")
-    expect(found).to_contain_text(f"kubectl px forgive -n {NAMESPACE} --pool eu --target banning.example")
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    found.get_by_role("button", name="Copy").click()
+    forgive = f"kubectl px forgive --pool {NAMESPACE}/eu --site banning.example"
+    wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
+    expect(page.get_by_role("img", name="Bans and rate limits a second over time")).to_be_visible()
     found.get_by_role("link", name="Exits by site").click()
     cells = [re.compile(r"banned, \d+ min left 0 ok · 1 ban")] * 2 + ["100% 1 ok"]
     expect(page.locator(".matrix td").filter(has_text=re.compile("banned|^100% 1 ok"))).to_contain_text(cells)

@@ -11,6 +11,7 @@ use crawl_api::cooldown::ProxyCooldown;
 use crawl_api::lease::ProxyLease;
 use crawl_api::lease::denial::Reason;
 use crawl_api::lease_demand::LeaseDemand;
+use crawl_api::lease_review::LeaseReviewStatus;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
@@ -21,21 +22,23 @@ use k8s_openapi::api::core::v1::Event;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
 
+use super::dry_runs::{DryRuns, Results};
 use super::history::History;
 use super::leases::{self, Question};
 use super::overview;
 use super::rates::RateHistory;
 use super::source::{Access, Cached, Part, Reader, Source};
-use crate::doctor::{Finding, read_api_service, read_leader};
+use super::trend::Trend;
+use crate::doctor::{Finding, Scope, denial_remedy, lease_groups, read_api_service, read_leader};
 use crate::error::Error;
 use crate::session::Session;
 use crate::site_limits::SiteLimits;
 use crate::why;
 
 /// Without `--request-timeout`. An API that hangs must not stop the rest of the page.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often replicas and rates are recorded while no page is open.
+/// How often replicas, rates and reports are recorded while no page is open.
 const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The fleet at one time.
@@ -53,6 +56,7 @@ pub(super) struct Snapshot {
     pub(super) pending: Rc<Part<ProxyLease>>,
     pub(super) api_service: Rc<Finding>,
     pub(super) leader: Rc<Finding>,
+    pub(super) dry_runs: Results,
 }
 
 impl Snapshot {
@@ -86,6 +90,8 @@ pub(super) struct Cluster {
     operator_namespace: String,
     history: RefCell<History>,
     rate_history: RefCell<RateHistory>,
+    trend: RefCell<Trend>,
+    dry_runs: DryRuns,
     pools: Source<ProxyPool>,
     proxies: Source<Proxy>,
     scalers: Source<AutoScaler>,
@@ -118,6 +124,8 @@ impl Cluster {
             operator_namespace,
             history: RefCell::default(),
             rate_history: RefCell::default(),
+            trend: RefCell::default(),
+            dry_runs: DryRuns::default(),
             pools: Source::all(),
             proxies: Source::all(),
             scalers: Source::all(),
@@ -137,6 +145,7 @@ impl Cluster {
     pub(super) async fn overview(&self) -> Value {
         let snapshot = self.snapshot().await;
         let mut page = overview::render(&snapshot, &self.history.borrow());
+        page["trend"] = json!(self.trend.borrow().samples());
         let session = &self.reader.session;
         page["cluster"] = json!({
             "server": session.server,
@@ -162,14 +171,11 @@ impl Cluster {
 
     pub(super) async fn why(&self, question: Question) -> Value {
         let mut session = self.reader.session.clone();
-        session.namespace = question.namespace;
+        session.namespace.clone_from(&question.namespace);
         match why::review(&session, question.spec.clone()).await {
             Ok(review) => {
                 let limits = SiteLimits::read(&session, &question.spec).await;
-                let reasons = Reason::ALL.iter();
-                let remedies: BTreeMap<_, _> = reasons
-                    .filter_map(|reason| Some((reason.name(), limits.remedy(*reason)?)))
-                    .collect();
+                let remedies = remedies(&question, &review, &limits);
                 json!({"review": review, "limits": limits.explain(), "remedies": remedies})
             },
             Err(error) if is_about_question(&error) => json!({"invalid": error.to_string()}),
@@ -179,7 +185,7 @@ impl Cluster {
 
     pub(super) async fn record_history(self: Rc<Self>) {
         loop {
-            tokio::join!(self.read_scalers(), self.read_sites());
+            tokio::join!(self.read_scalers(), self.read_sites(), self.read_metrics());
             tokio::time::sleep(RECORD_INTERVAL).await;
         }
     }
@@ -198,6 +204,14 @@ impl Cluster {
             self.rate_history.borrow_mut().record(&sites.objects, time);
         }
         sites
+    }
+
+    async fn read_metrics(&self) -> Rc<Part<ProxyMetrics>> {
+        let metrics = self.metrics.get(&self.reader).await;
+        if let Access::Read { time, .. } = metrics.access {
+            self.trend.borrow_mut().record(&metrics.objects, time);
+        }
+        metrics
     }
 
     async fn snapshot(&self) -> Snapshot {
@@ -225,14 +239,22 @@ impl Cluster {
             self.rescales.get(reader),
             self.demands.get(reader),
             self.endpoints.get(reader),
-            self.metrics.get(reader),
+            self.read_metrics(),
             self.cooldowns.get(reader),
             self.read_sites(),
             self.pending.get(reader),
             self.api_service.get(clock, api_service),
             self.leader.get(clock, leader),
         );
+        // While the lease API is down, dry runs would only repeat that.
+        let dry_runs = if matches!(endpoints.access, Access::Unavailable { .. }) {
+            Results::default()
+        } else {
+            let groups = lease_groups(&pools.objects, &proxies.objects, &endpoints.objects);
+            Box::pin(self.dry_runs.get(reader, groups, &endpoints.objects)).await
+        };
         Snapshot {
+            dry_runs,
             now: clock.now(),
             pools,
             proxies,
@@ -248,6 +270,33 @@ impl Cluster {
             leader,
         }
     }
+}
+
+/// The remedies that have the names of the review's pool, site or proxies. The page knows the general ones.
+fn remedies(
+    question: &Question,
+    review: &LeaseReviewStatus,
+    limits: &SiteLimits,
+) -> BTreeMap<&'static str, String> {
+    let (namespace, pool) = question.pool().unzip();
+    let group = Scope::group_of(namespace.unwrap_or(&question.namespace), pool);
+    let reasons = review.reasons.iter();
+    let reasons = reasons.filter_map(|found| Reason::named(&found.reason));
+    let remedies = reasons.filter_map(|reason| {
+        let mut proxies = review.proxies.iter();
+        let example = proxies.find(|proxy| proxy.reason.as_deref() == Some(reason.name()));
+        let example = example.filter(|_| pool.is_none() || reason == Reason::Unhealthy);
+        let scope = Scope {
+            proxy: example.map(|example| example.proxy.name.clone()),
+            ..group.clone()
+        };
+        let remedy = match limits.remedy(reason) {
+            Some(remedy) => remedy.to_owned(),
+            None => denial_remedy(reason, &scope, question.spec.target.as_deref()),
+        };
+        (remedy != reason.remedy()).then(|| (reason.name(), remedy))
+    });
+    remedies.collect()
 }
 
 /// The server works, and refuses a field of the review or does not know its pool.

@@ -1,9 +1,12 @@
 //! `kubectl px dashboard`: a live, read-only web page of the fleet.
 //!
 //! [`cluster`] reads the objects, [`overview`] turns them into the data of the page, and [`server`] serves both. The files
-//! in `page` only display that data: what counts as a problem is decided in [`problems`].
+//! in `page` only display that data: what counts as a problem is decided in [`problems`], and [`causes`] leaves one
+//! problem for each cause.
 
+mod causes;
 mod cluster;
+mod dry_runs;
 mod history;
 mod leases;
 mod overview;
@@ -17,6 +20,7 @@ mod sites;
 mod source;
 #[cfg(test)]
 mod tests;
+mod trend;
 
 use runtime_kit::plural::count;
 use std::net::Ipv4Addr;
@@ -26,7 +30,7 @@ use std::rc::Rc;
 use tokio::net::TcpListener;
 use tokio::task::{LocalSet, spawn_local};
 
-use self::cluster::Cluster;
+use self::cluster::{Cluster, REQUEST_TIMEOUT};
 use self::server::Server;
 use crate::error::Error;
 use crate::session::KubeFlags;
@@ -66,6 +70,13 @@ impl Dashboard {
 
     async fn serve(self) -> Result<(), Error> {
         let session = self.kube.session().await?;
+        let all_namespaces = self.all_namespaces || !self.kube.has_namespace();
+        if !all_namespaces {
+            let limit = session.request_timeout.unwrap_or(REQUEST_TIMEOUT);
+            let check = tokio::time::timeout(limit, session.require_namespace());
+            // The page says so if the cluster does not answer.
+            Box::pin(check).await.unwrap_or(Ok(()))?;
+        }
         let port = self.port.unwrap_or_default();
         let cannot_listen = |error| {
             Error::Usage(format!(
@@ -76,7 +87,6 @@ impl Dashboard {
         let listener = listener.map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
 
-        let all_namespaces = self.all_namespaces || !self.kube.has_namespace();
         let cluster = Cluster::new(session, all_namespaces, self.operator_namespace);
         let cluster = Rc::new(cluster);
         let server = Server::new(Rc::clone(&cluster));

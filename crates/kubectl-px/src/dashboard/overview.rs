@@ -15,7 +15,7 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let proxies = proxies::rows(snapshot);
     let sites = sites::rows(&proxies);
     let rates = rates::rows(&snapshot.sites.objects);
-    let pools = pools::rows(snapshot, &waiters, &sites);
+    let pools = pools::rows(snapshot, &proxies, &waiters, &sites);
     let access = snapshot
         .own_parts()
         .into_iter()
@@ -26,6 +26,7 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
         "now": snapshot.now,
         "access": access.collect::<BTreeMap<_, _>>(),
         "problems": problems::find(snapshot, &pools, &sites, &rates, &waiters),
+        "unchecked": problems::unchecked(snapshot),
         "pools": pools,
         "proxies": proxies,
         "sites": sites,
@@ -47,7 +48,7 @@ fn scaler_row(scaler: &AutoScaler, snapshot: &Snapshot, history: &History) -> Va
         "dryRun": spec.dry_run,
         "paused": spec.paused,
         "hold": status.and_then(|status| status.hold.as_ref()).map(|hold| &hold.reason),
-        "why": why::render(scaler, snapshot.now),
+        "why": problems::name_pool(&why::render(scaler, snapshot.now), scaler),
         "samples": history.samples(scaler, &changes),
         "changes": changes,
     })

@@ -6,6 +6,7 @@ use crawl_api::autoscale::conditions::LEASES_SERVED;
 use crawl_api::conditions::find;
 use crawl_api::lease_demand::LeaseDemandStatus;
 use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Phase;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Resource;
 use serde::Serialize;
@@ -13,8 +14,10 @@ use serde::Serialize;
 use super::cluster::Snapshot;
 use super::key;
 use super::leases::{Question, Waiters};
+use super::proxies::ProxyRow;
+use super::shortage::reserved_slots;
 use super::sites::SiteRow;
-use crate::doctor::account_failure;
+use crate::doctor::{Level, Scope, account_failure, check_leasing};
 
 #[derive(Debug, Serialize)]
 pub(super) struct PoolRow {
@@ -23,12 +26,22 @@ pub(super) struct PoolRow {
     /// From the ProxyPool.
     pub(super) members: Option<Members>,
     pub(super) demand: Option<LeaseDemandStatus>,
+    /// The free slots that waiting leases do not get, because they are kept for other namespaces.
+    pub(super) reserved: i32,
+    /// What the last dry run has shown, if anything.
+    grants: Option<bool>,
     pub(super) scaler: Option<Scaler>,
     /// What its crawlers most likely want.
     pub(super) why: Question,
     /// Why the provider of a member creates no instances.
     #[serde(skip)]
-    pub(super) account_failure: Option<&'static str>,
+    pub(super) account_failure: Option<String>,
+}
+
+impl PoolRow {
+    pub(super) fn scope(&self) -> Scope {
+        Scope::group_of(&self.namespace, Some(&self.name))
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -37,6 +50,11 @@ pub(super) struct Members {
     pub(super) desired: i32,
     /// They are the lines of a list, so the pool cannot be scaled.
     pub(super) listed: bool,
+    /// Other namespaces may lease them.
+    #[serde(skip)]
+    pub(super) is_shared: bool,
+    #[serde(skip)]
+    pub(super) slots_each: i32,
 }
 
 #[derive(Debug, Serialize)]
@@ -49,7 +67,12 @@ pub(super) struct Scaler {
     pub(super) unserved: Option<Condition>,
 }
 
-pub(super) fn rows(snapshot: &Snapshot, waiters: &[Waiters], sites: &[SiteRow]) -> Vec<PoolRow> {
+pub(super) fn rows(
+    snapshot: &Snapshot,
+    proxies: &[ProxyRow],
+    waiters: &[Waiters],
+    sites: &[SiteRow],
+) -> Vec<PoolRow> {
     let pools = snapshot.pools.objects.iter();
     let demands = snapshot.demands.objects.iter();
     let mut parts: BTreeMap<_, (Option<Members>, Option<LeaseDemandStatus>)> = BTreeMap::new();
@@ -66,16 +89,49 @@ pub(super) fn rows(snapshot: &Snapshot, waiters: &[Waiters], sites: &[SiteRow]) 
     });
     let failures: BTreeMap<_, _> = failures.collect();
     let rows = parts.into_iter();
-    rows.map(|((namespace, name), (members, demand))| PoolRow {
-        scaler: scaler(snapshot, &namespace, &name),
-        why: question(&namespace, &name, waiters, sites),
-        account_failure: failures.get(&(namespace.clone(), name.clone())).copied(),
-        namespace,
-        name,
-        members,
-        demand,
+    rows.map(|((namespace, name), (members, mut demand))| {
+        let group = Scope::group_of(&namespace, Some(&name));
+        if let Some(demand) = &mut demand {
+            use_states_of_proxies(demand, &group, proxies);
+        }
+        let failure = failures.get(&(namespace.clone(), name.clone()));
+        PoolRow {
+            scaler: scaler(snapshot, &namespace, &name),
+            why: question(&namespace, &name, waiters, sites),
+            account_failure: failure.map(ToString::to_string),
+            reserved: demand
+                .as_ref()
+                .map_or(0, |demand| reserved_slots(members.as_ref(), demand)),
+            grants: grants(snapshot, &group),
+            namespace,
+            name,
+            members,
+            demand,
+        }
     })
     .collect()
+}
+
+/// The demand calls a proxy Starting until a probe succeeds, even if it is dead. This gives it the state that the view Proxies
+/// shows, unless the two lists were read at different times and disagree.
+fn use_states_of_proxies(demand: &mut LeaseDemandStatus, pool: &Scope, proxies: &[ProxyRow]) {
+    let mut states = BTreeMap::new();
+    for proxy in proxies {
+        let is_member = proxy.namespace == pool.namespace && proxy.pool == pool.pool;
+        if is_member && proxy.state != Phase::Ready.as_str() {
+            *states.entry(proxy.state.clone()).or_default() += 1;
+        }
+    }
+    if states.values().sum::<i32>() == demand.not_leasable.values().sum::<i32>() {
+        demand.not_leasable = states;
+    }
+}
+
+fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
+    let mut outcomes = snapshot.dry_runs.outcomes.iter();
+    let outcome = outcomes.find(|(group, _)| group == pool)?;
+    let finding = check_leasing(std::slice::from_ref(outcome), &[]).pop()?;
+    (!finding.is_unchecked()).then_some(finding.level == Level::Ok)
 }
 
 fn members(pool: &ProxyPool) -> Members {
@@ -84,6 +140,8 @@ fn members(pool: &ProxyPool) -> Members {
         ready: status.map_or(0, |status| status.ready_replicas),
         desired: status.map_or(pool.spec.replicas, |status| status.desired_replicas),
         listed: pool.list_secret().is_some(),
+        is_shared: pool.allows_other_namespaces(),
+        slots_each: pool.spec.template.spec.max_leases,
     }
 }
 

@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions::{LEASES_SERVED, METRICS_CHECKED};
-use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
+use kube::Resource;
 use serde::Serialize;
 
+use super::causes::{self, Link};
 use super::cluster::Snapshot;
 use super::leases::{Question, Waiters};
 use super::pools::PoolRow;
@@ -15,20 +17,25 @@ use super::sites::{self, SiteRow};
 use super::source::Access;
 use super::{count, key, shortage};
 use crate::autoscaler::why::describe_problem;
-use crate::doctor::{Finding, Level, check_fleet, unreadable_object};
+use crate::doctor::{Finding, Level, Scope, Topic, check_fleet, check_leasing, unreadable_object};
 
 /// There is a group for each site. The view Leases has all.
 const MAX_WAITING_GROUPS: usize = 3;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
-    level: Level,
-    title: String,
-    cause: String,
-    remedy: Option<String>,
+    pub(super) level: Level,
+    pub(super) title: String,
+    pub(super) cause: String,
+    /// The other problems that follow from this one.
+    pub(super) effects: Vec<String>,
+    /// A command stands at its end, after a colon. The page offers to copy it.
+    pub(super) remedy: Option<String>,
+    #[serde(skip)]
+    pub(super) link: Option<Link>,
     /// The view with the details, and the text for its filter.
     view: Option<(&'static str, String)>,
-    why: Option<Question>,
+    pub(super) why: Option<Question>,
 }
 
 impl Problem {
@@ -37,7 +44,9 @@ impl Problem {
             level,
             title: title.into(),
             cause: cause.into(),
+            effects: Vec::new(),
             remedy: None,
+            link: None,
             view: None,
             why: None,
         }
@@ -55,6 +64,11 @@ impl Problem {
         self
     }
 
+    pub(super) fn link(mut self, link: Link) -> Self {
+        self.link = Some(link);
+        self
+    }
+
     pub(super) fn view(mut self, view: &'static str, filter: impl Into<String>) -> Self {
         self.view = Some((view, filter.into()));
         self
@@ -66,7 +80,7 @@ impl Problem {
     }
 }
 
-/// Failures come before warnings, and causes before what follows from them.
+/// Each cause is one problem. Failures come before warnings.
 pub(super) fn find(
     snapshot: &Snapshot,
     pools: &[PoolRow],
@@ -88,6 +102,7 @@ pub(super) fn find(
         problems.extend(of_scaler(scaler, pools));
     }
     problems.retain(|problem| problem.level >= Level::Warn);
+    let mut problems = causes::merge(problems);
     problems.sort_by_key(|problem| Reverse(problem.level));
     problems
 }
@@ -132,7 +147,10 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
     }
     problems.extend(single.into_iter().filter_map(|(resource, access)| {
         let title = format!("The {resource} cannot be read");
-        Some(Problem::new(Level::Warn, title, message(access)?))
+        let problem = Problem::new(Level::Warn, title, message(access)?);
+        Some(problem.remedy(format!(
+            "If this lasts, try it yourself: kubectl get {resource} -A"
+        )))
     }));
     problems
 }
@@ -156,42 +174,79 @@ fn of_doctor(snapshot: &Snapshot) -> Vec<Problem> {
             unreadable_object(message.clone()),
         )
     }));
-    problems.extend(
-        check_fleet(&proxies.objects, &pools.objects)
-            .into_iter()
-            .map(|finding| {
-                let title = headline(&finding);
-                Problem::of_finding(title, finding).view("proxies", "")
-            }),
-    );
+    let admission = snapshot.dry_runs.admission.iter().cloned();
+    problems
+        .extend(admission.map(|finding| Problem::of_finding("Admission refuses leases", finding)));
+    let mut findings = check_fleet(&proxies.objects, &pools.objects);
+    findings.extend(check_leasing(
+        &snapshot.dry_runs.outcomes,
+        &snapshot.endpoints.objects,
+    ));
+    findings.sort_by_key(|finding| finding.topic);
+    problems.extend(findings.into_iter().map(|finding| {
+        let (title, link) = (headline(&finding), Link::of_finding(&finding));
+        let filter = match finding.affected.as_slice() {
+            [only] if only.pool.is_some() || only.proxy.is_some() => only.to_string(),
+            _ => String::new(),
+        };
+        Problem::of_finding(title, finding)
+            .link(link)
+            .view("proxies", filter)
+    }));
     problems
 }
 
-/// Doctor begins its messages with the reason.
+/// The sentences that say where no dry run has shown whether leases are granted.
+pub(super) fn unchecked(snapshot: &Snapshot) -> Vec<String> {
+    let findings = check_leasing(&snapshot.dry_runs.outcomes, &[]).into_iter();
+    let findings = findings.filter(Finding::is_unchecked);
+    findings.map(|finding| finding.message).collect()
+}
+
 fn headline(finding: &Finding) -> String {
-    let begins = |text: &str| finding.message.starts_with(text);
-    let subject = finding.subject.as_str();
-    if subject.starts_with("provider ") {
-        return if begins(c::REASON_CREDENTIALS_REJECTED) {
-            format!(
+    let subject = &finding.subject;
+    let first = finding.affected.first();
+    let group = first.filter(|first| first.proxy.is_none());
+    let who = group.map(Scope::describe).unwrap_or_default();
+    let title = match finding.topic {
+        Topic::RejectedCredentials => {
+            return format!(
                 "The cloud of {subject} rejects the operator's credentials: they have expired or are wrong"
-            )
-        } else {
-            format!("The operator cannot manage the instances of {subject}")
-        };
-    }
-    let title = match subject {
-        "proxies" if begins("unhealthy") => "Proxies fail their health checks",
-        "proxies" if begins("not provisioned") => "Proxies have no instance or address",
-        "proxies" => "No proxy is ready",
-        "pools" => "Pools do not have the members that they should",
-        "lists" => "Pools do not use their whole list of proxies",
-        "withheld" => "The operator holds back new instances",
-        "correlated" => "Many proxies fail for the same reason",
-        "paused" => "A pool is paused",
-        other => other,
+            );
+        },
+        Topic::Provider => return format!("The operator cannot manage the instances of {subject}"),
+        Topic::Unleasable | Topic::NoLease | Topic::Cooldown if group.is_some() => {
+            return format!("Crawlers get no lease from {who}");
+        },
+        Topic::MissingMembers => return format!("Not all members of {who} are ready"),
+        Topic::Rollout => return format!("The rollout of {who} has stopped"),
+        Topic::List => return format!("The list of {who} is not fully used"),
+        Topic::AllowedNamespaces => return format!("The allowedNamespaces of {who} are invalid"),
+        Topic::Unleasable | Topic::NoLease | Topic::Cooldown => "Proxies cannot be leased",
+        Topic::NotProvisioned => "Proxies have no instance or address",
+        Topic::Unhealthy => "Proxies fail their health checks",
+        Topic::Readiness if finding.level == Level::Fail => "No proxy is ready",
+        Topic::Readiness => "Some proxies are not ready",
+        Topic::Withheld | Topic::Postponed => "The operator holds back new instances",
+        Topic::Correlated => "Many proxies fail for the same reason",
+        Topic::PausedPool => "A pool is paused",
+        Topic::Unchecked | Topic::Other => subject,
     };
     title.to_owned()
+}
+
+/// The operator's messages and `kubectl px autoscaler why` have a placeholder for the pool.
+pub(super) fn with_pool(text: &str, pool: &Scope) -> String {
+    text.replace("kubectl px doctor POOL", &pool.doctor_command())
+}
+
+/// The same for a text about an AutoScaler, if it scales a pool.
+pub(super) fn name_pool(text: &str, scaler: &AutoScaler) -> String {
+    let target = &scaler.spec.target_ref;
+    if target.kind != ProxyPool::kind(&()) {
+        return text.to_owned();
+    }
+    with_pool(text, &Scope::group_of(&key(scaler).0, Some(&target.name)))
 }
 
 /// Leases that wait and are in no demand: they name no pool, or one that the user cannot see.
@@ -213,6 +268,8 @@ fn uncounted(group: &Waiters, pools: &[PoolRow]) -> Option<Problem> {
         None => "Crawlers wait for proxies without naming a pool.".to_owned(),
     };
     let problem = Problem::new(Level::Warn, title, cause);
+    let problem =
+        problem.remedy("Click \"Why no proxy?\" to see what keeps each proxy from these leases");
     Some(problem.view("leases", "Pending").why(why.clone()))
 }
 
@@ -230,9 +287,12 @@ fn of_scaler(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
     });
     let problems = conditions.filter_map(describe_problem).map(|text| {
         let title = format!("AutoScaler {namespace}/{name} cannot follow the load");
+        let text = name_pool(&text, scaler);
         let problem = match text.rsplit_once("\n-> ") {
             Some((cause, remedy)) => Problem::new(Level::Warn, title, cause).remedy(remedy),
-            None => Problem::new(Level::Warn, title, text.as_str()),
+            None => Problem::new(Level::Warn, title, text.as_str()).remedy(format!(
+                "See how it decides: kubectl px autoscaler why {name} -n {namespace}"
+            )),
         };
         problem.view("scalers", format!("{namespace}/{name}"))
     });

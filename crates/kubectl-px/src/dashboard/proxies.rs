@@ -32,6 +32,10 @@ pub(super) struct ProxyRow {
     pub(super) pool: Option<String>,
     #[serde(rename = "exitIP")]
     exit_ip: Option<String>,
+    /// Where clients connect.
+    address: Option<String>,
+    /// The phase. If that is Ready or unknown, the reason why the proxy accepts no leases comes first.
+    pub(super) state: String,
     /// From the Proxy.
     health: Option<Health>,
     /// From the ProxyEndpoint.
@@ -90,6 +94,8 @@ pub(super) struct Cell {
 pub(super) struct Cooldown {
     pub(super) reason: CooldownReason,
     pub(super) until: Timestamp,
+    /// The time until then, in words.
+    left: String,
     /// Set if it applies only to the leases of this other namespace.
     pub(super) only_for: Option<String>,
 }
@@ -102,6 +108,7 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
         row.uid.clone_from(&endpoint.spec.proxy_uid);
         row.pool = endpoint.labels().get(LABEL_POOL).cloned();
         row.exit_ip = status.exit_ip;
+        row.address = status.url;
         row.slots = Some(Slots {
             active: status.active,
             max: status.max,
@@ -113,6 +120,8 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
         row.uid = proxy.uid().unwrap_or_default();
         row.pool = proxy.pool().map(|pool| pool.name.clone());
         row.exit_ip = proxy.exit_ip().map(str::to_owned);
+        let address = proxy.endpoint().or(proxy.spec.endpoint.as_ref());
+        row.address = address.map(ToString::to_string);
         row.health = Some(health(proxy));
     }
     for metrics in &snapshot.metrics.objects {
@@ -128,10 +137,11 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
     let cooldowns = cooldowns_by_exit(snapshot);
     let rows = rows.into_iter().map(|((namespace, name), mut row)| {
         (row.namespace, row.name) = (namespace, name);
+        row.state = row.compute_state();
         let exits = [row.exit_ip.as_deref(), Some(row.uid.as_str())];
         let found = exits.map(|exit| cooldowns.get(exit?));
         for cooldown in found.into_iter().flatten().flatten() {
-            row.add_cooldown(cooldown);
+            row.add_cooldown(cooldown, snapshot.now);
         }
         row
     });
@@ -152,7 +162,20 @@ fn cooldowns_by_exit(snapshot: &Snapshot) -> HashMap<String, Vec<&ProxyCooldown>
 }
 
 impl ProxyRow {
-    fn add_cooldown(&mut self, cooldown: &ProxyCooldown) {
+    fn compute_state(&self) -> String {
+        let phase = self.health.as_ref().map(|health| health.phase);
+        let refusal = self
+            .slots
+            .as_ref()
+            .and_then(|slots| slots.refusal.as_deref());
+        let state = match phase {
+            Some(Phase::Ready) | None => refusal.unwrap_or(Phase::Ready.as_str()),
+            Some(phase) => phase.as_str(),
+        };
+        state.to_owned()
+    }
+
+    fn add_cooldown(&mut self, cooldown: &ProxyCooldown, now: Timestamp) {
         let status = cooldown.status.clone().unwrap_or_default();
         let only_for = cooldown.namespace().filter(|own| *own != self.namespace);
         if only_for.is_some() && status.shared {
@@ -164,6 +187,7 @@ impl ProxyRow {
         let new = Cooldown {
             reason: status.reason,
             until: cooldown.spec.until.0,
+            left: time_left(cooldown.spec.until.0, now),
             only_for,
         };
         let weight = |cooldown: &Cooldown| (cooldown.only_for.is_none(), cooldown.until);
@@ -174,6 +198,18 @@ impl ProxyRow {
         {
             cell.cooldown = Some(new);
         }
+    }
+}
+
+/// Such as `40 s` or `3 min`. The matrix and the problem above it both use this, so they agree.
+pub(super) fn time_left(until: Timestamp, now: Timestamp) -> String {
+    let seconds = until.duration_since(now).as_secs().max(1);
+    let in_units = |unit: i64| (seconds + unit / 2) / unit;
+    match seconds {
+        ..90 => format!("{seconds} s"),
+        90..5400 => format!("{} min", in_units(60)),
+        5400..172_800 => format!("{} h", in_units(3600)),
+        _ => format!("{} days", in_units(86_400)),
     }
 }
 

@@ -74,18 +74,20 @@ pub(super) fn problems(sites: &[ProxySite]) -> Vec<Problem> {
     if more > 0 {
         let title = format!("Leases escape the ceilings of {}", count(more, "more site"));
         let cause = "Their holders keep no pace.";
-        problems.push(Problem::new(Level::Warn, title, cause).view("rates", "unpaced"));
+        let problem = Problem::new(Level::Warn, title, cause);
+        let problem = problem.remedy("Upgrade their clients, or switch their pacing on");
+        problems.push(problem.view("rates", "unpaced"));
     }
     problems
 }
 
-/// The status of a site at one time.
+/// The counters of requests at one time.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Reading {
-    time: Timestamp,
-    rate: f64,
-    successes: i64,
-    refusals: i64,
+pub(super) struct Reading {
+    pub(super) time: Timestamp,
+    pub(super) rate: f64,
+    pub(super) successes: i64,
+    pub(super) refusals: i64,
 }
 
 /// Requests a second, from `time` until the next sample.
@@ -99,7 +101,7 @@ pub(super) struct Sample {
 
 /// What the dashboard has seen, by the UID of the `ProxySite`.
 #[derive(Debug, Default)]
-pub(super) struct RateHistory(HashMap<String, VecDeque<Reading>>);
+pub(super) struct RateHistory(HashMap<String, Readings>);
 
 impl RateHistory {
     /// Forgets the sites that are not among these.
@@ -115,14 +117,24 @@ impl RateHistory {
                 successes: status.successes,
                 refusals: status.refusals,
             };
-            add(&mut readings, reading);
+            readings.add(reading);
             self.0.insert(uid, readings);
         }
     }
 
-    /// The oldest comes first. There is none before the site was read twice.
     pub(super) fn samples(&self, uid: &str) -> Vec<Sample> {
-        let readings: Vec<_> = self.0.get(uid).into_iter().flatten().collect();
+        self.0.get(uid).map(Readings::samples).unwrap_or_default()
+    }
+}
+
+/// Counters over time.
+#[derive(Debug, Default)]
+pub(super) struct Readings(VecDeque<Reading>);
+
+impl Readings {
+    /// The oldest comes first. There is none before the second reading.
+    pub(super) fn samples(&self) -> Vec<Sample> {
+        let readings: Vec<_> = self.0.iter().collect();
         let pairs = readings.iter().zip(readings.iter().skip(1));
         let samples = pairs.map(|(start, end)| {
             let earliest = start.time.min(end.time - AVERAGE_OVER);
@@ -141,22 +153,22 @@ impl RateHistory {
         });
         samples.collect()
     }
-}
 
-/// Of a time without changes, only the first and the last reading are kept.
-fn add(readings: &mut VecDeque<Reading>, reading: Reading) {
-    let time = reading.time;
-    let is_recent = |last: &Reading| time.duration_since(last.time) < MIN_INTERVAL;
-    if readings.back().is_some_and(is_recent) {
-        return;
-    }
-    let last_two = readings.iter().rev().take(2);
-    let unchanged = last_two.filter(|last| Reading { time, ..**last } == reading);
-    if unchanged.count() == 2 {
-        readings.pop_back();
-    }
-    readings.push_back(reading);
-    if readings.len() > MAX_SAMPLES {
-        readings.pop_front();
+    /// Of a time without changes, only the first and the last reading are kept.
+    pub(super) fn add(&mut self, reading: Reading) {
+        let (readings, time) = (&mut self.0, reading.time);
+        let is_recent = |last: &Reading| time.duration_since(last.time) < MIN_INTERVAL;
+        if readings.back().is_some_and(is_recent) {
+            return;
+        }
+        let last_two = readings.iter().rev().take(2);
+        let unchanged = last_two.filter(|last| Reading { time, ..**last } == reading);
+        if unchanged.count() == 2 {
+            readings.pop_back();
+        }
+        readings.push_back(reading);
+        if readings.len() > MAX_SAMPLES {
+            readings.pop_front();
+        }
     }
 }

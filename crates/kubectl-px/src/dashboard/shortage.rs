@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use crawl_api::lease::denial::Reason;
+use crawl_api::lease::denial::{ABOVE_FAIR_SHARE, Reason};
 use crawl_api::lease_demand::LeaseDemandStatus;
+use runtime_kit::plural::count_with;
 
+use super::causes::{Family, Link, Role};
 use super::count;
-use super::pools::PoolRow;
-use super::problems::Problem;
+use super::pools::{Members, PoolRow};
+use super::problems::{Problem, with_pool};
 use super::rates::RateRow;
 use super::sites::SiteRow;
 use super::source::Access;
-use crate::doctor::Level;
+use crate::doctor::{Level, denial_remedy};
 
 /// The view Rates has all of them.
 const MAX_NAMED_SITES: usize = 3;
@@ -37,6 +39,10 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
         None if demand.proxies_wanted_with_cooldown.is_some() => {
             held_by_cooldowns += unserved;
             None
+        },
+        None if pool.reserved > 0 => {
+            let cause = describe_slots(demand);
+            Some(too_small(pool, demand, cause, scalers))
         },
         None => Some(despite_free_slots(pool, demand)),
     };
@@ -121,15 +127,20 @@ fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Pr
     let cause = format!("Not usable: {}. {limit}", list(&demand.not_leasable));
     let problem = Problem::new(Level::Fail, title, cause);
     let remedy = blocked_growth(pool).unwrap_or_else(|| {
-        "The view Proxies shows which of them only need time, and why others accept no leases"
-            .to_owned()
+        let doctor = pool.scope().doctor_command();
+        format!("See which of them only need time, and why others accept no leases: {doctor}")
     });
+    let problem = problem.link(Link::new(
+        Family::Proxies,
+        Role::Summary,
+        vec![pool.scope()],
+    ));
     problem.remedy(remedy).view("proxies", name(pool))
 }
 
 /// The remedy that replaces all others while the pool cannot get new instances.
 fn blocked_growth(pool: &PoolRow) -> Option<String> {
-    let reason = pool.account_failure?;
+    let reason = pool.account_failure.as_ref()?;
     Some(format!(
         "Mend {reason} of the pool's provider first: until then no new proxy starts. Meanwhile, a higher maxLeases gives \
          the running ones more slots"
@@ -148,8 +159,11 @@ fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
         .iter()
         .max_by_key(|(_, leases)| **leases);
     match most_frequent.and_then(|(name, _)| Reason::named(name)) {
-        Some(reason) => problem.remedy(reason.remedy()),
-        None => problem,
+        Some(reason) => {
+            let site = pool.why.spec.target.as_deref();
+            problem.remedy(denial_remedy(reason, &pool.scope(), site))
+        },
+        None => problem.remedy("Add proxies, or raise maxLeasesPerTarget if the site allows it"),
     }
 }
 
@@ -159,13 +173,19 @@ fn too_small(
     mut cause: String,
     scalers: &Access,
 ) -> Problem {
+    if pool.reserved > 0 {
+        let slots = count_with(pool.reserved, "free slot is", "free slots are");
+        cause.extend([format!(
+            " {slots} kept for other namespaces: in a shared pool, no namespace gets the last tenth once it has its fair share."
+        )]);
+    }
     if !demand.not_leasable.is_empty() {
         cause.extend([format!(" Not usable: {}.", list(&demand.not_leasable))]);
     }
     let remedy = match (&pool.scaler, &pool.members) {
         (Some(scaler), _) => {
             if let Some(unserved) = &scaler.unserved {
-                let (scaler, message) = (&scaler.name, &unserved.message);
+                let (scaler, message) = (&scaler.name, with_pool(&unserved.message, &pool.scope()));
                 cause.extend([format!(" AutoScaler {scaler}: {message}.")]);
             }
             match &pool.members {
@@ -175,16 +195,25 @@ fn too_small(
                         scaler.name, scaler.max
                     )
                 },
-                Some(_) | None => format!("See what AutoScaler {} waits for", scaler.name),
+                Some(_) | None => format!(
+                    "See what the AutoScaler waits for: kubectl px autoscaler why {} -n {}",
+                    scaler.name, pool.namespace
+                ),
             }
         },
         (None, Some(members)) if members.listed => "Add proxies to the list of the pool".to_owned(),
-        (None, _) => {
+        (None, members) => {
             if scalers.covers(&pool.namespace) {
                 cause.push_str(" No AutoScaler scales this pool.");
             }
             let (namespace, name) = (&pool.namespace, &pool.name);
-            format!("Add proxies: kubectl scale proxypool {name} -n {namespace} --replicas NUMBER")
+            match members {
+                Some(members) => format!(
+                    "Add proxies: kubectl scale proxypool {name} -n {namespace} --replicas {}",
+                    needed_replicas(members, demand)
+                ),
+                None => "Ask the owner of the pool for more proxies".to_owned(),
+            }
         },
     };
     let problem = Problem::new(Level::Fail, title(pool, demand, "is too small"), cause);
@@ -195,6 +224,56 @@ fn too_small(
     }
 }
 
+/// The free slots of a shared pool that waiting leases do not get. The demand does not say why a lease waits. But if only the
+/// last tenth is free, and neither a site nor a cooldown is the limit, then this is the reason.
+pub(super) fn reserved_slots(members: Option<&Members>, demand: &LeaseDemandStatus) -> i32 {
+    let free = demand.capacity - demand.active;
+    let is_last_tenth = free > 0 && free <= div_ceil(demand.capacity, 10);
+    let exits = demand.leasable - demand.duplicate_exits.unwrap_or_default();
+    let has_other_limit = demand.proxies_wanted_with_cooldown.is_some()
+        || (demand.scaling().largest_target_wanted
+            > exits.saturating_mul(demand.max_leases_per_target)
+            && demand.active >= exits.saturating_mul(demand.max_leases_per_target));
+    let is_reserve = demand.denial_reasons.contains_key(ABOVE_FAIR_SHARE)
+        || (members.is_some_and(|members| members.is_shared) && !has_other_limit);
+    if is_last_tenth && is_reserve && unserved(demand) > 0 {
+        free
+    } else {
+        0
+    }
+}
+
+/// With so many replicas, all wanted leases get a proxy.
+fn needed_replicas(members: &Members, demand: &LeaseDemandStatus) -> i32 {
+    let mut slots = demand.active + unserved(demand);
+    if members.is_shared {
+        // A tenth of the result stays free for other namespaces.
+        slots += div_ceil(slots, 9);
+    }
+    let exits = div_ceil(
+        demand.scaling().largest_target_wanted,
+        demand.max_leases_per_target,
+    );
+    let exits = exits + demand.duplicate_exits.unwrap_or_default();
+    let unusable = (members.desired - demand.leasable).max(0);
+    let usable = div_ceil(slots, members.slots_each).max(exits);
+    (usable + unusable).max(members.desired + 1)
+}
+
+fn div_ceil(number: i32, divisor: i32) -> i32 {
+    let divisor = divisor.max(1);
+    number.saturating_add(divisor - 1) / divisor
+}
+
+fn describe_slots(demand: &LeaseDemandStatus) -> String {
+    let wanted = count(demand.active + unserved(demand), "lease");
+    let (slots, proxies) = (
+        count(demand.capacity, "slot"),
+        count(demand.leasable, "proxy"),
+    );
+    format!("Crawlers want {wanted}, and the pool has {slots} on {proxies}.")
+}
+
 /// The limit that the wanted leases exceed, even if the pool had `more` leasable proxies.
 fn reached_limit(demand: &LeaseDemandStatus, more: i32) -> Option<String> {
     let wanted = demand.active + unserved(demand);
@@ -203,11 +282,7 @@ fn reached_limit(demand: &LeaseDemandStatus, more: i32) -> Option<String> {
     let exits = demand.leasable - demand.duplicate_exits.unwrap_or_default();
     let per_exit = demand.max_leases_per_target;
     if wanted > demand.capacity.saturating_add(more_slots) {
-        let (wanted, slots) = (count(wanted, "lease"), count(demand.capacity, "slot"));
-        let proxies = count(demand.leasable, "proxy");
-        Some(format!(
-            "Crawlers want {wanted}, and the pool has {slots} on {proxies}."
-        ))
+        Some(describe_slots(demand))
     } else if largest_target > (exits + more).saturating_mul(per_exit) {
         let (wanted, exits) = (count(largest_target, "lease"), count(exits, "exit IP"));
         Some(format!(
@@ -241,7 +316,14 @@ fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Opti
         },
     };
     let title = format!("Cooldowns in pool {name} hold back {leases}");
-    let problem = Problem::new(Level::Warn, title, cause);
+    let site = worst.and_then(|site| site.question().spec.target);
+    let remedy = denial_remedy(Reason::InCooldown, &pool.scope(), site.as_deref());
+    let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
+    let problem = problem.link(Link::new(
+        Family::Cooldowns,
+        Role::Summary,
+        vec![pool.scope()],
+    ));
     Some(problem.view("sites", name))
 }
 

@@ -7,11 +7,12 @@ use crawl_api::cooldown::CooldownReason;
 use jiff::Timestamp;
 use serde::Serialize;
 
+use super::causes::{Family, Link, Role};
 use super::count;
 use super::leases::Question;
 use super::problems::Problem;
-use super::proxies::{ALL_SITES, ProxyRow, Requests};
-use crate::doctor::Level;
+use super::proxies::{ALL_SITES, ProxyRow, Requests, time_left};
+use crate::doctor::{Level, Scope};
 use crate::top::OTHER_SITES;
 
 /// A broad crawl can be banned by hundreds of sites, which must not hide other problems.
@@ -82,8 +83,9 @@ pub(super) fn problems(rows: &[SiteRow], now: Timestamp) -> Vec<Problem> {
             "Most exits of a pool are in cooldown for {}",
             count(more, "more site")
         );
-        let cause = "If many sites ban at once, check what your crawlers take for a ban.";
-        problems.push(Problem::new(Level::Warn, title, cause).view("sites", ""));
+        let problem = Problem::new(Level::Warn, title, "Many sites seem to ban at once.");
+        let problem = problem.remedy("Check what your crawlers take for a ban");
+        problems.push(problem.view("sites", ""));
     }
     problems
 }
@@ -125,22 +127,19 @@ impl SiteRow {
             Some(site) => format!("Cooldowns for {site} block {share}"),
             None => format!("Cooldowns for all sites block {share}"),
         };
-        let members = match &self.pool {
-            Some(pool) => format!("--pool {pool}"),
-            None => "--all".to_owned(),
-        };
-        let target = self.host().map(|site| format!(" --target {site}"));
-        let target = target.unwrap_or_default();
-        let forgive = format!("kubectl px forgive -n {namespace} {members}{target}");
+        let group = Scope::group_of(namespace, self.pool.as_deref());
+        let forgive = group.forgive_command(self.host());
         let (level, remedy) = if self.banned_exits + self.rate_limited_exits > 0 {
             let advice = "Crawl the site more slowly: it would probably ban new proxies, too";
-            let remedy = format!("{advice}. After wrong reports, run {forgive}");
+            let remedy =
+                format!("{advice}. If the reports were wrong, end the cooldowns: {forgive}");
             (Level::Fail, remedy)
         } else {
-            let remedy = format!("Wait, or end the cooldowns with {forgive}");
+            let remedy = format!("Wait, or end the cooldowns: {forgive}");
             (Level::Warn, remedy)
         };
         let problem = Problem::new(level, title, self.cause(now)).remedy(remedy);
+        let problem = problem.link(Link::new(Family::Cooldowns, Role::Cause, vec![group]));
         problem.view("sites", filter).why(self.question())
     }
 
@@ -161,12 +160,9 @@ impl SiteRow {
                 count(requested, "cooldown")
             ));
         }
-        let seconds = self
-            .first_return
-            .map_or(0, |end| end.duration_since(now).as_secs());
         sentences.push(format!(
             "These exits are in cooldown, and the first returns in {}.",
-            count((seconds + 59) / 60, "minute")
+            time_left(self.first_return.unwrap_or(now), now)
         ));
         if !self.only_for.is_empty() {
             let names: Vec<_> = self.only_for.iter().map(String::as_str).collect();

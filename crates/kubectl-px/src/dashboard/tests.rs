@@ -2,17 +2,20 @@
 
 use std::rc::Rc;
 
+use crawl_api::lease::denial::{LeaseDenial, Reason};
 use jiff::{SignedDuration, Timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::cluster::Snapshot;
+use super::dry_runs::Results;
 use super::history::History;
 use super::leases::{self, Question};
 use super::overview;
 use super::rates::RateHistory;
 use super::source::{Access, Part};
-use crate::doctor::{Finding, Level};
+use super::trend::Trend;
+use crate::doctor::{Finding, Level, Outcome, Scope};
 
 fn at(minute: u32) -> Timestamp {
     format!("2030-01-01T00:{minute:02}:00Z").parse().unwrap()
@@ -69,6 +72,7 @@ fn fleet() -> Snapshot {
         pending: part([]),
         api_service: Rc::clone(&fine),
         leader: fine,
+        dry_runs: Results::default(),
     }
 }
 
@@ -109,7 +113,7 @@ fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
     assert_eq!(
         problems(&snapshot),
         [
-            "shop.example bans 3 of 4 exits of pool fleet/eu | These exits are in cooldown, and the first returns in 11 minutes."
+            "shop.example bans 3 of 4 exits of pool fleet/eu | These exits are in cooldown, and the first returns in 11 min."
         ]
     );
     snapshot.now = at(21);
@@ -376,4 +380,167 @@ fn a_namespace_cannot_change_the_path_of_the_review() {
         let refused = Question::of_query(&format!("namespace={namespace}&spec=%7B%7D"));
         assert!(refused.unwrap_err().contains("not the name of a namespace"));
     }
+}
+
+fn page(snapshot: &Snapshot) -> Value {
+    overview::render(snapshot, &History::default())
+}
+
+fn condition(type_: &str, status: &str, reason: &str) -> Value {
+    json!({"type": type_, "status": status, "reason": reason, "message": "details", "lastTransitionTime": at(0)})
+}
+
+fn pool(spec: &Value, conditions: &[Value]) -> Value {
+    let status = json!({"desiredReplicas": spec["replicas"], "observedGeneration": 1, "conditions": conditions});
+    object("eu", spec, &status)
+}
+
+fn member(name: &str, spec: &Value, status: &Value) -> Value {
+    let mut proxy = object(name, spec, status);
+    proxy["metadata"]["ownerReferences"] = json!([{"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
+        "name": "eu", "uid": "eu", "controller": true}]);
+    proxy
+}
+
+fn denied(pool: &str, reason: Reason, message: &str) -> (Scope, Outcome) {
+    let outcome = Outcome::Denied {
+        denial: LeaseDenial::new([reason], None),
+        message: message.to_owned(),
+    };
+    (Scope::group_of("fleet", Some(pool)), outcome)
+}
+
+#[test]
+fn a_cloud_that_is_down_is_one_problem_with_its_effects() {
+    let spec = json!({"provider": "local"});
+    let dead = |name: &str, provisioned: &str| {
+        let conditions = [
+            condition("Provisioned", "True", provisioned),
+            condition("Healthy", "False", "ConnectionRefused"),
+            condition("Withheld", "True", "RemediationPaused"),
+        ];
+        let status = json!({"phase": "Unhealthy", "conditions": conditions});
+        member(name, &spec, &status)
+    };
+    let mut snapshot = fleet();
+    snapshot.endpoints = part([]);
+    snapshot.proxies = part([dead("eu-1", "ProviderError"), dead("eu-2", "Created")]);
+    let not_ready = [condition("Ready", "False", "MembersNotReady")];
+    let spec = json!({"replicas": 2, "template": {"spec": spec}});
+    snapshot.pools = part([pool(&spec, &not_ready)]);
+    snapshot.demands = part([demand(
+        &json!({"active": 4, "waiting": 1, "leasable": 0, "capacity": 0, "notLeasable": {"Unhealthy": 2}}),
+    )]);
+    snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, "")];
+    assert_eq!(
+        problems(&snapshot),
+        [
+            "The operator cannot manage the instances of provider local | ProviderError: fleet/eu-1: details"
+        ]
+    );
+    let problem = &page(&snapshot)["problems"][0];
+    assert_eq!(problem["level"], "fail");
+    for (field, words) in [
+        ("remedy", "check that the cloud is up"),
+        ("effects", "Proxies fail their health checks"),
+        ("effects", "Crawlers get no lease from pool fleet/eu"),
+    ] {
+        assert!(problem[field].to_string().contains(words), "{problem}");
+    }
+}
+
+#[test]
+fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address_and_hides_behind_no_other_problem() {
+    let endpoint = json!({"host": "gate.example", "port": 8000});
+    let spec = json!({"mode": "External", "endpoint": endpoint});
+    let conditions = [
+        condition("Provisioned", "True", "ExternalEndpoint"),
+        condition("Healthy", "False", "ConnectionRefused"),
+    ];
+    let status = json!({"phase": "Unhealthy", "endpoint": endpoint, "conditions": conditions});
+    let mut snapshot = fleet();
+    snapshot.proxies = part([member("eu-1", &spec, &status)]);
+    let bad_line = [condition("ListValid", "False", "InvalidLines")];
+    let spec = json!({"replicas": 4, "template": {"spec": spec}});
+    snapshot.pools = part([pool(&spec, &bad_line)]);
+    snapshot.demands = part([demand(&json!({"notLeasable": {"Starting": 1}}))]);
+    let page = page(&snapshot);
+    assert_eq!(
+        page["pools"][0]["demand"]["notLeasable"],
+        json!({"Unhealthy": 1})
+    );
+    assert_eq!(page["proxies"][0]["address"], "http://gate.example:8000");
+    let problems = page["problems"].as_array().unwrap();
+    assert_eq!(problems.len(), 2, "{problems:?}");
+    let remedy = problems[0]["remedy"].as_str().unwrap();
+    assert!(
+        remedy.contains("gate.example:8000")
+            && remedy.ends_with(": kubectl px doctor eu-1 -n fleet"),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn pools_that_one_command_mends_are_one_problem() {
+    let message = "no proxy. Secret s is forbidden. Allow it: kubectl create x";
+    let mut snapshot = fleet();
+    let outcomes = ["eu", "us"].map(|pool| denied(pool, Reason::CredentialsUnavailable, message));
+    snapshot.dry_runs.outcomes = outcomes.into();
+    assert_eq!(problems(&snapshot).len(), 1);
+    let page = page(&snapshot);
+    let effects = &page["problems"][0]["effects"];
+    assert_eq!(
+        *effects,
+        json!(["Crawlers get no lease from pool fleet/us"])
+    );
+    assert_eq!(page["pools"][0]["grants"], false);
+}
+
+#[test]
+fn the_reserve_of_a_shared_pool_is_named_and_the_remedy_allows_for_it() {
+    let template = json!({"spec": {"provider": "local", "maxLeases": 2}});
+    let spec =
+        json!({"replicas": 1, "allowedNamespaces": {"names": ["team"]}, "template": template});
+    let mut snapshot = fleet();
+    snapshot.pools = part([pool(&spec, &[])]);
+    for (waiting, replicas) in [(1, 2), (4, 3), (5, 4)] {
+        let status = json!({"active": 1, "waiting": waiting, "leasable": 1, "capacity": 2});
+        snapshot.demands = part([demand(&status)]);
+        assert!(problems(&snapshot)[0].contains("1 free slot is kept for other namespaces"));
+        let page = page(&snapshot);
+        assert_eq!(page["pools"][0]["reserved"], 1);
+        assert_eq!(
+            page["problems"][0]["remedy"],
+            format!("Add proxies: kubectl scale proxypool eu -n fleet --replicas {replicas}")
+        );
+    }
+}
+
+#[test]
+fn a_ban_and_the_leases_that_wait_for_its_end_are_one_problem_with_one_time() {
+    let mut snapshot = fleet();
+    snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "fleet", true)));
+    snapshot.demands = part([demand(&json!({"deniedInCooldown": 2}))]);
+    snapshot.now = at(21) - SignedDuration::from_secs(130);
+    let found = problems(&snapshot);
+    assert!(
+        found.len() == 1 && found[0].ends_with("returns in 2 min."),
+        "{found:?}"
+    );
+    let cell = &page(&snapshot)["proxies"][0]["sites"]["shop.example"];
+    assert_eq!(cell["cooldown"]["left"], "2 min");
+}
+
+#[test]
+fn the_trend_survives_the_end_of_old_reports() {
+    let mut trend = Trend::default();
+    for (minute, ok, banned) in [(0, 6000, 60), (1, 6600, 66), (2, 100, 0), (3, 220, 0)] {
+        let total = json!({"ok": ok, "rateLimited": 0, "banned": banned, "errors": 0, "bytes": 0});
+        let metrics = object("eu-1", &json!({"proxyUID": "u"}), &json!({"total": total}));
+        trend.record(&part([metrics]).objects, at(minute));
+    }
+    let samples = json!(trend.samples());
+    let of = |field| json!([0, 1, 2].map(|index| &samples[index][field]));
+    assert_eq!(of("successes"), json!([10.0, 0.0, 2.0]));
+    assert_eq!(of("refusals"), json!([0.1, 0.0, 0.0]));
 }

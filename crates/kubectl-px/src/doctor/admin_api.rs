@@ -7,10 +7,7 @@ use runtime_kit::chain;
 use serde::de::DeserializeOwned;
 
 use super::finding::{Finding, Level};
-use super::next_step::provisioning_remedy;
-
-pub(super) const HOW_TO_CONNECT: &str = "kubectl port-forward -n NAMESPACE POD 8081, then add \
-    --operator-url http://127.0.0.1:8081";
+use super::remedies::provisioning_remedy;
 
 pub(super) struct AdminApi(Client);
 

@@ -4,16 +4,20 @@ use crawl_api::lease_admission::{AdmissionCheck, AdmissionImpact, LeaseAdmission
 use kube::Api;
 
 use super::finding::{Finding, Level};
+use super::installation::not_allowed;
 use crate::session::Session;
 
 const SUBJECT: &str = "admission";
 
-pub(super) async fn read(session: &Session) -> Vec<Finding> {
+pub(crate) async fn read(session: &Session) -> Vec<Finding> {
     let api: Api<LeaseAdmission> = Api::all(session.client.clone());
     let why = match api.get(NAME).await {
         Ok(admission) => return check(admission),
         // lease-apiserver is older or does not run, which other findings say.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 503) => return Vec::new(),
+        Err(kube::Error::Api(status)) if status.code == 403 => {
+            return vec![not_allowed(SUBJECT, "get leaseadmissions")];
+        },
         Err(kube::Error::Api(status)) => status.message,
         Err(error) => runtime_kit::chain(&error).to_string(),
     };

@@ -3,6 +3,8 @@
 use crawl_api::text::single_line;
 use serde_json::{Value, json};
 
+use super::scope::Scope;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
@@ -26,12 +28,43 @@ impl Level {
     }
 }
 
+/// What a finding about proxies or pools is about. A topic can be the result of those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Topic {
+    RejectedCredentials,
+    Provider,
+    NotProvisioned,
+    /// The operator waits until somebody acts.
+    Withheld,
+    Rollout,
+    List,
+    AllowedNamespaces,
+    PausedPool,
+    /// lease-apiserver refuses proxies that the operator may call ready.
+    Unleasable,
+    Correlated,
+    Unhealthy,
+    /// The operator waits because of other failures, and continues by itself.
+    Postponed,
+    NoLease,
+    /// No lease is granted, because of cooldowns for all sites.
+    Cooldown,
+    MissingMembers,
+    Readiness,
+    /// A dry run was not possible, or has shown nothing.
+    Unchecked,
+    Other,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) level: Level,
     pub(crate) subject: String,
     pub(crate) message: String,
+    /// If it has a command, that stands at its end, after a colon. The dashboard offers to copy it.
     pub(crate) remedy: Option<String>,
+    pub(crate) topic: Topic,
+    pub(crate) affected: Vec<Scope>,
 }
 
 impl Finding {
@@ -45,6 +78,21 @@ impl Finding {
             subject: subject.into(),
             message: message.into(),
             remedy: None,
+            topic: Topic::Other,
+            affected: Vec::new(),
+        }
+    }
+
+    /// Whether a finding about leases only says that a dry run has shown nothing.
+    pub(crate) fn is_unchecked(&self) -> bool {
+        self.topic == Topic::Unchecked
+    }
+
+    pub(crate) fn about(self, topic: Topic, affected: impl IntoIterator<Item = Scope>) -> Self {
+        Self {
+            topic,
+            affected: affected.into_iter().collect(),
+            ..self
         }
     }
 
@@ -54,6 +102,11 @@ impl Finding {
             ..self
         }
     }
+}
+
+pub(crate) fn worst_level(findings: &[Finding]) -> Level {
+    let levels = findings.iter().map(|finding| finding.level);
+    levels.max().unwrap_or(Level::Ok)
 }
 
 /// Prints a line for each finding, and its remedy below.
@@ -66,6 +119,7 @@ pub(crate) fn render(findings: &[Finding]) -> String {
         subject,
         message,
         remedy,
+        ..
     } in findings
     {
         let (subject, message) = (single_line(subject), single_line(message));

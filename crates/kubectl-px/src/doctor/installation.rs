@@ -1,72 +1,136 @@
-//! `kubectl px doctor`: checks the installation, the cloud accounts, and all proxies and pools.
+//! `kubectl px doctor` without a name: reads the installation and the fleet, and checks the servers.
 
-use std::collections::BTreeMap;
-
+use crawl_api::names;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::{Phase, Proxy};
+use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::site::ProxySite;
-use crawl_api::{conditions as c, names};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use kube::Api;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock, chain};
 
 use super::admin_api::{self, AdminApi};
-use super::admission;
-use super::finding::{Finding, Level};
-use super::next_step::{
-    ROLLOUT_REMEDY, is_unlisted, list_remedy, provisioning_remedy, withheld_remedy,
-};
+use super::finding::{Finding, Level, worst_level};
+use super::fleet::check_fleet;
+use super::{admission, dry_run, leasing};
 use crate::error::Error;
+use crate::existing::NamespacedKind;
 use crate::listing::Listing;
 use crate::session::Session;
 use crate::site_limits::escaped_ceiling;
 
+/// With `all_namespaces`, it checks all that the user may read. Otherwise it checks the namespace of the session.
 pub(crate) async fn check(
     session: &Session,
+    all_namespaces: bool,
     operator_namespace: &str,
     operator_url: Option<&str>,
 ) -> Result<Vec<Finding>, Error> {
     let mut findings = vec![
         read_api_service(session).await,
         read_lease_store(session).await,
-        read_leader(session, operator_namespace).await,
     ];
-    findings.extend(admission::read(session).await);
-    let (proxies, all_namespaces) = list_readable::<Proxy>(session).await?;
-    let (pools, _) = list_readable::<ProxyPool>(session).await?;
-    if !all_namespaces {
-        let message = format!("you may read namespace {} only", session.namespace);
-        findings.push(Finding::new(Level::Note, "scope", message));
-    }
-    let unreadable = proxies.unreadable.iter().map(ToString::to_string);
-    let unreadable = unreadable.chain(pools.unreadable.iter().map(ToString::to_string));
-    findings.extend(unreadable.map(unreadable_object));
-    findings.extend(check_fleet(&proxies.readable, &pools.readable));
-    // An older server has no ProxySites, and the finding "store" reports a server that fails.
-    if let Ok((sites, _)) = list_readable::<ProxySite>(session).await {
-        findings.extend(sites.readable.iter().filter_map(escaped_ceiling));
-    }
-    findings.extend(check_operator(operator_url).await);
+    let admission = admission::read(session).await;
+    let can_lease = worst_level(&findings).max(worst_level(&admission)) < Level::Fail;
+    findings.push(read_leader(session, operator_namespace).await);
+    findings.extend(admission);
+    findings.extend(Box::pin(read_fleet(session, all_namespaces, can_lease)).await?);
+    findings.extend(check_operator(session, operator_namespace, operator_url).await);
     Ok(findings)
+}
+
+/// Unless `can_lease`, another finding already says why no pool grants a lease.
+async fn read_fleet(
+    session: &Session,
+    all_namespaces: bool,
+    can_lease: bool,
+) -> Result<Vec<Finding>, Error> {
+    let mut lister = Lister {
+        session,
+        all_namespaces,
+        is_narrowed: false,
+        findings: Vec::new(),
+    };
+    let proxies = lister.list::<Proxy>().await;
+    let pools = lister.list::<ProxyPool>().await;
+    // An older server has no ProxySites, and the finding "store" reports a server that fails.
+    let endpoints = lister.list::<ProxyEndpoint>().await.ok();
+    let sites = lister.list::<ProxySite>().await.unwrap_or_default();
+    let mut findings = lister.findings;
+    if lister.is_narrowed {
+        let message = format!("you may read namespace {} only", session.namespace);
+        findings.insert(0, Finding::new(Level::Note, "scope", message));
+    }
+    // A crawler may read only ProxyEndpoints, which is enough to check whether it gets leases.
+    let (proxies, pools) = match (proxies, pools) {
+        (Err(error), _) | (_, Err(error)) if !error.is_forbidden() => return Err(error),
+        (Err(error), Err(_)) if endpoints.is_none() && can_lease => return Err(error),
+        (proxies, pools) => (proxies.ok(), pools.ok()),
+    };
+    if let Some(proxies) = &proxies {
+        findings.extend(check_fleet(proxies, pools.as_deref().unwrap_or_default()));
+    }
+    for (subject, is_read) in [("proxies", proxies.is_some()), ("pools", pools.is_some())] {
+        if !is_read {
+            findings.push(not_allowed(subject, "list them"));
+        }
+    }
+    let endpoints = endpoints.unwrap_or_default();
+    let (proxies, pools) = (proxies.unwrap_or_default(), pools.unwrap_or_default());
+    let groups = leasing::groups(&pools, &proxies, &endpoints);
+    if !can_lease {
+        let message = "not checked, because of the failure above";
+        findings.push(Finding::new(Level::Note, leasing::SUBJECT, message));
+    } else if groups.is_empty() {
+        findings.push(leasing::nothing_to_lease());
+    } else {
+        let outcomes = dry_run::try_all(session, groups).await;
+        findings.extend(leasing::check(&outcomes, &endpoints));
+    }
+    findings.extend(sites.iter().filter_map(escaped_ceiling));
+    Ok(findings)
+}
+
+struct Lister<'a> {
+    session: &'a Session,
+    all_namespaces: bool,
+    /// Whether a list has only the session's namespace, because the others are forbidden.
+    is_narrowed: bool,
+    /// The objects that cannot be decoded.
+    findings: Vec<Finding>,
+}
+
+impl Lister<'_> {
+    async fn list<K: NamespacedKind>(&mut self) -> Result<Vec<K>, Error> {
+        let listing = Box::pin(self.read::<K>()).await?;
+        let unreadable = listing.unreadable.iter().map(ToString::to_string);
+        self.findings.extend(unreadable.map(unreadable_object));
+        Ok(listing.readable)
+    }
+
+    async fn read<K: NamespacedKind>(&mut self) -> Result<Listing<K>, Error> {
+        let (session, params) = (self.session, ListParams::default());
+        if self.all_namespaces {
+            let cluster: Api<RawObject<K>> = Api::all(session.client.clone());
+            let list = session.request("list", async || cluster.list(&params).await);
+            match list.await {
+                Err(error) if error.is_forbidden() => {},
+                list => return list.map(Listing::of),
+            }
+        }
+        let listing = session.list(&params).await?;
+        self.is_narrowed |= self.all_namespaces;
+        Ok(listing)
+    }
 }
 
 pub(crate) fn unreadable_object(message: String) -> Finding {
     Finding::new(Level::Fail, "unreadable", message)
         .remedy("correct the field with kubectl edit, see docs/troubleshooting.md")
-}
-
-pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
-    let mut findings = check_providers(proxies);
-    findings.extend(check_proxies(proxies));
-    findings.extend(check_pools(pools));
-    findings.extend(check_withheld(proxies, pools));
-    findings
 }
 
 pub(crate) async fn read_api_service(session: &Session) -> Finding {
@@ -86,7 +150,7 @@ async fn read_lease_store(session: &Session) -> Finding {
     match endpoints.list(&ListParams::default().limit(1)).await {
         Ok(_) => Finding::new(Level::Ok, "store", "lease-apiserver can read its store"),
         Err(kube::Error::Api(status)) if status.code == 403 => {
-            Finding::new(Level::Note, "store", status.message)
+            not_allowed("store", "list proxyendpoints")
         },
         Err(error) => Finding::new(Level::Fail, "store", chain(&error).to_string())
             .remedy("look at the logs of lease-apiserver, and at its /readyz?verbose"),
@@ -94,35 +158,41 @@ async fn read_lease_store(session: &Session) -> Finding {
 }
 
 pub(crate) async fn read_leader(session: &Session, namespace: &str) -> Finding {
-    let leases: Api<Lease> = Api::namespaced(session.client.clone(), namespace);
-    let lease = session.request("get", async || leases.get_opt("proxy-operator").await);
-    match lease.await {
+    match read_leader_lease(session, namespace).await {
         Ok(lease) => check_leader(lease.as_ref(), namespace, SystemClock::new().now()),
         Err(error) => not_readable("proxy-operator", &error),
     }
 }
 
+async fn read_leader_lease(session: &Session, namespace: &str) -> Result<Option<Lease>, Error> {
+    let leases: Api<Lease> = Api::namespaced(session.client.clone(), namespace);
+    let lease = session.request("get", async || leases.get_opt("proxy-operator").await);
+    lease.await
+}
+
+/// How to reach the admin endpoint of the operator's leader.
+pub(super) async fn how_to_connect(session: &Session, namespace: &str) -> String {
+    let lease = read_leader_lease(session, namespace).await.ok().flatten();
+    let leader = lease.and_then(|lease| lease.spec?.holder_identity);
+    let target = match leader.filter(|leader| !leader.is_empty()) {
+        Some(leader) => format!("pod/{leader}"),
+        None => "deployment/proxy-operator".to_owned(),
+    };
+    format!(
+        "add --operator-url http://127.0.0.1:8081 while this runs: kubectl port-forward -n {namespace} {target} 8081"
+    )
+}
+
 fn not_readable(subject: &str, error: &Error) -> Finding {
+    if error.is_forbidden() {
+        return not_allowed(subject, "read its state");
+    }
     Finding::new(Level::Note, subject, format!("cannot be read: {error}"))
 }
 
-/// Lists the objects of the whole cluster (`true`), or only those of the namespace if the user may not
-/// do that (`false`).
-async fn list_readable<K>(session: &Session) -> Result<(Listing<K>, bool), Error>
-where
-    K: kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>
-        + Clone
-        + std::fmt::Debug
-        + serde::de::DeserializeOwned,
-{
-    let params = ListParams::default();
-    let cluster: Api<RawObject<K>> = Api::all(session.client.clone());
-    let list = session.request("list", async || cluster.list(&params).await);
-    match list.await {
-        Ok(list) => Ok((Listing::of(list), true)),
-        Err(error) if error.is_forbidden() => Ok((session.list(&params).await?, false)),
-        Err(error) => Err(error),
-    }
+pub(super) fn not_allowed(subject: &str, action: &str) -> Finding {
+    let message = format!("not checked, because you may not {action}");
+    Finding::new(Level::Note, subject, message)
 }
 
 fn check_api_service(service: Option<&APIService>) -> Finding {
@@ -133,7 +203,7 @@ fn check_api_service(service: Option<&APIService>) -> Finding {
             "APIService",
             format!("{name} does not exist, so nobody can lease proxies"),
         )
-        .remedy("run kubectl apply -f manifests/install.yaml, see docs/install.md");
+        .remedy("install it, see docs/install.md: kubectl apply -f manifests/install.yaml");
     };
     let conditions = service
         .status
@@ -195,7 +265,7 @@ fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Findi
             format!("the leader {holder} has not renewed its Lease since {renewed}, so nothing is reconciled"),
         )
         .remedy(format!(
-            "run kubectl get pods -n {namespace}, and look at the logs"
+            "check that the operator runs, and look at its log: kubectl get pods -n {namespace}"
         )),
         None => Finding::new(
             Level::Warn,
@@ -205,232 +275,13 @@ fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Findi
     }
 }
 
-fn group_by<K: Ord, V>(items: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
-    let mut groups: BTreeMap<K, Vec<V>> = BTreeMap::new();
-    for (key, value) in items {
-        groups.entry(key).or_default().push(value);
-    }
-    groups
-}
-
-fn object_name(namespace: Option<String>, name: &str) -> String {
-    format!("{}/{name}", namespace.unwrap_or_default())
-}
-
-/// Returns `3 objects, crawlers/eu-1 among them: MESSAGE`.
-fn summarize(found: &[(String, String)]) -> String {
-    let (first, message) = found.first().cloned().unwrap_or_default();
-    match found.len() {
-        1 => format!("{first}: {message}"),
-        number => format!("{number} objects, {first} among them: {message}"),
-    }
-}
-
-/// Reasons that concern the account, not a single proxy.
-const ACCOUNT_REASONS: [(&str, Level); 6] = [
-    (c::REASON_CREDENTIALS_REJECTED, Level::Fail),
-    (c::REASON_FORBIDDEN, Level::Fail),
-    (c::REASON_UNKNOWN_PROVIDER, Level::Fail),
-    (c::REASON_QUOTA_EXCEEDED, Level::Warn),
-    (c::REASON_RATE_LIMITED, Level::Warn),
-    (c::REASON_PROVIDER_ERROR, Level::Warn),
-];
-
-/// The reason with which the provider of a proxy refuses all calls until somebody acts.
-pub(crate) fn account_failure(proxy: &Proxy) -> Option<&'static str> {
-    let provisioned = proxy.condition(c::PROVISIONED)?;
-    let mut reasons = ACCOUNT_REASONS.into_iter();
-    let found = reasons.find(|found| *found == (provisioned.reason.as_str(), Level::Fail));
-    found.map(|(reason, _)| reason)
-}
-
-fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
-    let by_provider = group_by(
-        proxies
-            .iter()
-            .filter_map(|proxy| Some((proxy.spec.provider.clone()?, proxy))),
-    );
-    let mut findings = Vec::new();
-    for (provider, members) in by_provider {
-        let subject = format!("provider {provider}");
-        let problems = members.iter().filter_map(|proxy| {
-            let provisioned = proxy.condition(c::PROVISIONED)?;
-            // An instance that runs has the reason too, while the provider refuses calls.
-            let (reason, level) = ACCOUNT_REASONS
-                .into_iter()
-                .find(|(reason, _)| provisioned.reason == *reason)?;
-            let who = object_name(proxy.namespace(), &proxy.name_any());
-            Some(((reason, level), (who, provisioned.message.clone())))
-        });
-        let problems = group_by(problems);
-        if problems.is_empty() {
-            let message = format!("no problems with {} proxies", members.len());
-            findings.push(Finding::new(Level::Ok, subject.clone(), message));
-        }
-        for ((reason, level), found) in problems {
-            let message = format!("{reason}: {}", summarize(&found));
-            let finding = Finding::new(level, subject.clone(), message);
-            findings.push(finding.remedy(provisioning_remedy(reason)));
-        }
-    }
-    findings
-}
-
-/// Leaves out what [`check_providers`] reports.
-fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
-    let ready = proxies
-        .iter()
-        .filter(|proxy| proxy.phase() == Phase::Ready)
-        .count();
-    let level = if ready == 0 && !proxies.is_empty() {
-        Level::Fail
-    } else {
-        Level::Ok
-    };
-    let message = format!("{ready} of {} are ready", proxies.len());
-    let mut findings = vec![Finding::new(level, "proxies", message)];
-    let of = |type_| {
-        let failed = proxies.iter().filter_map(move |proxy| {
-            let condition = proxy.condition(type_)?;
-            let about_account = ACCOUNT_REASONS
-                .iter()
-                .any(|(reason, _)| *reason == condition.reason);
-            (condition.status == "False" && !about_account).then(|| {
-                let who = object_name(proxy.namespace(), &proxy.name_any());
-                (condition.reason.clone(), (who, condition.message.clone()))
-            })
-        });
-        group_by(failed)
-    };
-    let temporary = [
-        c::REASON_PROVISIONING,
-        c::REASON_PENDING,
-        c::REASON_DELETING,
-    ];
-    for (reason, found) in of(c::PROVISIONED) {
-        if !temporary.contains(&reason.as_str()) {
-            let message = format!("not provisioned, {reason}: {}", summarize(&found));
-            let finding = Finding::new(Level::Warn, "proxies", message);
-            findings.push(finding.remedy(provisioning_remedy(&reason)));
-        }
-    }
-    for (reason, found) in of(c::HEALTHY) {
-        if reason != c::REASON_NO_ENDPOINT {
-            let message = format!("unhealthy, {reason}: {}", summarize(&found));
-            let finding = Finding::new(Level::Warn, "proxies", message);
-            findings.push(finding.remedy("kubectl px doctor PROXY shows what happens next"));
-        }
-    }
-    findings
-}
-
-fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
-    let of = |type_| {
-        let scaled_up = pools.iter().filter(|pool| pool.spec.replicas > 0);
-        let failed = scaled_up.filter_map(move |pool| {
-            let condition = pool.condition(type_)?;
-            (condition.status == "False").then(|| describe(pool, condition))
-        });
-        group_by(failed)
-    };
-    let ready = of(c::READY).into_iter().map(|(reason, found)| {
-        let message = format!("{reason}: {}", summarize(&found));
-        let finding = Finding::new(Level::Warn, "pools", message);
-        finding.remedy("kubectl px doctor POOL shows what happens next")
-    });
-    let rolls = of(c::PROGRESSING).into_iter().map(|(reason, found)| {
-        let message = format!("{reason}: {}", summarize(&found));
-        Finding::new(Level::Warn, "pools", message).remedy(ROLLOUT_REMEDY)
-    });
-    let lists = of(c::LIST_VALID).into_iter().map(|(reason, found)| {
-        let message = format!("{reason}: {}", summarize(&found));
-        Finding::new(Level::Warn, "lists", message).remedy(list_remedy(&reason))
-    });
-    ready.chain(rolls).chain(lists).collect()
-}
-
-/// Returns the reason, the name of the object, and the message.
-fn describe(object: &impl ResourceExt, condition: &Condition) -> (String, (String, String)) {
-    let who = object_name(object.namespace(), &object.name_any());
-    (condition.reason.clone(), (who, condition.message.clone()))
-}
-
-/// Finds what budgets or users hold back.
-fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let of = |type_| {
-        let of_proxies = proxies
-            .iter()
-            .filter_map(move |proxy| Some(describe(proxy, proxy.condition(type_)?)));
-        let of_pools = pools
-            .iter()
-            .filter_map(move |pool| Some(describe(pool, pool.condition(type_)?)));
-        group_by(of_proxies.chain(of_pools))
-    };
-    for (reason, found) in of(c::WITHHELD) {
-        let message = format!("{reason}: {}", summarize(&found));
-        let finding = Finding::new(Level::Warn, "withheld", message);
-        findings.push(finding.remedy(withheld_remedy(&reason)));
-    }
-    for (reason, found) in of(c::CORRELATED) {
-        let message = format!("{reason}: {}", summarize(&found));
-        let finding = Finding::new(Level::Warn, "correlated", message);
-        findings.push(finding.remedy("these proxies are not replaced until this ends"));
-    }
-    let mut note = |is_set: fn(&Proxy) -> bool, subject, field: &str, remedy: &str| {
-        let found = proxies.iter().filter(|proxy| is_set(proxy));
-        let found: Vec<_> = found
-            .map(|proxy| {
-                let who = object_name(proxy.namespace(), &proxy.name_any());
-                (who, field.to_owned())
-            })
-            .collect();
-        if !found.is_empty() {
-            findings.push(Finding::new(Level::Note, subject, summarize(&found)).remedy(remedy));
-        }
-    };
-    let resume = "unset spec.paused to let the operator continue";
-    let uncordon = "run kubectl px uncordon PROXY to lease it again";
-    note(|proxy| proxy.spec.paused, "paused", "spec.paused", resume);
-    note(
-        |proxy| proxy.spec.cordoned,
-        "cordoned",
-        "spec.cordoned",
-        uncordon,
-    );
-    note(
-        |proxy| proxy.spec.drain && !is_unlisted(proxy),
-        "drained",
-        "spec.drain",
-        uncordon,
-    );
-    for pool in pools {
-        let placements = &pool.spec.placements;
-        if !placements.is_empty() && placements.iter().all(|placement| placement.paused) {
-            let who = object_name(pool.namespace(), &pool.name_any());
-            findings.push(
-                Finding::new(
-                    Level::Warn,
-                    "paused",
-                    format!("pool {who} gets no new members, because all placements are paused"),
-                )
-                .remedy("unset paused for a placement"),
-            );
-        }
-    }
-    if findings.is_empty() {
-        findings.push(Finding::new(Level::Ok, "withheld", "nothing"));
-    }
-    findings
-}
-
 /// Only the operator can check the accounts, and sees instances without an object.
-async fn check_operator(url: Option<&str>) -> Vec<Finding> {
+async fn check_operator(session: &Session, namespace: &str, url: Option<&str>) -> Vec<Finding> {
     let Some(url) = url else {
         let message =
             "accounts and orphaned instances were not checked: only the operator can do that";
         let finding = Finding::new(Level::Note, "operator", message);
-        return vec![finding.remedy(admin_api::HOW_TO_CONNECT)];
+        return vec![finding.remedy(how_to_connect(session, namespace).await)];
     };
     let admin_api = match AdminApi::new(url) {
         Ok(admin_api) => admin_api,

@@ -2,24 +2,38 @@
 
 mod admin_api;
 mod admission;
+mod dry_run;
 mod finding;
+mod fleet;
 mod history;
 mod installation;
+mod leasing;
 mod next_step;
 mod pool;
 mod proxy;
+mod remedies;
+mod scope;
 
 use std::process::ExitCode;
 
 use clap::ValueHint;
+use crawl_api::lease::PoolRef;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
 use serde_json::Value;
 
-pub(crate) use self::finding::{Finding, Level};
-pub(crate) use self::installation::{
-    account_failure, check_fleet, read_api_service, read_leader, unreadable_object,
-};
+pub(crate) use self::admission::read as read_admission;
+pub(crate) use self::dry_run::{Outcome, try_all};
+pub(crate) use self::finding::{Finding, Level, Topic};
+pub(crate) use self::fleet::{account_failure, check_fleet};
+use self::installation::not_allowed;
+pub(crate) use self::installation::{read_api_service, read_leader, unreadable_object};
+pub(crate) use self::leasing::{check as check_leasing, groups as lease_groups};
 pub(crate) use self::next_step::next_proxy_step;
+pub(crate) use self::remedies::denial_remedy;
+pub(crate) use self::scope::Scope;
 use crate::error::Error;
+use crate::existing::enumerate;
+use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
 use crate::terminal::{escape_control_characters, print, print_to_stderr};
 
@@ -30,10 +44,14 @@ pub(crate) enum DoctorOutput {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("pool", |pool| pool.help("Pool to check, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Doctor {
     /// Name of a proxy or pool. Without it, checks the whole installation.
     #[arg(value_name = "PROXY|POOL")]
     name: Option<String>,
+
+    #[command(flatten)]
+    pool: PoolFlags,
 
     /// Output format.
     #[arg(short, long, value_enum, value_name = "FORMAT")]
@@ -53,7 +71,7 @@ pub(crate) struct Doctor {
 }
 
 impl Doctor {
-    /// Exits with status 1 if something does not work or cannot be checked.
+    /// Exits with status 1 if something does not work, or if nothing can be checked.
     pub(crate) async fn run(self) -> ExitCode {
         match self.examine().await {
             Ok(Level::Ok | Level::Note | Level::Warn) => ExitCode::SUCCESS,
@@ -66,44 +84,109 @@ impl Doctor {
     }
 
     async fn examine(&self) -> Result<Level, Error> {
+        // An argument without a slash may also be a proxy.
+        let name = self.name.as_deref();
+        let is_pool = self.pool.text().is_some() || name.is_some_and(|name| name.contains('/'));
+        let pool = self.pool.resolve_with(name.filter(|_| is_pool))?;
         let session = self.kube.session().await?;
-        if let Some(name) = &self.name {
-            let (text, json) = self.read_proxy_or_pool(&session, name).await?;
-            self.print(&text, &json)?;
-            return Ok(Level::Ok);
-        }
-        let operator_url = self.operator_url.as_deref();
-        let findings = installation::check(&session, &self.operator_namespace, operator_url);
-        let findings = findings.await?;
-        self.print(&finding::render(&findings), &finding::to_json(&findings))?;
-        let worst = findings.iter().map(|finding| finding.level).max();
-        Ok(worst.unwrap_or(Level::Ok))
-    }
-
-    fn print(&self, text: &str, json: &Value) -> Result<(), Error> {
+        let report = match (pool, name) {
+            (Some(pool), _) => Box::pin(self.examine_pool(&session, &pool)).await?,
+            (None, Some(name)) => Box::pin(self.examine_proxy_or_pool(&session, name)).await?,
+            (None, None) => Box::pin(self.examine_installation(&session)).await?,
+        };
         match self.output {
-            None => print(&escape_control_characters(text)),
-            Some(DoctorOutput::Json) => print(&format!("{json:#}\n")),
+            None => print(&escape_control_characters(&report.text))?,
+            Some(DoctorOutput::Json) => print(&format!("{:#}\n", report.json))?,
+        }
+        Ok(report.level)
+    }
+
+    async fn examine_installation(&self, session: &Session) -> Result<Report, Error> {
+        let all_namespaces = !self.kube.has_namespace();
+        if !all_namespaces {
+            session.require_namespace().await?;
+        }
+        let (namespace, url) = (&self.operator_namespace, self.operator_url.as_deref());
+        let findings = installation::check(session, all_namespaces, namespace, url).await?;
+        Ok(Report::of(&findings))
+    }
+
+    async fn examine_pool(&self, session: &Session, pool: &PoolRef) -> Result<Report, Error> {
+        let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
+        let mut lease_namespaces = vec![session.namespace.as_str()];
+        if !self.kube.has_namespace() && namespace != session.namespace {
+            lease_namespaces.insert(0, namespace);
+        }
+        let (owner, name) = (session.in_namespace(namespace), &pool.name);
+        match Box::pin(pool::read(&owner, name, &lease_namespaces)).await {
+            Ok(state) => Ok(Report {
+                text: state.render(),
+                json: state.to_json(),
+                level: finding::worst_level(state.findings()),
+            }),
+            Err(error) if error.is_forbidden() => {
+                Box::pin(session.require_pool(pool)).await?;
+                let mut findings = vec![not_allowed("pool", "read the pool and its proxies")];
+                findings
+                    .extend(Box::pin(pool::check_leases(&owner, name, &lease_namespaces)).await);
+                Ok(Report::of(&findings))
+            },
+            Err(error) => Err(error),
         }
     }
 
-    /// Returns the state as text and as JSON.
-    async fn read_proxy_or_pool(
-        &self,
-        session: &Session,
-        name: &str,
-    ) -> Result<(String, Value), Error> {
-        let operator_url = self.operator_url.as_deref();
-        match Box::pin(proxy::read(session, name, operator_url)).await {
+    async fn examine_proxy_or_pool(&self, session: &Session, name: &str) -> Result<Report, Error> {
+        let (namespace, url) = (&self.operator_namespace, self.operator_url.as_deref());
+        match Box::pin(proxy::read(session, name, namespace, url)).await {
+            Ok(state) => {
+                return Ok(Report {
+                    text: state.render(),
+                    json: state.to_json(),
+                    level: finding::worst_level(state.findings()),
+                });
+            },
+            Err(error) if error.is_forbidden() => {
+                if let Ok(endpoint) = session.get::<ProxyEndpoint>(name).await {
+                    let hidden = not_allowed("proxy", "read the Proxy");
+                    return Ok(Report::of(&[hidden, leasing::check_endpoint(&endpoint)]));
+                }
+            },
             Err(error) if error.is_object_missing() => {},
-            state => return state.map(|state| (state.render(), state.to_json())),
+            Err(error) => return Err(error),
         }
-        match Box::pin(pool::read(session, name)).await {
-            Err(error) if error.is_object_missing() => Err(Error::Usage(format!(
-                "no proxy and no pool is named {name:?} in namespace {}",
-                session.namespace
-            ))),
-            state => state.map(|state| (state.render(), state.to_json())),
+        let pool = PoolRef {
+            name: name.to_owned(),
+            namespace: None,
+        };
+        match Box::pin(self.examine_pool(session, &pool)).await {
+            Err(error) if error.is_object_missing() => {
+                let pools = session.pool_names().await.filter(|names| !names.is_empty());
+                let pools =
+                    pools.map(|names| format!(", which has these pools: {}", enumerate(&names)));
+                let pools = pools.unwrap_or_default();
+                Err(Error::Usage(format!(
+                    "no proxy and no pool is named {name:?} in namespace {}{pools}",
+                    session.namespace
+                )))
+            },
+            report => report,
+        }
+    }
+}
+
+/// What doctor prints in each format, and its worst finding.
+struct Report {
+    text: String,
+    json: Value,
+    level: Level,
+}
+
+impl Report {
+    fn of(findings: &[Finding]) -> Self {
+        Self {
+            text: finding::render(findings),
+            json: finding::to_json(findings),
+            level: finding::worst_level(findings),
         }
     }
 }

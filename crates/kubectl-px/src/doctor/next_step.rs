@@ -2,12 +2,17 @@
 
 use crawl_api::conditions::{self as c, find};
 use crawl_api::lease::denial::Reason;
-use crawl_api::names;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, generated_secret_name};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+
+use super::finding::{Finding, Level};
+use super::remedies::{
+    ROLLOUT_REMEDY, denial_remedy, list_remedy, provisioning_remedy, withheld_remedy,
+};
+use super::scope::Scope;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NextStep {
@@ -32,7 +37,7 @@ fn after(condition: &Condition, seconds: u32) -> Option<Timestamp> {
 
 /// Checks in the order in which the operator decides.
 pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
-    let spec = &proxy.spec;
+    let (spec, scope) = (&proxy.spec, Scope::of_proxy(proxy));
     let empty = Vec::new();
     let conditions = proxy
         .status
@@ -51,17 +56,17 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
             };
             return next(then, after(drained, spec.drain_timeout_seconds));
         }
-        if is_unlisted(proxy) {
+        if proxy.is_unlisted() {
             return next(
                 "its pool deletes it, because its line was removed from the list",
                 None,
             );
         }
         if spec.drain && !deleting {
-            return next(
-                "nothing: the proxy is drained. To lease it again, run kubectl px uncordon",
-                None,
-            );
+            let uncordon = scope.command("uncordon").unwrap_or_default();
+            let action =
+                format!("nothing, because the proxy is drained. To lease it again: {uncordon}");
+            return next(action, None);
         }
     }
     if deleting {
@@ -71,7 +76,7 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         return next(NO_STATUS, None);
     }
     if let Some(withheld) = find(conditions, c::WITHHELD) {
-        return next(withheld_remedy(&withheld.reason), None);
+        return next(withheld_remedy(&withheld.reason, &scope), None);
     }
     match find(conditions, c::PROVISIONED) {
         Some(provisioned) if provisioned.status != "True" => {
@@ -87,17 +92,29 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
 
 impl NextStep {
     /// If the operator has nothing to do, but lease-apiserver refuses the proxy for a reason, the next step is its remedy.
-    pub(crate) fn or_remedy_for(self, refused: Option<Reason>) -> Self {
+    pub(crate) fn or_remedy_for(self, refused: Option<Reason>, scope: &Scope) -> Self {
         match refused {
-            Some(reason) if self == next(PROXY_WORKS, None) => {
-                let (meaning, remedy) = (reason.meaning(), reason.remedy());
-                next(
-                    format!("the proxy works, but gets no new leases: {meaning}. {remedy}"),
-                    None,
-                )
+            Some(reason) if self.is_nothing() => {
+                let (meaning, remedy) = (reason.meaning(), denial_remedy(reason, scope, None));
+                let action =
+                    format!("the proxy works, but gets no new leases ({meaning}); {remedy}");
+                next(action, None)
             },
             Some(_) | None => self,
         }
+    }
+
+    /// If the operator has nothing to do, the next step is the remedy of the first problem.
+    pub(crate) fn or_remedy_of(self, findings: &[Finding]) -> Self {
+        let mut problems = findings.iter().filter(|found| found.level >= Level::Warn);
+        match problems.find_map(|problem| problem.remedy.as_ref()) {
+            Some(remedy) if self.is_nothing() => next(remedy, None),
+            Some(_) | None => self,
+        }
+    }
+
+    fn is_nothing(&self) -> bool {
+        [PROXY_WORKS, POOL_WORKS].contains(&self.action.as_str())
     }
 }
 
@@ -111,7 +128,7 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     }
     let is_listed = proxy.pool().is_some()
         && !proxy.is_managed()
-        && proxy.credentials_secret() == Some(format!("{}-proxy-auth", proxy.name_any()));
+        && proxy.credentials_secret() == Some(generated_secret_name(&proxy.name_any()));
     if healthy.reason == c::REASON_PROXY_AUTH_FAILED && is_listed {
         return next(
             "the proxy refuses the login in its pool's list. Correct the list, or wait for its next download",
@@ -126,10 +143,11 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
         );
     }
     if !proxy.is_managed() {
-        return next(
-            "probes continue; whoever runs the endpoint must repair it",
-            None,
-        );
+        let address = proxy.endpoint().map(ToString::to_string);
+        let address = address.as_deref().unwrap_or("the endpoint");
+        let action =
+            format!("probes continue. Ask the vendor, or whoever runs {address}, to repair it");
+        return next(action, None);
     }
     if let Some(correlated) = find(conditions, c::CORRELATED) {
         return next(
@@ -155,7 +173,10 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
         return next(NO_STATUS, None);
     }
     if let Some(withheld) = pool.condition(c::WITHHELD) {
-        return next(withheld_remedy(&withheld.reason), None);
+        return next(
+            withheld_remedy(&withheld.reason, &Scope::of_pool(pool)),
+            None,
+        );
     }
     let is_false = |type_| {
         let condition = pool.condition(type_);
@@ -171,105 +192,15 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
         return next(list_remedy(&list.reason), None);
     }
     if is_false(c::READY) && pool.spec.replicas > 0 {
-        return next(
-            "the operator continues until all members are ready. kubectl px doctor PROXY shows what \
-             happens to each",
-            None,
-        );
+        return next("the operator continues until all members are ready", None);
     }
-    next("nothing", None)
+    next(POOL_WORKS, None)
 }
 
+const POOL_WORKS: &str = "nothing";
 const PROXY_WORKS: &str = "nothing: the proxy works";
 const NO_STATUS: &str =
     "the operator examines it. If nothing happens, check that proxy-operator runs";
-
-/// The remedy for `Progressing=False`.
-pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, or restore the old one";
-
-/// The remedy for a reason of `ListValid=False`.
-pub(crate) fn list_remedy(reason: &str) -> &'static str {
-    match reason {
-        c::REASON_DOWNLOAD_FAILED | c::REASON_LIST_UNCONFIRMED => {
-            "the members stay, and the list is downloaded again. If this lasts, check what the vendor's URL returns"
-        },
-        c::REASON_SECRET_NOT_FOUND
-        | c::REASON_SECRET_FORBIDDEN
-        | c::REASON_SECRET_UNREADABLE
-        | c::REASON_SECRET_REF_NOT_PERMITTED
-        | c::REASON_INVALID_REFERENCE => provisioning_remedy(reason),
-        _ => "correct the list of endpoints, as ListValid says",
-    }
-}
-
-/// Whether the pool drains a member because its line was removed from the list.
-pub(crate) fn is_unlisted(proxy: &Proxy) -> bool {
-    proxy.annotations().contains_key(names::ANNOTATION_UNLISTED)
-}
-
-/// The remedy for a reason of Withheld.
-pub(crate) fn withheld_remedy(reason: &str) -> &'static str {
-    match reason {
-        c::REASON_DISRUPTION_BUDGET => {
-            "the instance is replaced when enough other proxies are available"
-        },
-        c::REASON_REMEDIATION_PAUSED => {
-            "find out why so many proxies fail. When fewer do, replacing continues"
-        },
-        c::REASON_REMEDIATION_BACKOFF => "the instance is replaced later, as the message says",
-        c::REASON_BOOTSTRAP_FAILING => {
-            "correct spec.cloudInit; the condition Healthy has its error. To try the same again, run \
-             kubectl px resume"
-        },
-        c::REASON_MASS_EXTERNAL_DELETION => {
-            "find out who deleted the instances, then run kubectl px resume POOL"
-        },
-        c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",
-        c::REASON_CREATES_FAILING => "find out why other creates failed. The operator tries again",
-        c::REASON_MEMBER_UNREADABLE => "correct the field of the member that the message names",
-        c::REASON_REPLICA_LIMIT => "raise limits.replicas, or lower replicas",
-        c::REASON_PRICE_LIMIT => "raise limits.pricePerHour, or add cheaper placements",
-        c::REASON_LEASE_API_UNAVAILABLE => "check that lease-apiserver runs",
-        c::REASON_DRY_RUN => "restart the operator without --dry-run",
-        _ => "read the message of the condition Withheld",
-    }
-}
-
-/// The remedy for a reason of Provisioned.
-pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
-    match reason {
-        c::REASON_PROVISIONING => "the instance is replaced if it does not run by then",
-        c::REASON_QUOTA_EXCEEDED => {
-            "raise the quota or use another zone. The operator tries again every few minutes"
-        },
-        c::REASON_RATE_LIMITED => "wait until the cloud allows more requests",
-        c::REASON_CREDENTIALS_REJECTED => {
-            "renew the token or key that the operator's providers file names. With the chart, it is in the Secret of \
-             providerCredentialsSecret"
-        },
-        c::REASON_FORBIDDEN => "grant the operator's cloud account the permission in the message",
-        c::REASON_INVALID_SPEC | c::REASON_INVALID_REFERENCE => {
-            "change the spec as the message says"
-        },
-        c::REASON_NAME_TAKEN => "delete or rename the other instance with this name",
-        c::REASON_UNKNOWN_PROVIDER => {
-            "add the provider to the operator's providers file, or use another one"
-        },
-        c::REASON_SECRET_NOT_FOUND => "create the Secret in the message",
-        c::REASON_SECRET_REF_NOT_PERMITTED => {
-            "ask the owner of the Secret to do what the message says"
-        },
-        c::REASON_SECRET_FORBIDDEN => "run the command in the message",
-        c::REASON_CLOUD_INIT_INVALID => "correct cloudInit as the message says",
-        c::REASON_REPLACING
-        | c::REASON_UNHEALTHY_TIMED_OUT
-        | c::REASON_PROVISIONING_TIMED_OUT
-        | c::REASON_PREEMPTED
-        | c::REASON_INSTANCE_LOST => "the operator creates another instance",
-        c::REASON_PAUSED => "unset spec.paused",
-        _ => "the operator tries again",
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -332,11 +263,12 @@ mod tests {
 
     #[test]
     fn a_working_proxy_that_gets_no_leases_has_the_remedy_of_the_reason() {
+        let scope = Scope::of_proxy(&proxy(&[]));
         let action = |healthy, reason| {
             let step = next_proxy_step(&proxy(&[CREATED, (c::HEALTHY, healthy, reason)]));
-            step.or_remedy_for(Some(Reason::Cordoned)).action
+            step.or_remedy_for(Some(Reason::Cordoned), &scope).action
         };
-        assert!(action(true, c::REASON_PROBE_SUCCEEDED).contains("kubectl px uncordon"));
+        assert!(action(true, c::REASON_PROBE_SUCCEEDED).contains("kubectl px uncordon eu-1"));
         assert!(action(false, c::REASON_CONNECT_TIMEOUT).contains("replaces the instance"));
     }
 

@@ -1,4 +1,4 @@
-//! `kubectl px doctor POOL`: the members that are not ready, the pool's conditions, and the next step.
+//! `kubectl px doctor POOL`: the members that are not ready, whether the pool grants leases, its conditions, and the next step.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,19 @@ use crawl_api::conditions as c;
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::text::single_line;
 use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
+use super::dry_run::{self, Outcome};
+use super::finding::{self, Finding};
 use super::history::{read_events, render_history};
+use super::leasing;
 use super::next_step::{NextStep, next_pool_step};
+use super::scope::Scope;
 use crate::error::Error;
 use crate::session::Session;
 
@@ -21,6 +26,7 @@ use crate::session::Session;
 pub(crate) struct PoolState {
     pool: ProxyPool,
     members: Vec<Proxy>,
+    leases: Vec<Finding>,
     events: Vec<Event>,
     next: NextStep,
 }
@@ -28,23 +34,58 @@ pub(crate) struct PoolState {
 /// How many members that are not ready are shown.
 const MAX_MEMBERS: usize = 20;
 
-pub(crate) async fn read(session: &Session, name: &str) -> Result<PoolState, Error> {
+/// Reads a pool. `lease_namespaces` are those from which the user may want to lease, the likeliest first.
+pub(crate) async fn read(
+    session: &Session,
+    name: &str,
+    lease_namespaces: &[&str],
+) -> Result<PoolState, Error> {
     let pool: ProxyPool = session.get(name).await?;
-    let label = format!("{}={name}", names::LABEL_POOL);
-    let params = ListParams::default().labels(&label);
+    let leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
     Ok(PoolState {
-        members: session.list(&params).await?.skip_unreadable(),
+        members: session.list(&members_of(name)).await?.skip_unreadable(),
         events: read_events(session, &pool).await,
-        next: next_pool_step(&pool),
+        next: next_pool_step(&pool).or_remedy_of(&leases),
+        leases,
         pool,
     })
 }
 
+fn members_of(pool: &str) -> ListParams {
+    ListParams::default().labels(&format!("{}={pool}", names::LABEL_POOL))
+}
+
+/// Tries a dry run in the first of the namespaces in which the user may create leases. A crawler may do all of this.
+pub(super) async fn check_leases(
+    session: &Session,
+    name: &str,
+    lease_namespaces: &[&str],
+) -> Vec<Finding> {
+    let group = Scope::group_of(&session.namespace, Some(name));
+    let mut outcomes = Vec::new();
+    for namespace in lease_namespaces {
+        let outcome = dry_run::try_lease(&session.in_namespace(namespace), &group).await;
+        let is_forbidden = matches!(outcome, Outcome::Forbidden { .. });
+        outcomes = vec![(group.clone(), outcome)];
+        if !is_forbidden {
+            break;
+        }
+    }
+    let endpoints = session.list::<ProxyEndpoint>(&members_of(name)).await;
+    let endpoints = endpoints.map(|listing| listing.readable);
+    leasing::check(&outcomes, &endpoints.unwrap_or_default())
+}
+
 impl PoolState {
+    pub(crate) fn findings(&self) -> &[Finding] {
+        &self.leases
+    }
+
     pub(crate) fn render(&self) -> String {
         let Self {
             pool,
             members,
+            leases,
             events,
             next,
         } = self;
@@ -74,6 +115,7 @@ impl PoolState {
         if more > 0 {
             text.extend([format!("and {more} more\n")]);
         }
+        text.extend(["\nLEASES\n".to_owned(), finding::render(leases)]);
         text.push_str(&render_history(&status.conditions, events, next));
         text
     }
@@ -82,6 +124,7 @@ impl PoolState {
         json!({
             "pool": self.pool,
             "members": self.members,
+            "findings": finding::to_json(&self.leases)["findings"],
             "events": self.events,
             "next": {"action": self.next.action, "at": self.next.at},
         })

@@ -12,8 +12,12 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::admin_api::{self, AdminApi};
+use super::finding::{self, Finding};
 use super::history::{read_events, render_history};
+use super::installation::how_to_connect;
 use super::next_step::{NextStep, next_proxy_step};
+use super::scope::Scope;
+use super::{dry_run, leasing};
 use crate::error::Error;
 use crate::selection::qualified_name;
 use crate::session::Session;
@@ -26,17 +30,22 @@ pub(crate) struct ProxyState {
     events: Vec<Event>,
     /// From the operator's admin endpoint, or the error. `None` without `--operator-url`.
     live: Option<Result<ProxyView, String>>,
+    /// What to do to get `live`.
+    how_to_connect: String,
+    /// Why a dry run fails, if lease-apiserver cannot use the credentials of the proxy.
+    findings: Vec<Finding>,
     next: NextStep,
 }
 
 pub(crate) async fn read(
     session: &Session,
     name: &str,
+    operator_namespace: &str,
     operator_url: Option<&str>,
 ) -> Result<ProxyState, Error> {
     let proxy: Proxy = session.get(name).await?;
     let endpoints: Api<ProxyEndpoint> = session.api();
-    let endpoint = session.request("get", async || endpoints.get(name).await);
+    let endpoint = session.request_for("proxyendpoints", "get", async || endpoints.get(name).await);
     let endpoint = endpoint.await;
     let live = match operator_url.map(AdminApi::new) {
         None => None,
@@ -48,9 +57,20 @@ pub(crate) async fn read(
         .ok()
         .and_then(|found| found.status.as_ref());
     let refused = status.and_then(|status| Reason::named(status.reason.as_deref()?));
+    let scope = Scope::of_proxy(&proxy);
+    // Only a denial says what exactly is wrong with the credentials.
+    let mut findings = Vec::new();
+    if refused == Some(Reason::CredentialsUnavailable) {
+        let outcomes = dry_run::try_all(session, [scope.group()]).await;
+        findings = leasing::check(&outcomes, &[]);
+        findings.retain(|finding| finding.remedy.is_some());
+    }
+    let next = next_proxy_step(&proxy).or_remedy_of(&findings);
     Ok(ProxyState {
         live,
-        next: next_proxy_step(&proxy).or_remedy_for(refused),
+        how_to_connect: how_to_connect(session, operator_namespace).await,
+        findings,
+        next: next.or_remedy_for(refused, &scope),
         endpoint: endpoint.map_err(|error| error.to_string()),
         events: read_events(session, &proxy).await,
         proxy,
@@ -58,6 +78,10 @@ pub(crate) async fn read(
 }
 
 impl ProxyState {
+    pub(crate) fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
     pub(crate) fn render(&self) -> String {
         let mut text = format!(
             "{}, {}\n\n",
@@ -92,12 +116,15 @@ impl ProxyState {
         }
         let live = match &self.live {
             None => format!(
-                "to see the instance and the probes right now: {}\n",
-                admin_api::HOW_TO_CONNECT
+                "to see the instance and the probes right now, {}\n",
+                self.how_to_connect
             ),
             Some(Err(error)) => single_line(error) + "\n",
             Some(Ok(view)) => admin_api::render(view),
         };
+        if !self.findings.is_empty() {
+            text.extend(["\n".to_owned(), finding::render(&self.findings)]);
+        }
         text.push_str("\nLIVE\n");
         text.push_str(&live);
         let status = self.proxy.status.clone().unwrap_or_default();
@@ -199,6 +226,7 @@ impl ProxyState {
             "live": live,
             "liveError": live_error,
             "proxy": self.proxy,
+            "findings": finding::to_json(&self.findings)["findings"],
             "endpoint": endpoint,
             "endpointError": endpoint_error,
             "events": self.events,

@@ -237,7 +237,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         "LEASES",
         "local: QuotaExceeded",
         "zone a",
-        "LIVE\nto see the instance and the probes right now: kubectl port-forward",
+        "LIVE\nto see the instance and the probes right now, add --operator-url",
         "Withheld=True since 2030-03-17T17:46:40Z",
         "NEXT\n",
         "kubectl px resume --proxy us-1 -n default",

@@ -115,6 +115,19 @@ addEventListener("submit", (event) => {
   location.hash = whySubmitted(new FormData(event.target));
 });
 
+// The next update of the page restores the text of the button.
+addEventListener("click", async ({ target }) => {
+  if (!target.matches("button.copy")) return;
+  const code = target.previousElementSibling;
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+    target.textContent = "Copied";
+  } catch {
+    getSelection().selectAllChildren(code);
+    target.textContent = "Press Ctrl-C";
+  }
+});
+
 addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.matches("input") || !byId("filter")) return;
   event.preventDefault();

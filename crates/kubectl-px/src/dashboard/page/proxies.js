@@ -1,13 +1,12 @@
 // Each proxy with its health, and the reason for it.
 
 import { h } from "./dom.js";
-import { badge, bar, card, count, empty, filterBox, filtered, fullName, link, longTable, missing, none, note, notices, poolName, relative } from "./widgets.js";
+import { badge, bar, card, count, empty, filterBox, filtered, fullName, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
 
-const TONES = { Ready: "good", Unhealthy: "bad", Failed: "bad", Cordoned: "plain", Drained: "plain" };
+const TONES = { Ready: "good", Unhealthy: "bad", Failed: "bad", CredentialsUnavailable: "bad", Cordoned: "plain", Drained: "plain" };
 const RANKS = { bad: 0, warn: 1, plain: 2, good: 3 };
 
-/** Without the Proxy, its ProxyEndpoint still says whether it can be leased. */
-const state = ({ health, slots }) => health?.phase ?? slots.refusal ?? "Ready";
+const state = (proxy) => proxy.state;
 const tone = (proxy) => TONES[state(proxy)] ?? "warn";
 const hasTrouble = ({ health }) => health?.condition?.type === "Provisioned";
 const rank = (proxy) => Math.min(RANKS[tone(proxy)], hasTrouble(proxy) || proxy.slots?.refusal ? 2 : 3);
@@ -19,7 +18,7 @@ export function proxies(data) {
     const { condition, next, nextTime } = health;
     return [
       condition && [hasTrouble({ health }) ? badge("warn", condition.reason) : condition.reason, note(condition.message)],
-      next && note(h("strong", "Next: "), next, nextTime && [", ", relative(nextTime, data)]),
+      next && note(h("strong", "Next: "), remedy(next), nextTime && [", ", relative(nextTime, data)]),
     ];
   };
   const leases = (proxy) => {
@@ -32,21 +31,21 @@ export function proxies(data) {
   const place = ({ health }) => [health?.zone, health?.country].filter(Boolean).join(", ");
   const pool = (proxy) => (proxy.pool ? poolName(proxy) : `${proxy.namespace}, no pool`);
   const columns = [
-    { title: "Proxy", kind: "name", cell: (proxy) => [proxy.name, note(pool(proxy))], sort: fullName },
+    { title: "Proxy", kind: "name", cell: (proxy) => [proxy.name, note(pool(proxy)), proxy.address && note(proxy.address)], sort: fullName },
     { title: "State", cell: (proxy) => badge(tone(proxy), state(proxy)), sort: state },
     { title: "Reason", kind: "wide", cell: reason, sort: (proxy) => proxy.health?.condition?.reason },
     { title: "Exit IP", kind: "nowrap", cell: (proxy) => [proxy.exitIP ?? none(), note(place(proxy))], sort: (proxy) => proxy.exitIP },
     { title: "Latency", kind: "number", cell: (proxy) => (Number.isFinite(latency(proxy)) ? `${latency(proxy)} ms` : none()), sort: latency },
     { title: "Leases", kind: "nowrap", cell: leases, sort: (proxy) => proxy.slots?.active },
   ];
-  const texts = (proxy) => [fullName(proxy), poolName(proxy), proxy.exitIP, state(proxy), proxy.health?.condition?.reason, place(proxy)];
+  const texts = (proxy) => [fullName(proxy), poolName(proxy), proxy.exitIP, proxy.address?.replace(/^\w+:\/\//, ""), state(proxy), proxy.health?.condition?.reason, place(proxy)];
   const rows = filtered(data.proxies, texts).toSorted((a, b) => rank(a) - rank(b));
   const states = [...Map.groupBy(data.proxies, state)].map(([name, those]) =>
     link("proxies", name, badge(tone(those[0]), count(those.length, name, name))),
   );
   return card(
     "Proxies",
-    h("div.tools", filterBox("Name, pool, IP address, state or reason"), h("div.chips", states)),
+    h("div.tools", filterBox("Name, pool, address, state or reason"), h("div.chips", states)),
     notices(data, "proxies", "proxyendpoints"),
     data.proxies.length ? longTable(columns, rows, fullName) : empty("There are no proxies", objects, proxyendpoints),
   );

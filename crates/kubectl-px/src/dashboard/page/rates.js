@@ -51,6 +51,17 @@ function traffic(samples, now) {
   );
 }
 
+/** All reports of crawlers since the plugin has started. Refusals are rare, so they have a scale of their own. */
+export function trend({ trend: samples, now }) {
+  const figure = (field, title) => {
+    const top = roundedUp(Math.max(0, ...samples.map((sample) => sample[field])) || 1);
+    const description = `${title} a second over time: ${samples.length ? `now ${samples.at(-1)[field]}` : "not measured yet"}`;
+    const drawn = chart({ samples, fields: [field], levels: [top, top / 2, 0], now: Date.parse(now), description });
+    return h("figure", drawn, h("figcaption", h(`span.${field}`, `${title} a second`)));
+  };
+  return h("div.charted", figure("successes", "Successes"), figure("refusals", "Bans and rate limits"));
+}
+
 /** The next number with one significant digit. */
 function roundedUp(value) {
   const unit = 10 ** Math.floor(Math.log10(value));

@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { badge, card, empty, filterBox, filtered, fullName, notices, paged, relative } from "./widgets.js";
+import { badge, card, empty, filterBox, filtered, fullName, notices, paged, relative, remedy } from "./widgets.js";
 
 const PAGE_SIZE = 10;
 const MAX_CHANGES = 5;
@@ -35,7 +35,7 @@ function section(scaler, data) {
 /** The command writes its headings in capitals, and an arrow before a remedy. */
 function line(text) {
   if (/^(DECISION|ATTENTION)\b/.test(text)) return h("h4", text.replace(/^\w+/, (word) => word[0] + word.slice(1).toLowerCase()));
-  return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), text.slice(3)) : h("p", text);
+  return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), remedy(text.slice(3))) : h("p", text);
 }
 
 function replicas({ samples, min, max }, now) {

@@ -1,7 +1,7 @@
 // The matrix of exits by site, and the sums for each site and pool.
 
 import { h } from "./dom.js";
-import { bar, card, count, covers, duration, empty, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
+import { bar, card, count, covers, empty, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
 
 const MAX_COLUMNS = 10;
 const MAX_SUMS = 10;
@@ -108,8 +108,7 @@ function cell(proxy, site, data) {
     const tone = success >= 90 ? "good" : success >= 50 ? "warn" : "bad";
     return h(`td.${tone}`, h("strong", `${success}%`), " ", details);
   }
-  const left = duration(Date.parse(cooldown.until) - Date.parse(data.now));
   const tone = cooldown.reason === "Banned" ? "bad" : "warn";
   const title = `In cooldown until ${cooldown.until}`;
-  return h(`td.cooldown.${tone}`, { title }, h("strong", `${COOLDOWNS[cooldown.reason]}, ${left} left`), " ", details);
+  return h(`td.cooldown.${tone}`, { title }, h("strong", `${COOLDOWNS[cooldown.reason]}, ${cooldown.left} left`), " ", details);
 }

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { REMEDIES } from "./reasons.js";
-import { badge, bar, card, count, empty, fullName, href, link, longTable, none, notices, number, refusal, relative, route, sum, table, whyLink } from "./widgets.js";
+import { badge, bar, card, count, empty, fullName, href, link, longTable, none, notices, number, refusal, relative, remedy, route, sum, table, whyLink } from "./widgets.js";
 
 const SCHEMES = ["http", "https", "socks5"];
 const MAX_WAITERS = 10;
@@ -73,12 +73,12 @@ function verdict(data, answer) {
   const hint = site
     ? "If your crawler still gets none, its session may need its own exit, or its pod may have too many leases."
     : "Name the site: cooldowns and maxLeasesPerTarget apply to each site.";
-  const remedy = (reason) => (Object.hasOwn(answer.remedies, reason) ? `${answer.remedies[reason]}.` : REMEDIES.get(reason));
+  const advice = (reason) => (Object.hasOwn(answer.remedies, reason) ? answer.remedies[reason] : REMEDIES.get(reason));
   const reasonColumns = [
     { title: "Proxies", kind: "nowrap", cell: (row) => [bar(row.proxies, total, "warn"), number(row.proxies)] },
     { title: "Reason", kind: "name", cell: (row) => row.reason },
     { title: "Meaning", cell: (row) => row.message },
-    { title: "What to do", cell: (row) => remedy(row.reason) ?? none() },
+    { title: "What to do", cell: (row) => (advice(row.reason) ? remedy(advice(row.reason)) : none()) },
   ];
   const name = (row) => fullName(row.proxy);
   const proxyColumns = [

@@ -38,6 +38,13 @@ export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const note = (...text) => h("span.note", text);
 export const none = () => h("span.muted", "–");
 
+/** A remedy may end with a command. Messages can quote strangers, so nothing that a shell would interpret is offered for copying. */
+export function remedy(text) {
+  const [, words, command] = text.match(/^(.*:) (kubectl [\w ./:=,-]+)$/s) ?? [null, text];
+  const copy = command && h("button.button.copy", { type: "button", "aria-label": `Copy ${command}` }, "Copy");
+  return [words[0].toUpperCase() + words.slice(1), command && [" ", h("span.command", h("code", command), " ", copy)]];
+}
+
 export function duration(milliseconds) {
   const seconds = Math.round(Math.abs(milliseconds) / 1000);
   if (seconds < 90) return `${seconds} s`;

@@ -1,0 +1,187 @@
+//! Decides when a dry run is tried again in each pool, and keeps its outcome for all open pages.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crawl_api::proxy_endpoint::ProxyEndpoint;
+use runtime_kit::Clock;
+use tokio::sync::Mutex;
+
+use super::source::Reader;
+use crate::doctor::{Finding, Level, Outcome, Scope, read_admission, try_all};
+
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Applies if the proxies have changed so that the last outcome no longer holds.
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+/// For one update of the page. In a large fleet, the other pools follow with the next updates.
+const MAX_AT_ONCE: usize = 32;
+
+#[derive(Debug, Default)]
+pub(super) struct Results {
+    pub(super) outcomes: Vec<(Scope, Outcome)>,
+    /// The failures of admission. They are read only while it may be the reason why dry runs are refused.
+    pub(super) admission: Vec<Finding>,
+}
+
+/// Why the proxies of a group accept no leases. It is `None` if any of them does.
+type Refusals = Option<BTreeSet<String>>;
+
+struct Attempt {
+    /// Monotonic.
+    time: Duration,
+    refusals: Refusals,
+    outcome: Outcome,
+}
+
+#[derive(Default)]
+struct State {
+    attempts: BTreeMap<Scope, Attempt>,
+    admission: Vec<Finding>,
+    next_admission_read: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct DryRuns(Mutex<State>);
+
+impl DryRuns {
+    pub(super) async fn get(
+        &self,
+        reader: &Reader,
+        groups: BTreeSet<Scope>,
+        endpoints: &[ProxyEndpoint],
+    ) -> Results {
+        let groups = refusals_by_group(groups, endpoints);
+        let mut state = self.0.lock().await;
+        state.attempts.retain(|group, _| groups.contains_key(group));
+        let due = state.due(&groups, reader.clock.elapsed());
+        for (group, outcome) in try_all(&reader.session, due).await {
+            let attempt = Attempt {
+                time: reader.clock.elapsed(),
+                refusals: groups.get(&group).cloned().flatten(),
+                outcome,
+            };
+            state.attempts.insert(group, attempt);
+        }
+        let mut outcomes = state.attempts.values().map(|attempt| &attempt.outcome);
+        if !outcomes.any(|outcome| matches!(outcome, Outcome::Inconclusive(_) | Outcome::Failed(_)))
+        {
+            state.admission.clear();
+        } else if reader.clock.elapsed() >= state.next_admission_read {
+            let findings = Box::pin(read_admission(&reader.session)).await.into_iter();
+            state.admission = findings
+                .filter(|found| found.level == Level::Fail)
+                .collect();
+            state.next_admission_read = reader.clock.elapsed() + INTERVAL;
+        }
+        state.results(&groups)
+    }
+}
+
+impl State {
+    /// The groups that have waited longest come first.
+    fn due(&self, groups: &BTreeMap<Scope, Refusals>, now: Duration) -> Vec<Scope> {
+        let times = groups.iter().map(|(group, refusals)| {
+            let time = match self.attempts.get(group) {
+                None => Duration::ZERO,
+                Some(last) if last.refusals == *refusals => last.time + INTERVAL,
+                Some(last) => last.time + MIN_INTERVAL,
+            };
+            (time, group)
+        });
+        let due: BTreeSet<_> = times.filter(|(time, _)| *time <= now).collect();
+        let due = due.into_iter().take(MAX_AT_ONCE);
+        due.map(|(_, group)| group.clone()).collect()
+    }
+
+    fn results(&self, groups: &BTreeMap<Scope, Refusals>) -> Results {
+        let outcomes = groups.iter().map(|(group, refusals)| {
+            let outcome = match self.attempts.get(group) {
+                Some(last) if matches!(last.outcome, Outcome::Forbidden { .. }) => {
+                    last.outcome.clone()
+                },
+                Some(last) if last.refusals == *refusals => last.outcome.clone(),
+                Some(_) | None => {
+                    Outcome::Inconclusive("its next dry run follows in a few seconds".to_owned())
+                },
+            };
+            (group.clone(), outcome)
+        });
+        let mut outcomes: Vec<_> = outcomes.collect();
+        if !self.admission.is_empty() {
+            outcomes.retain(|(_, outcome)| !matches!(outcome, Outcome::Failed(_)));
+        }
+        Results {
+            outcomes,
+            admission: self.admission.clone(),
+        }
+    }
+}
+
+fn refusals_by_group(
+    groups: BTreeSet<Scope>,
+    endpoints: &[ProxyEndpoint],
+) -> BTreeMap<Scope, Refusals> {
+    let groups = groups.into_iter();
+    let mut groups: BTreeMap<_, _> = groups.map(|group| (group, Some(BTreeSet::new()))).collect();
+    for endpoint in endpoints {
+        let Some(refusals) = groups.get_mut(&Scope::of_endpoint(endpoint).group()) else {
+            continue;
+        };
+        let reason = endpoint
+            .status
+            .as_ref()
+            .and_then(|status| status.reason.clone());
+        match (reason, refusals.as_mut()) {
+            (Some(reason), Some(reasons)) => {
+                reasons.insert(reason);
+            },
+            (None, _) | (_, None) => *refusals = None,
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many dry runs a page causes in ten minutes, if it asks every second.
+    fn attempts(refusals_at: impl Fn(u64) -> Refusals) -> usize {
+        let (pool, mut state) = (Scope::group_of("fleet", Some("eu")), State::default());
+        let seconds = (0..600).filter(|second| {
+            let (time, refusals) = (Duration::from_secs(*second), refusals_at(*second));
+            let groups = BTreeMap::from([(pool.clone(), refusals.clone())]);
+            let is_due = !state.due(&groups, time).is_empty();
+            if is_due {
+                let attempt = Attempt {
+                    time,
+                    refusals,
+                    outcome: Outcome::Granted,
+                };
+                state.attempts.insert(pool.clone(), attempt);
+            }
+            is_due
+        });
+        seconds.count()
+    }
+
+    #[test]
+    fn a_pool_gets_two_dry_runs_a_minute_and_at_most_six() {
+        assert_eq!(attempts(|_| None), 20);
+        assert_eq!(attempts(|second| Some([second.to_string()].into())), 60);
+    }
+
+    #[test]
+    fn an_outcome_is_not_shown_after_the_proxies_have_stopped_accepting_leases() {
+        let (pool, mut state) = (Scope::group_of("fleet", Some("eu")), State::default());
+        let attempt = Attempt {
+            time: Duration::ZERO,
+            refusals: None,
+            outcome: Outcome::Granted,
+        };
+        state.attempts.insert(pool.clone(), attempt);
+        let groups = BTreeMap::from([(pool, Some(["Cordoned".to_owned()].into()))]);
+        let outcomes = state.results(&groups).outcomes;
+        assert!(matches!(outcomes[0].1, Outcome::Inconclusive(_)));
+    }
+}

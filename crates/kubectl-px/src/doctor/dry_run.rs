@@ -1,0 +1,145 @@
+//! Tries a lease as a dry run. Only this shows that a pool can grant leases: the condition Ready is the operator's view, and
+//! lease-apiserver may still refuse every proxy. A dry run takes no slot and no quota, and does not count as demand.
+
+use crawl_api::endpoint::Scheme;
+use crawl_api::lease::denial::{LeaseDenial, Reason};
+use crawl_api::lease::{LEASE_GROUP, PoolRef, ProxyLease, ProxyLeaseSpec};
+use crawl_api::lease_review::LeaseReviewSpec;
+use crawl_api::names::LABEL_POOL;
+use futures::{StreamExt, stream};
+use k8s_openapi::api::authorization::v1::{
+    ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use kube::Api;
+use kube::api::PostParams;
+
+use super::scope::Scope;
+use crate::error::Error;
+use crate::session::Session;
+use crate::why;
+
+const PLURAL: &str = "proxyleases";
+const LEASE_NAME: &str = "px-doctor-dry-run";
+/// A reserved name, so it has no bans or limits. The server would warn about a lease without a site.
+const SITE: &str = "dry-run.example";
+/// The shortest time that the server accepts, so that no limit on it refuses the lease.
+const TTL_SECONDS: i32 = 10;
+const CONCURRENCY: usize = 8;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Granted,
+    /// No proxy is free. `message` is that of the server.
+    Denied {
+        denial: LeaseDenial,
+        message: String,
+    },
+    /// The user may not create leases in this namespace.
+    Forbidden {
+        namespace: String,
+    },
+    /// The result says nothing about the leases of crawlers, for this reason.
+    Inconclusive(String),
+    /// The request has failed with this message, as that of a crawler would.
+    Failed(String),
+}
+
+/// Tries each group from its own namespace.
+pub(crate) async fn try_all(
+    session: &Session,
+    groups: impl IntoIterator<Item = Scope>,
+) -> Vec<(Scope, Outcome)> {
+    let attempts = groups.into_iter().map(|group| {
+        Box::pin(async move {
+            let outcome = try_lease(&session.in_namespace(&group.namespace), &group).await;
+            (group, outcome)
+        })
+    });
+    stream::iter(attempts).buffered(CONCURRENCY).collect().await
+}
+
+/// Tries a lease in the session's namespace.
+pub(super) async fn try_lease(session: &Session, group: &Scope) -> Outcome {
+    let wanted = wanted_from(group);
+    let spec = ProxyLeaseSpec {
+        pool_ref: wanted.pool_ref.clone(),
+        selector: wanted.selector.clone(),
+        target: wanted.target.clone(),
+        schemes: wanted.schemes.clone(),
+        ttl_seconds: TTL_SECONDS,
+        ..ProxyLeaseSpec::default()
+    };
+    let (api, lease) = (session.api(), ProxyLease::new(LEASE_NAME, spec));
+    let params = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
+    let create = session.request_for(PLURAL, "create", async || api.create(&params, &lease).await);
+    let Err(error) = Box::pin(create).await else {
+        return Outcome::Granted;
+    };
+    let Error::Request(kube::Error::Api(status)) = &error else {
+        return Outcome::Failed(error.to_string());
+    };
+    let message = status.message.clone();
+    match LeaseDenial::from_status(status) {
+        // The server checks the quota before it looks at any proxy.
+        Some(denial) if denial.has(Reason::QuotaExceeded) => {
+            Outcome::Inconclusive(format!("the quota allows no further lease: {message}"))
+        },
+        Some(denial) => Outcome::Denied { denial, message },
+        None if error.is_forbidden() && !may_create_leases(session).await => Outcome::Forbidden {
+            namespace: session.namespace.clone(),
+        },
+        // A review has the same checks, except for admission. A policy may well accept the leases of real crawlers.
+        None if status.code < 500 && Box::pin(why::review(session, wanted)).await.is_ok() => {
+            Outcome::Inconclusive(format!(
+                "an admission policy or webhook refuses the dry run: {message}"
+            ))
+        },
+        None => Outcome::Failed(message),
+    }
+}
+
+/// Accepts every proxy of the group.
+fn wanted_from(group: &Scope) -> LeaseReviewSpec {
+    let outside_pools = LabelSelector {
+        match_expressions: Some(vec![LabelSelectorRequirement {
+            key: LABEL_POOL.to_owned(),
+            operator: "DoesNotExist".to_owned(),
+            values: None,
+        }]),
+        match_labels: None,
+    };
+    LeaseReviewSpec {
+        pool_ref: group.pool.clone().map(|name| PoolRef {
+            name,
+            namespace: Some(group.namespace.clone()),
+        }),
+        selector: group.pool.is_none().then_some(outside_pools),
+        target: Some(SITE.to_owned()),
+        schemes: vec![Scheme::Http, Scheme::Https, Scheme::Socks5],
+    }
+}
+
+/// Tells a refusal by RBAC from the other responses with status 403.
+async fn may_create_leases(session: &Session) -> bool {
+    let review = SelfSubjectAccessReview {
+        spec: SelfSubjectAccessReviewSpec {
+            resource_attributes: Some(ResourceAttributes {
+                group: Some(LEASE_GROUP.to_owned()),
+                resource: Some(PLURAL.to_owned()),
+                verb: Some("create".to_owned()),
+                namespace: Some(session.namespace.clone()),
+                ..ResourceAttributes::default()
+            }),
+            non_resource_attributes: None,
+        },
+        ..SelfSubjectAccessReview::default()
+    };
+    let (api, params) = (Api::all(session.client.clone()), PostParams::default());
+    let create = async || api.create(&params, &review).await;
+    let answer = Box::pin(session.request_for("selfsubjectaccessreviews", "create", create)).await;
+    answer.is_ok_and(|review| review.status.is_some_and(|status| status.allowed))
+}

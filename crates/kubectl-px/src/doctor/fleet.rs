@@ -1,0 +1,312 @@
+//! Finds the problems that the conditions of proxies and pools show. Pure.
+
+use std::collections::BTreeMap;
+
+use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::{Phase, Proxy};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use runtime_kit::plural::count;
+
+use super::finding::{Finding, Level, Topic};
+use super::next_step::next_proxy_step;
+use super::remedies::{ROLLOUT_REMEDY, list_remedy, provisioning_remedy, withheld_remedy};
+use super::scope::Scope;
+
+pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
+    let mut findings = check_providers(proxies);
+    findings.extend(check_proxies(proxies));
+    findings.extend(check_pools(pools));
+    findings.extend(check_withheld(proxies, pools));
+    findings
+}
+
+/// Objects that have the same problem. The first one is the example.
+struct Cases<'a> {
+    first: Scope,
+    reason: &'a str,
+    message: &'a str,
+    all: Vec<Scope>,
+}
+
+impl Cases<'_> {
+    /// `3 objects, crawlers/eu-1 among them: MESSAGE`.
+    fn summary(&self) -> String {
+        let Self { first, message, .. } = self;
+        match self.all.len() {
+            1 => format!("{first}: {message}"),
+            number => format!("{number} objects, {first} among them: {message}"),
+        }
+    }
+
+    /// The message begins with `prefix` and the reason.
+    fn finding(&self, level: Level, subject: &str, prefix: &str, topic: Topic) -> Finding {
+        let message = format!("{prefix}{}: {}", self.reason, self.summary());
+        Finding::new(level, subject, message).about(topic, self.all.clone())
+    }
+}
+
+/// Groups objects by the reason of their condition, and by a further key.
+fn group<'a, K: Ord>(items: impl Iterator<Item = (K, Scope, &'a Condition)>) -> Vec<Cases<'a>> {
+    let mut groups = BTreeMap::new();
+    for (key, scope, condition) in items {
+        let cases = groups.entry((condition.reason.as_str(), key));
+        let cases = cases.or_insert_with(|| Cases {
+            first: scope.clone(),
+            reason: &condition.reason,
+            message: &condition.message,
+            all: Vec::new(),
+        });
+        cases.all.push(scope);
+    }
+    groups.into_values().collect()
+}
+
+/// Reasons that concern the account, not a single proxy.
+const ACCOUNT_REASONS: [(&str, Level); 6] = [
+    (c::REASON_CREDENTIALS_REJECTED, Level::Fail),
+    (c::REASON_FORBIDDEN, Level::Fail),
+    (c::REASON_UNKNOWN_PROVIDER, Level::Fail),
+    (c::REASON_QUOTA_EXCEEDED, Level::Warn),
+    (c::REASON_RATE_LIMITED, Level::Warn),
+    (c::REASON_PROVIDER_ERROR, Level::Warn),
+];
+
+fn account_level(reason: &str) -> Option<Level> {
+    let mut reasons = ACCOUNT_REASONS.into_iter();
+    reasons.find_map(|(known, level)| (known == reason).then_some(level))
+}
+
+/// The reason with which the provider of a proxy refuses all calls until somebody acts.
+pub(crate) fn account_failure(proxy: &Proxy) -> Option<&str> {
+    let reason = proxy.condition(c::PROVISIONED)?.reason.as_str();
+    (account_level(reason) == Some(Level::Fail)).then_some(reason)
+}
+
+fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
+    let mut by_provider: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for proxy in proxies {
+        if let Some(provider) = &proxy.spec.provider {
+            by_provider.entry(provider).or_default().push(proxy);
+        }
+    }
+    let mut findings = Vec::new();
+    for (provider, members) in by_provider {
+        let subject = format!("provider {provider}");
+        // An instance that runs has the reason too, while the provider refuses calls.
+        let problems = group(members.iter().filter_map(|proxy| {
+            let provisioned = proxy.condition(c::PROVISIONED)?;
+            account_level(&provisioned.reason)?;
+            Some(((), Scope::of_proxy(proxy), provisioned))
+        }));
+        if problems.is_empty() {
+            let message = format!("no problems with {}", count(members.len(), "proxy"));
+            findings.push(Finding::new(Level::Ok, subject.clone(), message));
+        }
+        for cases in problems {
+            let level = account_level(cases.reason).unwrap_or(Level::Warn);
+            let topic = match cases.reason {
+                c::REASON_CREDENTIALS_REJECTED => Topic::RejectedCredentials,
+                _ => Topic::Provider,
+            };
+            let mut finding = cases.finding(level, &subject, "", topic);
+            // The operator notices a cloud that is down proxy by proxy, but it concerns all of them.
+            if cases.reason == c::REASON_PROVIDER_ERROR {
+                finding.affected = members.iter().copied().map(Scope::of_proxy).collect();
+            }
+            findings.push(finding.remedy(provisioning_remedy(cases.reason)));
+        }
+    }
+    findings
+}
+
+fn check_readiness(proxies: &[Proxy]) -> Finding {
+    let not_ready = || proxies.iter().filter(|proxy| proxy.phase() != Phase::Ready);
+    let ready = proxies.len() - not_ready().count();
+    let is_unwanted = |proxy: &&Proxy| !proxy.spec.cordoned && !proxy.is_marked_for_drain();
+    let unwanted: Vec<_> = not_ready()
+        .filter(is_unwanted)
+        .map(Scope::of_proxy)
+        .collect();
+    let level = match (ready, unwanted.is_empty()) {
+        _ if ready == proxies.len() => Level::Ok,
+        (0, _) => Level::Fail,
+        (_, true) => Level::Note,
+        (_, false) => Level::Warn,
+    };
+    let message = format!("{ready} of {} are ready", proxies.len());
+    let finding = Finding::new(level, "proxies", message);
+    let affected = if unwanted.is_empty() {
+        not_ready().map(Scope::of_proxy).collect()
+    } else {
+        unwanted
+    };
+    let Some(first) = affected.first() else {
+        return finding;
+    };
+    let remedy = format!("see why {first} is not: {}", first.doctor_command());
+    finding.remedy(remedy).about(Topic::Readiness, affected)
+}
+
+/// Leaves out what [`check_providers`] reports.
+fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
+    let mut findings = vec![check_readiness(proxies)];
+    let failing = |type_, usual: &[&str]| {
+        group(proxies.iter().filter_map(|proxy| {
+            let condition = proxy.condition(type_)?;
+            let reason = condition.reason.as_str();
+            let is_new = account_level(reason).is_none() && !usual.contains(&reason);
+            let key = &proxy.spec.provider;
+            (condition.status == "False" && is_new)
+                .then(|| (key, Scope::of_proxy(proxy), condition))
+        }))
+    };
+    let temporary = [
+        c::REASON_PROVISIONING,
+        c::REASON_PENDING,
+        c::REASON_DELETING,
+    ];
+    for cases in failing(c::PROVISIONED, &temporary) {
+        let prefix = "not provisioned, ";
+        let finding = cases.finding(Level::Warn, "proxies", prefix, Topic::NotProvisioned);
+        let command = cases.message.split_once(": kubectl ");
+        findings.push(match command {
+            Some((_, command)) if cases.reason == c::REASON_SECRET_FORBIDDEN => finding.remedy(
+                format!("let the operator use the Secret: kubectl {command}"),
+            ),
+            Some(_) | None => finding.remedy(provisioning_remedy(cases.reason)),
+        });
+    }
+    for cases in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
+        let first = proxies
+            .iter()
+            .find(|proxy| Scope::of_proxy(proxy) == cases.first);
+        let next = first.map(|proxy| next_proxy_step(proxy).action);
+        let next = next.unwrap_or_default();
+        let finding = cases.finding(Level::Warn, "proxies", "unhealthy, ", Topic::Unhealthy);
+        findings.push(finding.remedy(if next.contains(": kubectl ") {
+            next
+        } else {
+            format!("{next}. See the details: {}", cases.first.doctor_command())
+        }));
+    }
+    findings
+}
+
+/// Each pool has findings of its own, so that their commands can name it.
+fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
+    let failing = |type_| {
+        let scaled_up = pools.iter().filter(|pool| pool.spec.replicas > 0);
+        group(scaled_up.filter_map(|pool| {
+            let (scope, condition) = (Scope::of_pool(pool), pool.condition(type_)?);
+            (condition.status == "False").then(|| (scope.clone(), scope, condition))
+        }))
+    };
+    let mut findings = Vec::new();
+    for cases in failing(c::READY) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::MissingMembers);
+        let doctor = cases.first.doctor_command();
+        findings.push(finding.remedy(format!(
+            "see which members are not ready, and why: {doctor}"
+        )));
+    }
+    for cases in failing(c::PROGRESSING) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::Rollout);
+        findings.push(finding.remedy(ROLLOUT_REMEDY));
+    }
+    for cases in failing(c::ALLOWED_NAMESPACES_VALID) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);
+        findings.push(finding.remedy("correct spec.allowedNamespaces of the pool"));
+    }
+    for cases in failing(c::LIST_VALID) {
+        let finding = cases.finding(Level::Warn, "lists", "", Topic::List);
+        findings.push(finding.remedy(list_remedy(cases.reason)));
+    }
+    findings
+}
+
+/// Finds what budgets or users hold back.
+fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
+    let having = |type_| {
+        let of_proxies = proxies
+            .iter()
+            .filter_map(move |proxy| Some((Scope::of_proxy(proxy), proxy.condition(type_)?)));
+        let of_pools = pools
+            .iter()
+            .filter_map(move |pool| Some((Scope::of_pool(pool), pool.condition(type_)?)));
+        of_proxies.chain(of_pools)
+    };
+    let mut findings = Vec::new();
+    // Objects share a finding if they share its remedy, which may name their pool.
+    let withheld = having(c::WITHHELD)
+        .map(|(scope, condition)| (withheld_remedy(&condition.reason, &scope), scope, condition));
+    for cases in group(withheld) {
+        let topic = match cases.reason {
+            c::REASON_DISRUPTION_BUDGET
+            | c::REASON_REMEDIATION_PAUSED
+            | c::REASON_REMEDIATION_BACKOFF
+            | c::REASON_CREATES_FAILING => Topic::Postponed,
+            _ => Topic::Withheld,
+        };
+        let finding = cases.finding(Level::Warn, "withheld", "", topic);
+        findings.push(finding.remedy(withheld_remedy(cases.reason, &cases.first)));
+    }
+    for cases in group(having(c::CORRELATED).map(|(scope, condition)| ((), scope, condition))) {
+        let finding = cases.finding(Level::Warn, "correlated", "", Topic::Correlated);
+        findings.push(finding.remedy(
+            "check the vendor or the network that the message names. These proxies are not replaced until this ends",
+        ));
+    }
+    findings.extend(check_switches(proxies));
+    for pool in pools {
+        let placements = &pool.spec.placements;
+        if !placements.is_empty() && placements.iter().all(|placement| placement.paused) {
+            let pool = Scope::of_pool(pool);
+            let message =
+                format!("pool {pool} gets no new members, because all placements are paused");
+            let finding = Finding::new(Level::Warn, "paused", message);
+            let finding = finding.remedy("unset paused for a placement");
+            findings.push(finding.about(Topic::PausedPool, [pool]));
+        }
+    }
+    if findings.is_empty() {
+        findings.push(Finding::new(Level::Ok, "withheld", "nothing"));
+    }
+    findings
+}
+
+/// Notes the proxies that somebody has paused, cordoned or drained.
+fn check_switches(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
+    let note = |is_set: fn(&Proxy) -> bool, subject, field, remedy: fn(&Scope) -> String| {
+        let all = proxies.iter().filter(|proxy| is_set(proxy));
+        let all: Vec<_> = all.map(Scope::of_proxy).collect();
+        let cases = Cases {
+            first: all.first()?.clone(),
+            reason: "",
+            message: field,
+            all,
+        };
+        Some(Finding::new(Level::Note, subject, cases.summary()).remedy(remedy(&cases.first)))
+    };
+    let resume = |_: &Scope| "unset spec.paused to let the operator continue".to_owned();
+    let uncordon = |proxy: &Scope| {
+        let command = proxy.command("uncordon").unwrap_or_default();
+        format!("to lease it again: {command}")
+    };
+    let is_drained = |proxy: &Proxy| proxy.spec.drain && !proxy.is_unlisted();
+    let notes = [
+        note(|proxy| proxy.spec.paused, "paused", "spec.paused", resume),
+        note(
+            |proxy| proxy.spec.cordoned,
+            "cordoned",
+            "spec.cordoned",
+            uncordon,
+        ),
+        note(is_drained, "drained", "spec.drain", uncordon),
+    ];
+    notes.into_iter().flatten()
+}
+
+#[cfg(test)]
+#[path = "fleet_tests.rs"]
+mod tests;

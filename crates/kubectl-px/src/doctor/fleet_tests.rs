@@ -1,0 +1,148 @@
+use crawl_api::conditions::ConditionUpdate;
+use crawl_api::proxy::{ProxySpec, ProxyStatus};
+use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
+
+use super::*;
+
+fn proxy(name: &str, phase: Phase, updates: &[(&'static str, bool, &str)]) -> Proxy {
+    let mut proxy = Proxy::new(name, ProxySpec::managed("gcp"));
+    proxy.metadata.namespace = Some("crawlers".into());
+    let mut status = ProxyStatus {
+        phase,
+        ..ProxyStatus::default()
+    };
+    for (type_, value, reason) in updates {
+        let update = ConditionUpdate::new(type_, *value, reason, "details");
+        c::set(&mut status.conditions, update, None, Timestamp::UNIX_EPOCH);
+    }
+    proxy.status = Some(status);
+    proxy
+}
+
+fn find(findings: &[Finding], text: &str) -> Finding {
+    let found = findings
+        .iter()
+        .find(|finding| finding.message.contains(text));
+    found
+        .cloned()
+        .unwrap_or_else(|| panic!("{text:?} not in {findings:#?}"))
+}
+
+#[test]
+fn problems_of_an_account_are_reported_once_per_provider_and_reason() {
+    let quota = &[(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED)];
+    let findings = check_providers(&[
+        proxy("a", Phase::Pending, quota),
+        proxy("b", Phase::Pending, quota),
+        proxy(
+            "c",
+            Phase::Pending,
+            &[(c::PROVISIONED, false, c::REASON_CREDENTIALS_REJECTED)],
+        ),
+    ]);
+    assert_eq!(findings.len(), 2);
+    let quota = find(
+        &findings,
+        "QuotaExceeded: 2 objects, crawlers/a among them: details",
+    );
+    assert_eq!(quota.level, Level::Warn);
+    assert_eq!(
+        find(&findings, "CredentialsRejected: crawlers/c").level,
+        Level::Fail
+    );
+    let healthy = check_providers(&[proxy("a", Phase::Ready, &[])]);
+    assert_eq!(healthy[0].level, Level::Ok);
+}
+
+#[test]
+fn withheld_actions_and_pauses_are_listed_with_a_remedy() {
+    let withheld = [(c::WITHHELD, true, c::REASON_MASS_EXTERNAL_DELETION)];
+    let mut paused = proxy("b", Phase::Ready, &[]);
+    paused.spec.paused = true;
+    let findings = check_withheld(&[proxy("a", Phase::Pending, &withheld), paused], &[]);
+    let held = find(&findings, "MassExternalDeletion");
+    assert!(
+        held.remedy
+            .is_some_and(|remedy| remedy.ends_with(": kubectl px resume --proxy a -n crawlers"))
+    );
+    find(&findings, "crawlers/b: spec.paused");
+    assert_eq!(check_withheld(&[], &[])[0].level, Level::Ok);
+}
+
+fn pool(name: &str, updates: &[(&'static str, bool, &str)]) -> ProxyPool {
+    let like = proxy(name, Phase::Ready, updates);
+    let pool = json!({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
+        "metadata": {"name": name, "namespace": "crawlers"},
+        "spec": {"replicas": 8, "template": {"spec": {"provider": "local"}}},
+        "status": {"conditions": like.status.map(|status| status.conditions)}});
+    serde_json::from_value(pool).expect("a pool")
+}
+
+#[test]
+fn withheld_pools_and_cordoned_or_drained_proxies_are_listed() {
+    let eu = pool("eu", &[(c::WITHHELD, true, c::REASON_REPLICA_LIMIT)]);
+    let withheld = check_withheld(&[], &[eu]);
+    let withheld = find(&withheld, "ReplicaLimit: crawlers/eu: details");
+    assert_eq!(withheld.level, Level::Warn);
+    let remedy = withheld.remedy.expect("a remedy");
+    assert!(remedy.contains("limits.replicas"), "{remedy}");
+
+    let mut cordoned = proxy("a", Phase::Cordoned, &[]);
+    cordoned.spec.cordoned = true;
+    let mut drained = proxy("b", Phase::Drained, &[]);
+    drained.spec.drain = true;
+    let findings = check_withheld(&[cordoned, drained], &[]);
+    find(&findings, "crawlers/a: spec.cordoned");
+    find(&findings, "crawlers/b: spec.drain");
+    assert_eq!(findings.len(), 2, "{findings:?}");
+}
+
+#[test]
+fn pools_with_missing_members_or_a_halted_rollout_are_listed() {
+    let lacking = pool("eu", &[(c::READY, false, c::REASON_MEMBERS_NOT_READY)]);
+    let stopped = pool("us", &[(c::PROGRESSING, false, c::REASON_ROLLOUT_HALTED)]);
+    let mut empty = lacking.clone();
+    empty.spec.replicas = 0;
+    let findings = check_pools(&[lacking, stopped, empty]);
+    find(&findings, "MembersNotReady: crawlers/eu: details");
+    find(&findings, "RolloutHalted: crawlers/us: details");
+    assert_eq!(findings.len(), 2, "{findings:?}");
+}
+
+#[test]
+fn a_ready_pool_whose_list_has_a_problem_is_listed() {
+    let conditions = [
+        (c::READY, true, c::REASON_ALL_MEMBERS_READY),
+        (c::LIST_VALID, false, c::REASON_SECRET_REF_NOT_PERMITTED),
+    ];
+    let findings = check_pools(&[pool("vendor", &conditions)]);
+    let remedy = &find(&findings, "SecretRefNotPermitted: crawlers/vendor: details").remedy;
+    assert!(
+        remedy
+            .as_ref()
+            .is_some_and(|text| text.contains("owner of the Secret"))
+    );
+}
+
+#[test]
+fn no_ready_proxy_at_all_is_a_failure() {
+    let unhealthy = &[(c::HEALTHY, false, c::REASON_CONNECT_TIMEOUT)];
+    let findings = check_proxies(&[proxy("a", Phase::Unhealthy, unhealthy)]);
+    assert_eq!(find(&findings, "0 of 1 are ready").level, Level::Fail);
+    find(&findings, "unhealthy, ConnectTimeout: crawlers/a: details");
+    assert_eq!(check_proxies(&[])[0].level, Level::Ok);
+}
+
+#[test]
+fn proxies_that_are_not_ready_are_never_ok() {
+    let ready = proxy("a", Phase::Ready, &[]);
+    let mut cordoned = proxy("b", Phase::Cordoned, &[]);
+    cordoned.spec.cordoned = true;
+    let starting = proxy("c", Phase::Provisioning, &[]);
+    let level = |other: &Proxy| check_proxies(&[ready.clone(), other.clone()])[0].level;
+    assert_eq!(
+        [&ready, &cordoned, &starting].map(level),
+        [Level::Ok, Level::Note, Level::Warn]
+    );
+}

@@ -1,0 +1,260 @@
+//! Decides from dry runs and ProxyEndpoints whether each pool can grant leases. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crawl_api::lease::denial::{EndedBy, LeaseDenial, Reason, Shortage};
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
+use runtime_kit::plural::count;
+
+use super::dry_run::Outcome;
+use super::finding::{Finding, Level, Topic};
+use super::remedies::denial_remedy;
+use super::scope::Scope;
+use crate::existing::enumerate;
+
+pub(super) const SUBJECT: &str = "leases";
+
+/// The groups in which to try a lease. Users may see any of these kinds without the others.
+pub(crate) fn groups(
+    pools: &[ProxyPool],
+    proxies: &[Proxy],
+    endpoints: &[ProxyEndpoint],
+) -> BTreeSet<Scope> {
+    let outside_pools = proxies.iter().map(Scope::of_proxy);
+    let outside_pools = outside_pools.filter(|proxy| proxy.pool.is_none());
+    // The members of a deleted pool stay for a while, so they stand for their pool only if no pool can be seen.
+    let sees_only_endpoints = pools.is_empty() && proxies.is_empty();
+    let members = endpoints.iter().map(Scope::of_endpoint);
+    let members = members.filter(|proxy| sees_only_endpoints || proxy.pool.is_none());
+    let pools = pools.iter();
+    let pools = pools.filter(|pool| pool.metadata.deletion_timestamp.is_none());
+    let groups = outside_pools.chain(members).map(|proxy| proxy.group());
+    groups.chain(pools.map(Scope::of_pool)).collect()
+}
+
+pub(super) fn nothing_to_lease() -> Finding {
+    Finding::new(Level::Note, SUBJECT, "there is no pool and no proxy here")
+        .remedy("to check a pool of another namespace, name it with --pool, as NAMESPACE/NAME")
+}
+
+/// Has a finding for each dry run, and one for each group in which only some proxies need a repair.
+pub(crate) fn check(outcomes: &[(Scope, Outcome)], endpoints: &[ProxyEndpoint]) -> Vec<Finding> {
+    let mut refused: BTreeMap<Scope, Vec<(Scope, Reason)>> = BTreeMap::new();
+    for endpoint in endpoints {
+        if let Some(reason) = refusal(endpoint) {
+            let proxy = Scope::of_endpoint(endpoint);
+            let of_group = refused.entry(proxy.group()).or_default();
+            of_group.push((proxy, reason));
+        }
+    }
+    let (mut findings, mut forbidden) = (Vec::new(), BTreeSet::new());
+    for (group, outcome) in outcomes {
+        let who = group.describe();
+        findings.push(match outcome {
+            Outcome::Granted => Finding::new(Level::Ok, SUBJECT, format!("{who} grants leases")),
+            Outcome::Denied { denial, message } => {
+                let refused = refused.get(group).map_or(&[][..], Vec::as_slice);
+                check_denial(group, denial, message, refused)
+            },
+            Outcome::Forbidden { namespace } => {
+                forbidden.insert(namespace.clone());
+                continue;
+            },
+            Outcome::Inconclusive(why) => {
+                let message = format!("not checked for {who}, because {why}");
+                Finding::new(Level::Note, SUBJECT, message).about(Topic::Unchecked, [])
+            },
+            Outcome::Failed(why) => {
+                let message = format!("{who} grants no lease: {why}");
+                Finding::new(Level::Fail, SUBJECT, message)
+                    .remedy("if the message names no remedy, look at the log of lease-apiserver")
+                    .about(Topic::Unleasable, [group.clone()])
+            },
+        });
+    }
+    for finding in &findings {
+        if finding.topic == Topic::Unleasable {
+            refused.retain(|group, _| !finding.affected.contains(group));
+        }
+    }
+    findings.extend(
+        refused
+            .values()
+            .filter_map(|proxies| check_repairs(proxies)),
+    );
+    if !forbidden.is_empty() {
+        let namespaces = enumerate(&Vec::from_iter(forbidden));
+        let message = format!("not checked, because you may not create leases in {namespaces}");
+        findings.push(Finding::new(Level::Note, SUBJECT, message).about(Topic::Unchecked, []));
+    }
+    findings
+}
+
+/// What a crawler can find out about one proxy.
+pub(super) fn check_endpoint(endpoint: &ProxyEndpoint) -> Finding {
+    let proxy = Scope::of_endpoint(endpoint);
+    let who = proxy.describe();
+    let Some(reason) = refusal(endpoint) else {
+        return Finding::new(Level::Ok, SUBJECT, format!("{who} accepts leases"));
+    };
+    let message = format!("{who} accepts no leases: {}", explain(reason));
+    Finding::new(Level::Warn, SUBJECT, message).remedy(denial_remedy(reason, &proxy, None))
+}
+
+fn refusal(endpoint: &ProxyEndpoint) -> Option<Reason> {
+    Reason::named(endpoint.status.as_ref()?.reason.as_deref()?)
+}
+
+fn explain(reason: Reason) -> String {
+    format!("{} ({})", reason.name(), reason.meaning())
+}
+
+fn needs_repair(reason: Reason) -> bool {
+    reason.ended_by() == EndedBy::Repair
+}
+
+/// `refused` are the proxies of the group that accept no leases.
+fn check_denial(
+    group: &Scope,
+    denial: &LeaseDenial,
+    message: &str,
+    refused: &[(Scope, Reason)],
+) -> Finding {
+    let who = group.describe();
+    let reasons = || denial.reasons.iter().copied();
+    let has = |shortage| reasons().any(|reason| reason.shortage() == shortage);
+    if has(Shortage::InUse) {
+        let message = format!("{who} works, but has no free slot now");
+        return Finding::new(Level::Ok, SUBJECT, message);
+    }
+    // The server checks the site only for proxies that accept leases.
+    if has(Shortage::Mismatch) {
+        let message = format!("{who} grants leases, but not for all sites");
+        return Finding::new(Level::Ok, SUBJECT, message);
+    }
+    let Some(reason) = reasons().max_by_key(|reason| (needs_repair(*reason), *reason)) else {
+        let message = format!("{who} grants no lease now: {message}");
+        return Finding::new(Level::Note, SUBJECT, message).about(Topic::NoLease, [group.clone()]);
+    };
+    let (level, topic) = if needs_repair(reason) {
+        (Level::Fail, Topic::Unleasable)
+    } else if reason == Reason::Unhealthy {
+        (Level::Fail, Topic::NoLease)
+    } else if reason.shortage() == Shortage::Cooldown {
+        (Level::Warn, Topic::Cooldown)
+    } else {
+        // Somebody has cordoned or drained the proxies.
+        (Level::Warn, Topic::NoLease)
+    };
+    let example = refused.iter().find(|(_, refusal)| *refusal == reason);
+    let example = example.filter(|_| group.pool.is_none() || reason == Reason::Unhealthy);
+    let mut remedy = denial_remedy(reason, example.map_or(group, |(proxy, _)| proxy), None);
+    let explained: Vec<_> = reasons().map(explain).collect();
+    let mut text = format!("{who} grants no lease: {}", explained.join(", "));
+    // After its first sentence, the server says what is wrong with the Secret. It may end with the command that mends it.
+    if let Some((_, problem)) = message.split_once(". ") {
+        match problem.rsplit_once(". ") {
+            Some((problem, command)) if command.contains(": kubectl ") => {
+                text.extend([". ", problem]);
+                command.clone_into(&mut remedy);
+            },
+            Some(_) | None => text.extend([". ", problem]),
+        }
+    }
+    let finding = Finding::new(level, SUBJECT, text);
+    finding.remedy(remedy).about(topic, [group.clone()])
+}
+
+/// A dry run succeeds as long as one proxy works, and not everybody may try one.
+fn check_repairs(refused: &[(Scope, Reason)]) -> Option<Finding> {
+    let broken = || refused.iter().filter(|(_, reason)| needs_repair(*reason));
+    let (first, reason) = broken().next()?;
+    let message = format!(
+        "{} has {} that cannot be leased, such as {first}: {}",
+        first.group().describe(),
+        count(broken().count(), "proxy"),
+        explain(*reason)
+    );
+    let finding = Finding::new(Level::Warn, SUBJECT, message);
+    let finding = finding.remedy(denial_remedy(*reason, first, None));
+    Some(finding.about(Topic::Unleasable, broken().map(|(proxy, _)| proxy.clone())))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn pool() -> Scope {
+        Scope::group_of("fleet", Some("eu"))
+    }
+
+    fn denied(reasons: &[Reason], message: &str) -> Outcome {
+        Outcome::Denied {
+            denial: LeaseDenial::new(reasons.iter().copied(), None),
+            message: message.to_owned(),
+        }
+    }
+
+    fn endpoint(reason: Reason) -> ProxyEndpoint {
+        let metadata = json!({"namespace": "fleet", "name": "eu-1", "labels": {"crawl.example.com/pool": "eu"}});
+        let status = json!({"healthy": true, "accepting": false, "reason": reason.name(), "active": 0, "max": 1,
+            "latencyBucketMilliseconds": 0, "observedProxyResourceVersion": "1"});
+        let endpoint = json!({"metadata": metadata, "spec": {"proxyUID": "u"}, "status": status});
+        serde_json::from_value(endpoint).unwrap()
+    }
+
+    fn levels(outcome: Outcome, endpoints: &[ProxyEndpoint]) -> Vec<Level> {
+        let findings = check(&[(pool(), outcome)], endpoints);
+        findings.iter().map(|finding| finding.level).collect()
+    }
+
+    #[test]
+    fn a_pool_fails_only_if_no_proxy_could_serve_a_lease() {
+        for (reasons, level) in [
+            (&[Reason::AtCapacity, Reason::Unhealthy][..], Level::Ok),
+            (&[Reason::AboveFairShare], Level::Ok),
+            (&[Reason::TargetNotAllowed], Level::Ok),
+            (&[], Level::Note),
+            (&[Reason::Cordoned], Level::Warn),
+            (&[Reason::InCooldown], Level::Warn),
+            (&[Reason::Cordoned, Reason::Unhealthy], Level::Fail),
+            (&[Reason::Unleasable], Level::Fail),
+        ] {
+            assert_eq!(levels(denied(reasons, ""), &[]), [level], "{reasons:?}");
+        }
+    }
+
+    #[test]
+    fn the_command_of_the_server_becomes_the_remedy() {
+        let reason = Reason::CredentialsUnavailable;
+        let outcome = denied(
+            &[reason],
+            "no proxy; try again in 5 s. Secret s is forbidden. Allow it: kubectl create x",
+        );
+        let findings = check(&[(pool(), outcome)], &[endpoint(reason)]);
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        assert!(
+            findings[0]
+                .message
+                .ends_with("used). Secret s is forbidden")
+        );
+        let remedy = findings[0].remedy.as_deref();
+        assert_eq!(remedy, Some("Allow it: kubectl create x"));
+    }
+
+    #[test]
+    fn a_broken_proxy_shows_although_the_dry_run_does_not_fail() {
+        let broken = [endpoint(Reason::CredentialsUnavailable)];
+        assert_eq!(levels(Outcome::Granted, &broken), [Level::Ok, Level::Warn]);
+        let cordoned = [endpoint(Reason::Cordoned)];
+        assert_eq!(levels(Outcome::Granted, &cordoned), [Level::Ok]);
+        let namespace = "fleet".to_owned();
+        let forbidden = Outcome::Forbidden { namespace };
+        assert_eq!(levels(forbidden.clone(), &[]), [Level::Note]);
+        assert_eq!(levels(forbidden, &broken), [Level::Warn, Level::Note]);
+    }
+}

@@ -1,0 +1,126 @@
+//! What a user can do about each reason. A remedy that has a command ends with it, after a colon, and has the real names.
+
+use crawl_api::conditions as c;
+use crawl_api::lease::denial::Reason;
+
+use super::scope::Scope;
+
+/// The remedy for `Progressing=False`.
+pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, or restore the old one";
+
+/// The remedy for a reason of `ListValid=False`.
+pub(crate) fn list_remedy(reason: &str) -> &'static str {
+    match reason {
+        c::REASON_DOWNLOAD_FAILED | c::REASON_LIST_UNCONFIRMED => {
+            "the members stay, and the list is downloaded again. If this lasts, check what the vendor's URL returns"
+        },
+        c::REASON_SECRET_NOT_FOUND
+        | c::REASON_SECRET_FORBIDDEN
+        | c::REASON_SECRET_UNREADABLE
+        | c::REASON_SECRET_REF_NOT_PERMITTED
+        | c::REASON_INVALID_REFERENCE => provisioning_remedy(reason),
+        _ => "correct the list of endpoints, as ListValid says",
+    }
+}
+
+/// The remedy for a reason of Withheld.
+pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> String {
+    let resume = scope.resume_command();
+    let remedy = match reason {
+        c::REASON_DISRUPTION_BUDGET => {
+            "the instance is replaced when enough other proxies are available"
+        },
+        c::REASON_REMEDIATION_PAUSED => {
+            "find out why so many proxies fail. When fewer do, replacing continues"
+        },
+        c::REASON_REMEDIATION_BACKOFF => "the instance is replaced later, as the message says",
+        c::REASON_BOOTSTRAP_FAILING => {
+            return format!(
+                "correct spec.cloudInit; the condition Healthy has its error. Or try the same again: {resume}"
+            );
+        },
+        c::REASON_MASS_EXTERNAL_DELETION => {
+            return format!(
+                "find out who deleted the instances, then let the operator continue: {resume}"
+            );
+        },
+        c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",
+        c::REASON_CREATES_FAILING => "find out why other creates failed. The operator tries again",
+        c::REASON_MEMBER_UNREADABLE => "correct the field of the member that the message names",
+        c::REASON_REPLICA_LIMIT => "raise limits.replicas, or lower replicas",
+        c::REASON_PRICE_LIMIT => "raise limits.pricePerHour, or add cheaper placements",
+        c::REASON_LEASE_API_UNAVAILABLE => "check that lease-apiserver runs",
+        c::REASON_DRY_RUN => "restart the operator without --dry-run",
+        _ => "read the message of the condition Withheld",
+    };
+    remedy.to_owned()
+}
+
+/// The remedy for a reason of Provisioned.
+pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
+    match reason {
+        c::REASON_PROVISIONING => "the instance is replaced if it does not run by then",
+        c::REASON_QUOTA_EXCEEDED => {
+            "raise the quota or use another zone. The operator tries again every few minutes"
+        },
+        c::REASON_RATE_LIMITED => "wait until the cloud allows more requests",
+        c::REASON_PROVIDER_ERROR => {
+            "check that the cloud is up, and that the operator can reach its API. The operator keeps trying, and \
+             continues by itself when the cloud answers"
+        },
+        c::REASON_CREDENTIALS_REJECTED => {
+            "renew the token or key that the operator's providers file names. With the chart, it is in the Secret of \
+             providerCredentialsSecret"
+        },
+        c::REASON_FORBIDDEN => "grant the operator's cloud account the permission in the message",
+        c::REASON_INVALID_SPEC | c::REASON_INVALID_REFERENCE => {
+            "change the spec as the message says"
+        },
+        c::REASON_NAME_TAKEN => "delete or rename the other instance with this name",
+        c::REASON_UNKNOWN_PROVIDER => {
+            "add the provider to the operator's providers file, or use another one"
+        },
+        c::REASON_SECRET_NOT_FOUND => "create the Secret in the message",
+        c::REASON_SECRET_REF_NOT_PERMITTED => {
+            "ask the owner of the Secret to do what the message says"
+        },
+        c::REASON_SECRET_FORBIDDEN => "run the command in the message",
+        c::REASON_CLOUD_INIT_INVALID => "correct cloudInit as the message says",
+        c::REASON_REPLACING
+        | c::REASON_UNHEALTHY_TIMED_OUT
+        | c::REASON_PROVISIONING_TIMED_OUT
+        | c::REASON_PREEMPTED
+        | c::REASON_INSTANCE_LOST => "the operator creates another instance",
+        c::REASON_PAUSED => "unset spec.paused",
+        _ => "the operator tries again. If this lasts, look at its log",
+    }
+}
+
+/// The remedy for a reason for which lease-apiserver refuses proxies. `site` is that of the lease.
+pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -> String {
+    let (doctor, uncordon) = (scope.doctor_command(), scope.command("uncordon"));
+    match (reason, uncordon) {
+        (Reason::Unhealthy, _) => {
+            format!("wait if the proxies are new. Otherwise see why their probes fail: {doctor}")
+        },
+        (Reason::Unleasable, _) => {
+            format!("raise maxLeases, or correct the field that doctor names: {doctor}")
+        },
+        (Reason::CredentialsUnavailable, _) => format!(
+            "lease-apiserver needs a RoleBinding to the ClusterRole lease-apiserver-secrets in namespace {}, and the \
+             Secret needs a username and a password. Its log says what is missing, see docs/credentials.md",
+            scope.namespace
+        ),
+        (Reason::Cordoned, Some(uncordon)) => {
+            format!("when the work on the proxies is done, allow leases again: {uncordon}")
+        },
+        (Reason::Draining, Some(uncordon)) => format!(
+            "wait for the proxies that replace them. If you drained them yourself, allow leases again: {uncordon}"
+        ),
+        (Reason::InCooldown, _) => format!(
+            "wait, and crawl the site more slowly. After wrong reports, end the cooldowns: {}",
+            scope.forgive_command(site)
+        ),
+        _ => reason.remedy().to_owned(),
+    }
+}

@@ -1,0 +1,106 @@
+//! What a finding is about, and the commands that act on it.
+
+use std::fmt;
+
+use crawl_api::names::LABEL_POOL;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
+use kube::ResourceExt;
+
+/// One proxy, or a group of proxies. A group is a pool, or the proxies of a namespace that belong to no pool.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scope {
+    pub(crate) namespace: String,
+    pub(crate) pool: Option<String>,
+    /// `None` for a group.
+    pub(crate) proxy: Option<String>,
+}
+
+impl Scope {
+    pub(crate) fn group_of(namespace: &str, pool: Option<&str>) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            pool: pool.map(str::to_owned),
+            proxy: None,
+        }
+    }
+
+    pub(crate) fn of_pool(pool: &ProxyPool) -> Self {
+        let namespace = pool.namespace().unwrap_or_default();
+        Self::group_of(&namespace, Some(&pool.name_any()))
+    }
+
+    pub(crate) fn of_proxy(proxy: &Proxy) -> Self {
+        Self {
+            namespace: proxy.namespace().unwrap_or_default(),
+            pool: proxy.pool().map(|pool| pool.name.clone()),
+            proxy: Some(proxy.name_any()),
+        }
+    }
+
+    pub(crate) fn of_endpoint(endpoint: &ProxyEndpoint) -> Self {
+        Self {
+            namespace: endpoint.namespace().unwrap_or_default(),
+            pool: endpoint.labels().get(LABEL_POOL).cloned(),
+            proxy: Some(endpoint.name_any()),
+        }
+    }
+
+    /// The group of a proxy, or the group itself.
+    pub(crate) fn group(&self) -> Self {
+        Self::group_of(&self.namespace, self.pool.as_deref())
+    }
+
+    /// The subject of a sentence, such as `pool crawlers/eu`.
+    pub(crate) fn describe(&self) -> String {
+        match (&self.proxy, &self.pool) {
+            (Some(_), _) => format!("proxy {self}"),
+            (None, Some(_)) => format!("pool {self}"),
+            (None, None) => format!("namespace {self} (proxies outside pools)"),
+        }
+    }
+
+    /// A command of the plugin for the proxy or the pool. No flag selects the proxies outside pools.
+    pub(crate) fn command(&self, verb: &str) -> Option<String> {
+        match (&self.proxy, &self.pool) {
+            (Some(proxy), _) => Some(format!("kubectl px {verb} {proxy} -n {}", self.namespace)),
+            (None, Some(_)) => Some(format!("kubectl px {verb} --pool {self}")),
+            (None, None) => None,
+        }
+    }
+
+    pub(crate) fn doctor_command(&self) -> String {
+        self.command("doctor")
+            .unwrap_or_else(|| format!("kubectl px doctor -n {}", self.namespace))
+    }
+
+    pub(crate) fn forgive_command(&self, site: Option<&str>) -> String {
+        let command = self.command("forgive");
+        let command =
+            command.unwrap_or_else(|| format!("kubectl px forgive --all -n {}", self.namespace));
+        match site {
+            Some(site) => format!("{command} --site {site}"),
+            None => command,
+        }
+    }
+
+    /// The members of a pool are resumed with their pool.
+    pub(crate) fn resume_command(&self) -> String {
+        let what = match (&self.pool, &self.proxy) {
+            (Some(pool), _) => pool.clone(),
+            (None, proxy) => format!("--proxy {}", proxy.as_deref().unwrap_or_default()),
+        };
+        format!("kubectl px resume {what} -n {}", self.namespace)
+    }
+}
+
+/// `NAMESPACE/NAME`, or only the namespace.
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.proxy.as_ref().or(self.pool.as_ref()) {
+            Some(name) => write!(f, "{}/{name}", self.namespace),
+            None => f.write_str(&self.namespace),
+        }
+    }
+}
