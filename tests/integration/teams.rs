@@ -22,6 +22,11 @@ struct Shell {
 impl Shell {
     /// Returns the output of a script, as `Err` if it fails.
     fn run(&self, script: &str) -> Result<String, String> {
+        let (has_succeeded, text) = self.output(script);
+        if has_succeeded { Ok(text) } else { Err(text) }
+    }
+
+    fn output(&self, script: &str) -> (bool, String) {
         let script = script.replace("fleet", FLEET).replace("shop-team", TEAM);
         let output = Command::new("bash")
             .args(["-e", "-u", "-c", &script])
@@ -32,11 +37,7 @@ impl Shell {
             .output()
             .unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        if output.status.success() {
-            Ok(text)
-        } else {
-            Err(text)
-        }
+        (output.status.success(), text)
     }
 
     /// Repeats a script until it succeeds, because the servers learn of new roles and pools with a delay.
