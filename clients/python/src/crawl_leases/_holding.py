@@ -276,6 +276,11 @@ class Holding:
         if bound := self._bound_to(used):
             bound.renew_now.set()
 
+    def send_counts(self, used: Exit) -> None:
+        """Without the successes that came before a refusal, the dashboard would show the exit as broken."""
+        if (bound := self._bound_to(used)) and bound.counts["ok"]:
+            bound.renew_now.set()
+
     def lose(self, used: Exit) -> None:
         if self._bound_to(used):
             log.info("lease %s has lost its proxy", self._name)

@@ -34,7 +34,7 @@ class UnusableProxies(ConfigurationError, IgnoreRequest):
     """No proxy of the pool can take this request, though they may take others. Scrapy logs no traceback."""
 
 
-class _BlockedSite(NoProxyAvailable, IgnoreRequest):
+class SiteBlocked(NoProxyAvailable, IgnoreRequest):
     """Scrapy calls the errback, and logs no traceback."""
 
 
@@ -79,7 +79,7 @@ class Targets:
             return False
         if "SiteBlocked" in error.causes:
             self._explain(wanted.pool, wanted.target, f"requests for {wanted.target} fail: {error}")
-            raise _BlockedSite(str(error), error.causes, error.retry_after) from None
+            raise SiteBlocked(str(error), error.causes, error.retry_after) from None
         if error.causes.keys() == {"SchemeMismatch"} and wanted.schemes == ("http",):
             message = (
                 "the download handler cannot reach https:// sites through https:// proxies, and the pool has no "

@@ -217,13 +217,20 @@ class LeaseMiddleware:
             try:
                 use = await self._take(page, place)
             except LeaseError as error:
-                if not self._targets.has_other_way(request, wanted, error):
+                if not self._has_other_way(request, wanted, error):
                     raise
             else:
                 if use is None or self._targets.accepts(request, wanted, use.exit):
                     return use
                 page.abandon(use)
             page.move(self._targets.wanted(request, wanted.pool, wanted.session))
+
+    def _has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
+        try:
+            return self._targets.has_other_way(request, wanted, error)
+        except IgnoreRequest:
+            self._count("gave_up")
+            raise
 
     async def _take(self, page: Page[Request], place: Place) -> Use | None:
         if self._has_stopped:

@@ -115,6 +115,7 @@ def test_a_block_stops_running_crawls_and_covers_later_exits(web, shop, two_exit
         assert "SiteBlocked" in wait_for("the end of the session's lease", session_error).causes
     visits = len(shop.visits)
     assert visits < len(urls)
+    assert "'crawl_leases/gave_up': " in run.log
     assert any("blocked" in line and shop.host in line for line in run.log.splitlines())
 
     assert denial(two_exits) == ["SiteBlocked"]

@@ -149,6 +149,17 @@ def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause():
     assert "pace" in refusal and "then" not in refusal
 
 
+def test_the_successes_before_a_refusal_reach_the_server_with_it():
+    server = Server()
+    with lease(target=server.site, client=server) as proxy:
+        for _ in range(4):
+            proxy.ok()
+        proxy.rate_limited(status=429)
+        # The first success has had a report of its own.
+        wait_for("a renewal", lambda: server.renewals)
+        assert server.renewals[0]["ok"] == 3
+
+
 def test_a_refusal_that_outlasts_the_pauses_changes_the_exit():
     server = Server()
     with lease(target=server.site, client=server) as proxy:
