@@ -45,10 +45,7 @@ async fn in_namespaces_of_its_own() {
     let cluster = Cluster::start(Node::cluster_options()).await.unwrap();
     let cluster = Arc::new(cluster);
     let _node = Node::start(Arc::clone(&cluster), programs()).await.unwrap();
-    let mut docs = Commands::of(&[
-        "docs/install.md",
-        "docs/upgrade.md",
-    ]);
+    let mut docs = Commands::of(&["docs/install.md", "docs/upgrade.md"]);
     run(
         &cluster,
         &docs.take("kubectl apply -f manifests/install.yaml"),

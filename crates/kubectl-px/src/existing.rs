@@ -140,7 +140,12 @@ impl Session {
             return format!("Namespace {namespace} has these {plural}: {names}.");
         }
         if !self.is_namespace_missing().await {
-            return format!("Namespace {namespace} has no {plural}.");
+            let hint = if plural == ProxyPool::plural(&()) {
+                " For a pool of another namespace, write --pool NAMESPACE/NAME."
+            } else {
+                ""
+            };
+            return format!("Namespace {namespace} has no {plural}.{hint}");
         }
         let others = self.describe_namespaces().await.unwrap_or_default();
         let text = format!("There is no namespace {namespace}. {others}");

@@ -172,7 +172,10 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         let command = cases.message.split_once(": kubectl ");
         findings.push(match command {
             Some((_, command)) if cases.reason == c::REASON_SECRET_FORBIDDEN => finding.remedy(
-                format!("let the operator use the Secret: kubectl {command}"),
+                format!(
+                    "let the operator use the Secret, and then run doctor again, because lease-apiserver may need \
+                     a RoleBinding too: kubectl {command}"
+                ),
             ),
             Some(_) | None => finding.remedy(provisioning_remedy(cases.reason)),
         });
