@@ -183,9 +183,10 @@ async fn fill_and_empty() {
         (code, &refused["reason"]),
         (507, &json!("InsufficientStorage"))
     );
-    // The refused create left no slot taken.
+    // The refused create left no slot taken, and a dry run gets the same answer.
+    assert_eq!(server.active(), 0);
     let (code, dry) = server.create_at(&ALICE, &wanted, "?dryRun=All").await;
-    assert_eq!(code, 201, "{dry}");
+    assert_eq!(code, 507, "{dry}");
 
     etcd.serve(64 << 20).await;
     etcd.disarm();
