@@ -261,6 +261,7 @@ impl State {
         let request = self.remove_request(id)?;
         let lease_id = LeaseId(self.next_number());
         let route = self.routes.get_mut(&request.route)?;
+        route.may_be_blocked = false;
         let site = request.spec.target.as_deref().map(target::domain_of);
         let failed_until = self.failed_proxies.get(&exit.proxy.uid);
         let lease = Lease {
@@ -296,13 +297,14 @@ impl State {
         let Some(request) = self.requests.get_mut(&id) else {
             return;
         };
-        if request.purpose == Purpose::Spare {
-            let route = request.route;
-            self.remove_request(id);
+        let route = request.route;
+        if let Some(route) = self.routes.get_mut(&route).filter(|_| refusal.is_blocked()) {
             // The block of a site revokes its own leases, but not those that it has borrowed.
-            if let Some(route) = self.routes.get_mut(&route).filter(|_| refusal.is_blocked()) {
-                route.borrowed.clear();
-            }
+            route.borrowed.clear();
+            route.may_be_blocked = true;
+        }
+        if request.purpose == Purpose::Spare {
+            self.remove_request(id);
             return self.pause_growth(route, now);
         }
         request.step = Step::Denied;
@@ -410,7 +412,11 @@ impl State {
 
     /// The lease has expired, or was deleted or revoked.
     pub(crate) fn record_loss(&mut self, id: LeaseId) {
-        self.remove_lease(id);
+        if let Some((route, _)) = self.remove_lease(id)
+            && let Some(route) = self.routes.get_mut(&route)
+        {
+            route.may_be_blocked = true;
+        }
     }
 
     pub(super) fn add_request(&mut self, request: Request) -> RequestId {

@@ -137,7 +137,7 @@ fn find_lenders(
     let is_full = wait.is_ended_by(EndedBy::ReleaseInPool) || wait.is_for_quota();
     let has_no_api = match &request.refusal {
         Some(refusal) => refusal.kind == Kind::LeaseAPIUnavailable,
-        None => now >= wait.since + SHORT_WAIT,
+        None => now >= wait.since + SHORT_WAIT && !route.may_be_blocked,
     };
     if !route.key.is_shared() || route.is_paced || !(is_full || has_no_api) {
         return None;

@@ -89,6 +89,8 @@ pub(super) struct Route {
     pub(super) borrowed: Vec<LeaseId>,
     /// Its site has a pace. It then borrows no leases, because those of other sites would not keep that pace.
     pub(super) is_paced: bool,
+    /// The server has ended its last lease, or has said that its site is blocked. A slow answer is then no reason to borrow.
+    pub(super) may_be_blocked: bool,
     pub(super) requests: Vec<RequestId>,
     /// The latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -115,6 +117,7 @@ impl Route {
             leases: Vec::new(),
             borrowed: Vec::new(),
             is_paced: false,
+            may_be_blocked: false,
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),
