@@ -32,8 +32,9 @@ LONGEST = {
     "-p lease-apiserver --test integration",
     "-p aggregated-api --test clients",
 }
-# Long tests that would start last, because the tests of a program start in alphabetical order. They run beside it.
-SEPARATE = {"-p proxy-operator --test integration": "python_client"}
+# Tests that run beside their program, and get more of the cores than all others. Those of the Python client run one after the
+# other, and would end last. Those of the forwarder have default timeouts, which a starved kube-apiserver exceeds.
+SEPARATE = {"-p proxy-operator --test integration": {"python_client": [], "forwarder::": ["--test-threads=2"]}}
 os.environ.setdefault("RUST_TEST_THREADS", str(2 * CORES))
 # kube-apiserver and kubectl need over a tenth less processor time if Go collects garbage less often.
 os.environ.setdefault("GOGC", "400")
@@ -73,10 +74,9 @@ def build(flags, results):
             title = f"-p {names[message['package_id']]} {selector}"
             command, folder = [message["executable"]], Path(message["manifest_path"]).parent
             command += skip_flags(message["executable"], results)
-            if separate := SEPARATE.get(title):
-                programs.append((f"{title} {separate}", [*command, separate], folder))
+            for separate, options in SEPARATE.get(title, {}).items():
+                programs.append((f"{title} {separate.rstrip(':')}", [*command, separate, *options], folder))
                 command += ["--skip", separate]
-            # The separate tests run one after the other. With an equal share of the cores, they would end long after all others.
             programs.append((title, ["nice", "-n", "3", *command], folder))
     # The longest start first: integration tests, and of these the ones in LONGEST.
     programs.sort(key=lambda program: (program[0] not in LONGEST, "--test" not in program[0]))

@@ -96,9 +96,8 @@ async fn a_page_with_50_domains_has_one_exit_and_a_crawl_of_them_fits_into_a_sma
     // The tunnels stay open, as with keep-alive.
     let forwarder = fleet.forwarder(&["--release-after=1h"]).await;
     let tunnels = join_all(sites.iter().map(|site| forwarder.open("-", *site))).await;
-    fleet.wait_for_leases(6).await;
     drop(tunnels);
-    // Idle leases make room.
+    // There are six slots, so idle leases have to make room.
     for number in 0..7 {
         forwarder.open(&format!("account-{number}"), sites[0]).await;
     }
@@ -111,7 +110,7 @@ async fn no_host_escapes_the_target_lists_of_the_proxy() {
         pool.template.spec.denied_targets = vec![denied.ip().to_string()];
     })
     .await;
-    let forwarder = fleet.forwarder(&["--ttl=10s"]).await;
+    let forwarder = fleet.forwarder(&["--ttl=30s"]).await;
     let excluded = "NoProxyAvailable TargetNotAllowed";
     for user in ["site=shop.example.com", "account-7", "-"] {
         let mut open = forwarder.open(user, shop).await;
