@@ -61,7 +61,7 @@ def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
 
 
 def test_a_crawler_whose_exits_are_all_banned_finds_others(shop):
-    with ThreadPoolExecutor(4) as threads, LeaseSession("six", max_leases=3, retries=2) as session:
+    with ThreadPoolExecutor(4) as threads, LeaseSession("six", max_leases=3) as session:
 
         def fetch_more():
             return all(list(threads.map(session.get, pages(shop.http, 8))))
