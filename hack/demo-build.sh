@@ -35,20 +35,20 @@ install_conda_kubernetes() {
 # Reads the output of cargo, and passes on its messages, except the names of crates. In place of its progress bar, this prints a
 # line every 20 seconds, also while cargo is silent.
 show_cargo_progress() {
-    local line status progress='' shown=$SECONDS
+    local line status compiled='' shown=$SECONDS
     stdbuf -o0 tr '\r' '\n' | while true; do
         status=0
         IFS= read -r -t 5 line || status=$?
         # A status above 128 is a timeout.
         [ "$status" -eq 0 ] || [ "$status" -gt 128 ] || break
         if [[ $line =~ ^\ *Building\ .*\]\ +([0-9]+)/([0-9]+) ]]; then
-            progress="${BASH_REMATCH[1]} of ${BASH_REMATCH[2]} parts are compiled"
+            compiled="${BASH_REMATCH[1]} of ${BASH_REMATCH[2]} parts are compiled"
         elif ! [[ $line =~ ^\ *($|Compiling\ |Download|Fetch\ |Finished\ ) ]]; then
             echo "$line"
         fi
         if [ $((SECONDS - shown)) -ge 20 ]; then
             shown=$SECONDS
-            printf '%4d s: %s\n' "$SECONDS" "${progress:-downloading the sources}"
+            printf '%4d s: %s\n' "$SECONDS" "${compiled:-downloading the sources}"
         fi
     done
 }
