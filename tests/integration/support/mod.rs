@@ -7,6 +7,7 @@ pub(crate) mod fake_gce;
 pub(crate) mod fake_hetzner;
 pub(crate) mod isolated_network;
 pub(crate) mod maxmind;
+pub(crate) mod metrics_server;
 mod objects;
 pub(crate) mod proxy_server;
 pub(crate) mod pytest;
