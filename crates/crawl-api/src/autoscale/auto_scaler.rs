@@ -84,8 +84,8 @@ use super::{OBJECT_NAME, ScaleTargetRef};
     validation = Rule::new("self.minReplicas <= self.maxReplicas")
         .message("minReplicas may not be above maxReplicas")
         .field_path(".minReplicas"),
-    validation = Rule::new("self.minReplicas >= 1 || (self.targetRef.kind == 'ProxyPool' && self.metrics.all(m, m.type == 'LeaseDemand'))")
-        .message("minReplicas must be at least 1: only a ProxyPool whose metrics all are of type LeaseDemand can be scaled to 0")
+    validation = Rule::new("self.minReplicas >= 1 || (self.targetRef.kind == 'ProxyPool' && self.metrics.all(m, m.type == 'LeaseDemand')) || self.metrics.exists(m, m.type == 'Prometheus' && !m.advisory)")
+        .message("minReplicas must be at least 1: only a ProxyPool with metrics of the type LeaseDemand, or a workload with a MetricProfile of the kind Backlog, can be scaled to 0")
         .field_path(".minReplicas"),
     validation = Rule::new("!has(self.onFailure) || self.onFailure.floorReplicas <= self.maxReplicas")
         .message("onFailure.floorReplicas may not be above maxReplicas")
@@ -110,7 +110,8 @@ pub struct AutoScalerSpec {
             .message("targetRef cannot be changed: create another AutoScaler for another workload")
     )]
     pub target_ref: ScaleTargetRef,
-    /// The lowest number of replicas.
+    /// The lowest number of replicas. 0 needs a metric that shows work while no replica runs: a MetricProfile of the kind Backlog
+    /// with `freshness` and `coverage`, or LeaseDemand for a ProxyPool.
     #[schemars(range(min = 0, max = 100_000))]
     pub min_replicas: u32,
     /// The highest number of replicas.
@@ -129,7 +130,8 @@ pub struct AutoScalerSpec {
     /// The direction in which the replicas do not change: Up or Down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_direction: Option<ScaleDirection>,
-    /// Whether a workload with 0 replicas is raised to `minReplicas`. Otherwise it counts as switched off by hand.
+    /// Whether a workload with 0 replicas is raised to `minReplicas`. Otherwise it counts as switched off by hand. With
+    /// `minReplicas: 0`, a workload always comes back when there is work.
     #[serde(default)]
     pub wake_from_zero: bool,
     /// How the replicas follow the metrics.
@@ -225,7 +227,11 @@ pub struct Boost {
     validation = Rule::new("self.type == 'LeaseDemand' || !has(self.countCooldown)")
         .message("countCooldown is only for the type LeaseDemand")
         .reason(Reason::FieldValueForbidden)
-        .field_path(".countCooldown")
+        .field_path(".countCooldown"),
+    validation = Rule::new("self.type == 'Prometheus' || !has(self.inFlightPerReplica)")
+        .message("inFlightPerReplica is only for the type Prometheus, with a MetricProfile that has an inFlightQuery")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".inFlightPerReplica")
 )]
 pub struct ScalingMetric {
     /// A name that no other metric of the AutoScaler has.
@@ -256,6 +262,11 @@ pub struct ScalingMetric {
             .message("targetPerReplica must be a number above 0, such as 100, \"500m\" or \"3G\", and not above 2147483647 without a unit")
     )]
     pub target_per_replica: IntOrString,
+    /// How many items a replica works on at once, for a MetricProfile with an `inFlightQuery`. The workload does not shrink below
+    /// the items in progress divided by this number. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub in_flight_per_replica: Option<u32>,
     /// How old a value of Prometheus may be, in seconds. A smaller limit of the MetricProfile wins. If the profile has no
     /// `freshness`, only the time of the response is checked, and the condition MetricsChecked is False.
     #[serde(default = "default_max_age")]
@@ -324,6 +335,7 @@ impl ScalingMetric {
             pool_ref: None,
             count_cooldown: None,
             target_per_replica,
+            in_flight_per_replica: None,
             max_age_seconds: default_max_age(),
             advisory: false,
             behavior: None,
@@ -376,7 +388,7 @@ pub struct AutoScalerStatus {
     /// The replicas in the workload's spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_replicas: Option<u32>,
-    /// The ready replicas in the workload's status, if its kind has them.
+    /// The ready replicas in the workload's status, if it is a Deployment, a StatefulSet or a ProxyPool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_replicas: Option<u32>,
     /// The replicas that the metrics ask for.
@@ -403,8 +415,8 @@ pub struct AutoScalerStatus {
     /// What the forecast has learned, for the next leader of the operator. Only the operator reads it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast_history: Option<String>,
-    /// TargetAvailable, MetricsAvailable, MetricsChecked, AbleToScale, ScalingLimited, LeasesServed, FloorsValid, Degraded, Paused,
-    /// DryRun, OutOfBounds and Ready.
+    /// TargetAvailable, MetricsAvailable, MetricsChecked, AbleToScale, AbleToScaleToZero, ScalingLimited, LeasesServed,
+    /// FloorsValid, Degraded, Paused, DryRun, OutOfBounds and Ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

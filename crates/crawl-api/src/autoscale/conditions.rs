@@ -6,6 +6,8 @@ pub const TARGET_AVAILABLE: &str = "TargetAvailable";
 pub const METRICS_AVAILABLE: &str = "MetricsAvailable";
 /// The operator can write the replicas.
 pub const ABLE_TO_SCALE: &str = "AbleToScale";
+/// With `minReplicas: 0`: the metrics would bring the workload back, so its last replica may be removed.
+pub const ABLE_TO_SCALE_TO_ZERO: &str = "AbleToScaleToZero";
 /// A limit keeps the replicas from what the metrics ask for. The reason names the limit.
 pub const SCALING_LIMITED: &str = "ScalingLimited";
 /// Metrics are missing or incomplete, so nothing shrinks.
@@ -31,6 +33,10 @@ pub const REASON_TARGET_FOUND: &str = "TargetFound";
 pub const REASON_TARGET_NOT_FOUND: &str = "TargetNotFound";
 /// The operator may not scale workloads of this kind.
 pub const REASON_KIND_NOT_ALLOWED: &str = "KindNotAllowed";
+/// The kind has no scale subresource, or does not belong to a namespace.
+pub const REASON_KIND_NOT_SCALABLE: &str = "KindNotScalable";
+/// The API server answers with an error when the operator reads the workload.
+pub const REASON_TARGET_UNREADABLE: &str = "TargetUnreadable";
 
 /// All metrics have values.
 pub const REASON_SAMPLES_VALID: &str = "SamplesValid";
@@ -86,13 +92,24 @@ pub const REASON_CONFLICTING_AUTOSCALER: &str = "ConflictingAutoscaler";
 pub const REASON_REPLICAS_CONTESTED: &str = "ReplicasContested";
 /// The spec cannot be used.
 pub const REASON_INVALID_SPEC: &str = "InvalidSpec";
+/// The API server refuses the new replicas, for example because of a webhook, a policy or a quota.
+pub const REASON_SCALE_REFUSED: &str = "ScaleRefused";
+/// The request to change the replicas failed, or did not have the expected result.
+pub const REASON_SCALE_FAILED: &str = "ScaleFailed";
+/// The operator cannot create or delete the ScaleBinding that reserves the workload.
+pub const REASON_BINDING_FAILED: &str = "BindingFailed";
+
+/// A metric shows work while the workload has no replicas.
+pub const REASON_WAKES_ON_DEMAND: &str = "WakesOnDemand";
+/// No metric would show work while the workload has no replicas.
+pub const REASON_NO_BACKLOG_METRIC: &str = "NoBacklogMetric";
 
 /// Of the condition Reconciling: the metrics have not been read yet.
 pub const REASON_NOT_EVALUATED: &str = "NotEvaluated";
 
 /// No limit changes what the metrics ask for.
 pub const REASON_DESIRED_WITHIN_RANGE: &str = "DesiredWithinRange";
-/// The ProxyPool has fewer members than it should, because of a limit.
+/// The workload has fewer pods or proxies than it should, because of a limit such as a quota.
 pub const REASON_TARGET_CAPACITY: &str = "TargetCapacity";
 /// The spec asks for it.
 pub const REASON_REQUESTED: &str = "Requested";
@@ -100,3 +117,5 @@ pub const REASON_REQUESTED: &str = "Requested";
 pub const REASON_NOT_REQUESTED: &str = "NotRequested";
 /// Event: the operator has changed the replicas.
 pub const REASON_SUCCESSFUL_RESCALE: &str = "SuccessfulRescale";
+/// Event: the operator cannot write the status, and therefore changes no replicas.
+pub const REASON_STATUS_NOT_WRITTEN: &str = "StatusNotWritten";

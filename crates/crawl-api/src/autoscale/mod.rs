@@ -29,7 +29,8 @@ pub struct ScaleTargetRef {
         regex(pattern = "^([a-z0-9.-]+/)?v[a-z0-9]+$")
     )]
     pub api_version: String,
-    /// The kind of the workload: Deployment, StatefulSet or ProxyPool.
+    /// The kind of the workload: Deployment, StatefulSet, ProxyPool, or another kind with a scale subresource that is in the
+    /// operator's `--scalable-kinds`.
     #[serde(default = "default_kind")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9]+$"))]
     pub kind: String,
