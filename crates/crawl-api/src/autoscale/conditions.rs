@@ -40,17 +40,21 @@ pub const REASON_TARGET_UNREADABLE: &str = "TargetUnreadable";
 
 /// All metrics have values.
 pub const REASON_SAMPLES_VALID: &str = "SamplesValid";
+/// All metrics have values, but a few replicas are missing in one. Their load is estimated from that of the others.
+pub const REASON_SOME_REPLICAS_MISSING: &str = "SomeReplicasMissing";
 /// Some metrics failed. The others may add replicas, not remove them.
 pub const REASON_METRICS_PARTIALLY_UNAVAILABLE: &str = "MetricsPartiallyUnavailable";
 /// No metric has a value.
 pub const REASON_ALL_METRICS_FAILED: &str = "AllMetricsFailed";
 
-/// All MetricProfiles have `freshness` and `coverage`.
+/// All MetricProfiles have `freshness`, and `replicaCoverage` or `coverage`.
 pub const REASON_FRESHNESS_AND_COVERAGE: &str = "FreshnessAndCoverage";
 /// A MetricProfile cannot notice stale data.
 pub const REASON_NO_FRESHNESS_QUERY: &str = "NoFreshnessQuery";
 /// A MetricProfile cannot notice that a part of the scrapes fails.
 pub const REASON_NO_COVERAGE_QUERY: &str = "NoCoverageQuery";
+/// The stabilization window for scaling down is shorter than the range of a query, so a gap in the data can remove replicas.
+pub const REASON_WINDOW_TOO_SHORT: &str = "WindowTooShort";
 
 /// All floors can be used.
 pub const REASON_SCHEDULES_VALID: &str = "SchedulesValid";

@@ -113,7 +113,12 @@ pub struct MetricProfileSpec {
     /// Whether an old value may still add replicas.
     #[serde(default)]
     pub stale_may_scale_up: bool,
-    /// How to find out whether a part of the replicas is missing in the value.
+    /// For a metric that the workload's own pods export: how to count the pods that are in the value. The operator compares that
+    /// number with the ready replicas, so it also notices pods that Prometheus does not know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_coverage: Option<ReplicaCoverage>,
+    /// For a metric from other exporters, such as those of a queue or an ingress: how to find out whether some of them are missing in
+    /// the value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
     /// What an empty answer means: Failure, or Zero if the series disappears without load.
@@ -146,8 +151,8 @@ pub enum EmptyMeaning {
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub struct Freshness {
-    /// A query of the time of the metric's last sample, in seconds, such as `min(timestamp(http_requests_total{job="shop"}))`. The
-    /// time of `up` stays fresh while scrapes fail.
+    /// A query of the time of the metric's last sample, in seconds, such as `max(timestamp(http_requests_total{job="shop"}))`.
+    /// Without `replicaCoverage`, use `min`, so that a single old series is noticed. The time of `up` stays fresh while scrapes fail.
     #[schemars(length(min = 1, max = 4096))]
     #[x_kube(
         validation = Rule::new("!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')")
@@ -159,7 +164,7 @@ pub struct Freshness {
     pub max_age_seconds: u32,
 }
 
-/// Which part of the replicas must be in a value before it may remove replicas.
+/// Which part of the scrape targets must be in a value before it may remove replicas.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Coverage {
@@ -170,9 +175,45 @@ pub struct Coverage {
             .message("the only placeholders are {{namespace}} and {{name}}")
     )]
     pub query: String,
-    /// The least result of the query: 1 for all replicas, 0.9 for 90 %.
+    /// The least result of the query: 1 for all targets, 0.9 for 90 %. If the result is between this and 1, the load is divided by
+    /// it before replicas are removed.
     #[schemars(range(min = 0, max = 1))]
     pub minimum: f64,
+}
+
+/// How many of the ready replicas must be in a value before it may remove replicas.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ReplicaCoverage {
+    /// A query of the number of pods that are in the value, such as
+    /// `count(sum by (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and range as for the load.
+    #[schemars(length(min = 1, max = 4096))]
+    #[x_kube(
+        validation = Rule::new("!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')")
+            .message("the only placeholders are {{namespace}} and {{name}}")
+    )]
+    pub query: String,
+    /// The least fraction of the ready replicas that must be in the value. Below it, no replicas are removed. Otherwise each missing
+    /// replica is assumed to have the average load of the others.
+    #[serde(default = "default_minimum_of_replicas")]
+    #[schemars(range(min = 0, max = 1))]
+    pub minimum: f64,
+}
+
+impl ReplicaCoverage {
+    /// A coverage with this query and the default minimum.
+    pub fn new(query: &str) -> Self {
+        Self {
+            query: query.to_owned(),
+            minimum: default_minimum_of_replicas(),
+        }
+    }
+}
+
+/// One of three replicas may be missing, but not half of them.
+fn default_minimum_of_replicas() -> f64 {
+    0.6
 }
 
 impl MetricProfileSpec {
@@ -192,6 +233,7 @@ impl MetricProfileSpec {
             max_range_seconds: None,
             freshness: None,
             stale_may_scale_up: false,
+            replica_coverage: None,
             coverage: None,
             empty_means: EmptyMeaning::default(),
         }
