@@ -37,6 +37,11 @@ test-stress: ## Run all tests several times on busy cores (TIMES=5)
 test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver
 	@TEST_OUTAGE_SECONDS=300 ./hack/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
 
+.PHONY: test-autoscaler
+test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (25 minutes)
+	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics
+	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture with_the_documented_times
+
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional

@@ -1,9 +1,6 @@
 //! Compares the HPA of `scaling::simulation` with the HorizontalPodAutoscaler controller of Kubernetes, count by count.
 //! Both get the same metric; the controller gets it from an external metrics API that this test serves.
 
-#[path = "../../benches/common/external_metrics.rs"]
-mod external_metrics;
-
 use std::sync::Arc;
 
 use devcluster::{Cluster, Options};
@@ -17,7 +14,7 @@ use scaling::simulation::{Autoscaler, Hpa, HpaBehavior, HpaSettings};
 use scaling::{Amount, Behavior, Measurement, MetricFailure, Sample};
 use serde_json::json;
 
-use crate::support::{create, record_replicas, wait_for};
+use crate::support::{create, external_metrics, record_replicas, wait_for};
 
 const MIN: u32 = 2;
 const MAX: u32 = 20;

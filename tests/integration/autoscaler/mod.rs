@@ -1,5 +1,6 @@
 //! Tests of AutoScalers on a real control plane, with a Prometheus whose answers the tests decide.
 
+mod closed_loop;
 mod environment;
 mod first_dry_run;
 mod forecast;
@@ -7,7 +8,6 @@ mod limits;
 mod pods;
 mod pools;
 mod prometheus;
-mod real_prometheus;
 mod replicas;
 mod wrong_values;
 

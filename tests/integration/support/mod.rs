@@ -2,6 +2,8 @@
 
 pub(crate) mod crawler;
 mod environment;
+#[path = "../../../benches/common/external_metrics.rs"]
+pub(crate) mod external_metrics;
 pub(crate) mod fake_cloud;
 pub(crate) mod fake_gce;
 pub(crate) mod fake_hetzner;
@@ -91,7 +93,11 @@ pub(crate) async fn cluster_with_custom_lease_api() -> &'static Cluster {
 
 /// Starts a control plane that is not shared.
 pub(crate) async fn start_cluster() -> Cluster {
-    let cluster = Cluster::start(Options::default()).await.unwrap();
+    start_cluster_with(Options::default()).await
+}
+
+pub(crate) async fn start_cluster_with(options: Options) -> Cluster {
+    let cluster = Cluster::start(options).await.unwrap();
     let client = cluster.client().await.unwrap();
     namespace(&client, OPERATOR).await;
     let files =
@@ -200,12 +206,13 @@ where
 )]
 pub(crate) fn record_replicas(
     deployments: Api<Deployment>,
-    name: &'static str,
+    name: &str,
 ) -> Arc<Mutex<Vec<u32>>> {
+    let name = name.to_owned();
     let counts = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&counts);
     tokio::spawn(async move {
-        let mut states = pin!(watch_object(deployments, name));
+        let mut states = pin!(watch_object(deployments, &name));
         while let Some(state) = states.next().await {
             // When the test ends, each attempt fails at once. The runtime can only stop tasks that yield.
             tokio::task::yield_now().await;

@@ -1,0 +1,147 @@
+//! A closed loop with real metric servers: each replica is a scrape target that comes and goes as the autoscaler acts.
+
+mod manifests;
+mod shop;
+mod system;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use devcluster::Options;
+use futures::future::{join, join_all, join3};
+
+use self::manifests::Manifests;
+use self::shop::Fault;
+use self::system::{HIGH, LOW, Load, MEDIUM, Pace, Scaler, System, Workload};
+use crate::support::metrics_server::Backend;
+use crate::support::{cluster, external_metrics, start_cluster_with};
+
+const HALF_MISSING: [(Scaler, Fault); 4] = [
+    (Scaler::FirstExample, Fault::HalfFail),
+    (Scaler::FirstExample, Fault::HalfNotListed),
+    (Scaler::FirstExample, Fault::HalfRenamed),
+    (Scaler::Imported, Fault::HalfNotListed),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_prometheus_replicas_follow_the_load_unless_half_of_them_lack_the_metric() {
+    rise_and_descend(Backend::Prometheus).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_victoria_metrics_replicas_follow_the_load_unless_half_of_them_lack_the_metric() {
+    rise_and_descend(Backend::VictoriaMetrics).await;
+}
+
+/// A stall of the machine is a real outage of the scrapes, which rightly delays a descent. So this only waits for the end of each
+/// phase. The faults exist from the start, so no stall can make the metric of an incomplete workload look complete.
+async fn rise_and_descend(backend: Backend) {
+    let system = System::start(cluster().await, backend, Pace::Shortened).await;
+    let following = [
+        (Scaler::FirstExample, Fault::None),
+        (Scaler::FirstExample, Fault::OneFails),
+        (Scaler::Imported, Fault::OneFails),
+        (Scaler::OldExample, Fault::None),
+    ];
+    let following = following.map(|(scaler, fault)| system.add(scaler, fault, LOW));
+    let incomplete = HALF_MISSING.map(|(scaler, fault)| system.add(scaler, fault, MEDIUM));
+    let (following, incomplete) = join(join_all(following), join_all(incomplete)).await;
+    join_all(following.iter().map(|workload| workload.follow(HIGH))).await;
+
+    // The server crashes and loses its samples.
+    system.server.stop();
+    for workload in &following {
+        workload.wait_for_reason("AllMetricsFailed").await;
+    }
+    system.server.start_empty();
+
+    join_all(following.iter().map(|workload| workload.follow(LOW))).await;
+    for workload in &incomplete {
+        assert_nothing_was_removed(workload).await;
+    }
+}
+
+async fn assert_nothing_was_removed(workload: &Workload<'_>) {
+    let check = || {
+        let counts = workload.counts();
+        assert!(counts.is_sorted(), "{}: {counts:?}", workload.name);
+    };
+    check();
+    workload
+        .wait_for_reason("MetricsPartiallyUnavailable")
+        .await;
+    check();
+}
+
+/// Prints the times of docs/benchmarks.md. Rises and descents have workloads of their own, so that all of them run at once.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes 25 minutes; `make test-autoscaler` runs it"]
+async fn with_the_documented_times_beside_a_real_hpa() {
+    let options = Options::default()
+        .controller_manager_arg("--controllers=horizontal-pod-autoscaler-controller");
+    let cluster = &*Box::leak(Box::new(start_cluster_with(options).await));
+    let backends = [Backend::Prometheus, Backend::VictoriaMetrics];
+    let systems = backends.map(|backend| System::start(cluster, backend, Pace::Documented));
+    let systems = join_all(systems).await;
+
+    // The HPAs get the query of the first example, as a metrics adapter would run it.
+    let servers = systems
+        .iter()
+        .map(|system| (system.environment.namespace, Arc::clone(&system.server)));
+    let servers = Arc::new(servers.collect::<HashMap<_, _>>());
+    let example = Arc::new(Manifests::first_example());
+    let read = move |metric: String| {
+        let (servers, example) = (Arc::clone(&servers), Arc::clone(&example));
+        async move {
+            let (namespace, name) = metric.split_once('.')?;
+            let load = servers[namespace]
+                .query(&example.query(namespace, name))
+                .await?;
+            format!("{load:.0}").parse().ok()
+        }
+    };
+    runtime_kit::tls::install_default_provider();
+    external_metrics::serve(cluster, read).await.unwrap();
+    join_all(systems.iter().map(measure_all)).await;
+}
+
+async fn measure_all(system: &System) {
+    let cases = [
+        (Scaler::FirstExample, Fault::None, LOW, HIGH),
+        (Scaler::Hpa, Fault::None, LOW, HIGH),
+        (Scaler::FirstExample, Fault::None, HIGH, LOW),
+        (Scaler::FirstExample, Fault::OneFails, HIGH, LOW),
+        (Scaler::FirstExample, Fault::OneFlaps, HIGH, LOW),
+        (Scaler::Sample, Fault::OneFails, HIGH, LOW),
+        (Scaler::Imported, Fault::None, HIGH, LOW),
+        (Scaler::Imported, Fault::OneFails, HIGH, LOW),
+        (Scaler::Hpa, Fault::None, HIGH, LOW),
+        (Scaler::Hpa, Fault::OneFails, HIGH, LOW),
+    ];
+    let measured = cases.map(|(scaler, fault, from, to)| measure(system, scaler, fault, from, to));
+    let incomplete = HALF_MISSING.map(|(scaler, fault)| system.add(scaler, fault, MEDIUM));
+    let hpa = system.add(Scaler::Hpa, Fault::HalfNotListed, MEDIUM);
+    let (_, incomplete, hpa) = join3(join_all(measured), join_all(incomplete), hpa).await;
+    for workload in incomplete.iter().chain([&hpa]) {
+        println!(
+            "{} {}: {:?}",
+            system.environment.namespace,
+            workload.name,
+            workload.counts()
+        );
+    }
+    for workload in &incomplete {
+        assert_nothing_was_removed(workload).await;
+    }
+}
+
+async fn measure(system: &System, scaler: Scaler, fault: Fault, from: Load, to: Load) {
+    let workload = system.add(scaler, fault, from).await;
+    workload.wait_for_metric(from.0 * 0.92).await;
+    let minutes = workload.follow(to).await.as_secs_f64() / 60.0;
+    let (namespace, name) = (system.environment.namespace, &workload.name);
+    println!(
+        "{namespace} {name}: {:?} in {minutes:.1} minutes",
+        workload.counts()
+    );
+}

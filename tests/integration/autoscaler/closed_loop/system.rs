@@ -1,0 +1,240 @@
+//! A namespace with a metric server and an operator, and workloads in it that are scaled side by side.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::autoscale::metric_profile::MetricProfile;
+use devcluster::Cluster;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use kube::Api;
+use kube::api::DeleteParams;
+use parking_lot::Mutex;
+use serde_json::{Value, from_value, json};
+use tokio::time::Instant;
+
+use super::manifests::Manifests;
+use super::shop::{Fault, Shop};
+use crate::autoscaler::environment::Environment;
+use crate::autoscaler::prometheus::Answer;
+use crate::support::metrics_server::{Backend, MetricsServer};
+use crate::support::{Operator, create, record_replicas};
+
+/// Requests per second, and the replicas that they need at 100 each.
+#[derive(Clone, Copy)]
+pub(super) struct Load(pub(super) f64, u32);
+
+pub(super) const LOW: Load = Load(150.0, 2);
+pub(super) const MEDIUM: Load = Load(950.0, 10);
+/// More than the maximum serves, so that no tolerance ends a rise early.
+pub(super) const HIGH: Load = Load(2200.0, 20);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// The times of the manifests, and the default scrape interval of Prometheus.
+    Documented,
+    Shortened,
+}
+
+/// What scales a workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scaler {
+    FirstExample,
+    /// The first example as users of 0.2.0 have it.
+    OldExample,
+    Sample,
+    Imported,
+    /// A HorizontalPodAutoscaler with default settings. It reads the external metric `NAMESPACE.NAME`.
+    Hpa,
+}
+
+pub(super) struct System {
+    pub(super) environment: Environment,
+    pub(super) server: Arc<MetricsServer>,
+    pace: Pace,
+    _operator: Operator,
+}
+
+pub(super) struct Workload<'a> {
+    system: &'a System,
+    pub(super) name: String,
+    shop: Shop,
+    counts: Arc<Mutex<Vec<u32>>>,
+}
+
+impl System {
+    pub(super) async fn start(cluster: &'static Cluster, backend: Backend, pace: Pace) -> Self {
+        let namespace = match backend {
+            Backend::Prometheus => "loop-prometheus",
+            Backend::VictoriaMetrics => "loop-victoria-metrics",
+        };
+        let scrape_seconds = if pace == Pace::Documented { 60 } else { 3 };
+        let server = MetricsServer::start(cluster, namespace, backend, scrape_seconds);
+        let mut environment = Environment::new(cluster, namespace, 0, Answer::Empty).await;
+        environment.prometheus.address = server.address;
+        Self {
+            _operator: environment.operator().await,
+            environment,
+            server: Arc::new(server),
+            pace,
+        }
+    }
+
+    /// Creates a workload with the replicas that `load` needs. Its autoscaler comes when they are ready and have a metric.
+    pub(super) async fn add(&self, scaler: Scaler, fault: Fault, load: Load) -> Workload<'_> {
+        let Environment {
+            client, namespace, ..
+        } = &self.environment;
+        let name = format!("{scaler:?}-{fault:?}-{}", load.1).to_lowercase();
+        let deployment = json!({
+            "metadata": {"name": name},
+            "spec": {
+                "replicas": load.1,
+                "selector": {"matchLabels": {"app": name}},
+                "template": {
+                    "metadata": {"labels": {"app": name}},
+                    "spec": {"containers": [{"name": "shop", "image": "shop"}]},
+                },
+            },
+        });
+        let deployments = self.environment.deployments();
+        create(&deployments, &from_value(deployment).unwrap()).await;
+        let pods = Api::namespaced(client.clone(), namespace);
+        let startup = Duration::from_secs(if self.pace == Pace::Documented { 10 } else { 1 });
+        let workload = Workload {
+            system: self,
+            shop: Shop::start(pods, &name, Arc::clone(&self.server), fault, startup),
+            counts: record_replicas(deployments, &name),
+            name,
+        };
+        workload.follow(load).await;
+        workload.wait_for_metric(load.0 / 3.0).await;
+        workload.create_scaler(scaler).await;
+        workload
+    }
+
+    fn adapt(&self, mut manifests: Manifests, name: &str) -> Manifests {
+        manifests.apply_to(self.environment.namespace, name);
+        if self.pace == Pace::Shortened {
+            manifests.shorten();
+        }
+        manifests
+    }
+}
+
+impl Workload<'_> {
+    async fn create_scaler(&self, scaler: Scaler) {
+        let (environment, name) = (&self.system.environment, &self.name);
+        let target = json!({"type": "AverageValue", "averageValue": "100"});
+        let manifests = match scaler {
+            Scaler::FirstExample => Manifests::first_example(),
+            Scaler::OldExample => Manifests::old_example(),
+            Scaler::Sample => Manifests::sample(),
+            Scaler::Imported => {
+                let pods = json!({"metric": {"name": "http_requests_total"}, "target": target});
+                let hpas = self.create_hpa(json!({"type": "Pods", "pods": pods})).await;
+                let imported =
+                    Manifests::import(environment.cluster, environment.namespace, name).await;
+                hpas.delete(name, &DeleteParams::default()).await.unwrap();
+                imported
+            },
+            Scaler::Hpa => {
+                let metric = json!({"name": format!("{}.{name}", environment.namespace)});
+                let external = json!({"metric": metric, "target": target});
+                self.create_hpa(json!({"type": "External", "external": external}))
+                    .await;
+                return;
+            },
+        };
+        let Manifests { profile, scaler } = self.system.adapt(manifests, name);
+        let profiles: Api<MetricProfile> = Api::all(environment.client.clone());
+        create(&profiles, &from_value(profile).unwrap()).await;
+        create(&environment.scalers(), &from_value(scaler).unwrap()).await;
+    }
+
+    async fn create_hpa(&self, metric: Value) -> Api<HorizontalPodAutoscaler> {
+        let Environment {
+            client, namespace, ..
+        } = &self.system.environment;
+        let hpa = json!({
+            "metadata": {"name": self.name},
+            "spec": {
+                "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": self.name},
+                "minReplicas": LOW.1,
+                "maxReplicas": HIGH.1,
+                "metrics": [metric],
+            },
+        });
+        let hpas = Api::namespaced(client.clone(), namespace);
+        create(&hpas, &from_value(hpa).unwrap()).await;
+        hpas
+    }
+
+    /// Changes the load, and waits until exactly the replicas that it needs are ready. Returns how long that took.
+    pub(super) async fn follow(&self, Load(load, replicas): Load) -> Duration {
+        let began = Instant::now();
+        self.shop.set_load(load);
+        let deployments = self.system.environment.deployments();
+        self.wait_for(&format!("{replicas} ready replicas"), async || {
+            if self.counts.lock().last() != Some(&replicas) {
+                return None;
+            }
+            let ready = deployments
+                .get(&self.name)
+                .await
+                .ok()?
+                .status?
+                .ready_replicas?;
+            (u32::try_from(ready) == Ok(replicas)).then_some(())
+        })
+        .await;
+        began.elapsed()
+    }
+
+    /// Waits until the metric server shows at least this load.
+    pub(super) async fn wait_for_metric(&self, least: f64) {
+        let manifests = self.system.adapt(Manifests::first_example(), &self.name);
+        let query = manifests.query(self.system.environment.namespace, &self.name);
+        self.wait_for(&format!("a load of {least}"), async || {
+            (self.system.server.query(&query).await? >= least).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until the AutoScaler gives this reason for its condition `MetricsAvailable`.
+    pub(super) async fn wait_for_reason(&self, reason: &str) {
+        let scalers = self.system.environment.scalers();
+        self.wait_for(reason, async || {
+            let status = scalers.get(&self.name).await.ok()?.status?;
+            let found = crawl_api::conditions::find(&status.conditions, "MetricsAvailable")?;
+            (found.reason == reason).then_some(())
+        })
+        .await;
+    }
+
+    /// Every number of replicas that the Deployment has had.
+    pub(super) fn counts(&self) -> Vec<u32> {
+        self.counts.lock().clone()
+    }
+
+    /// Checks only once a second, because many workloads wait for minutes.
+    async fn wait_for(&self, what: &str, check: impl AsyncFn() -> Option<()>) {
+        let limit = Duration::from_mins(if self.system.pace == Pace::Documented {
+            40
+        } else {
+            10
+        });
+        let waiting = async {
+            while check().await.is_none() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
+        if tokio::time::timeout(limit, waiting).await.is_err() {
+            let scaler = self.system.environment.scalers().get(&self.name).await;
+            let (name, counts) = (&self.name, self.counts());
+            let status = scaler.map(|scaler| scaler.status);
+            panic!(
+                "{name} did not get {what} within {limit:?}. Its replicas were {counts:?}. {status:#?}"
+            );
+        }
+    }
+}
