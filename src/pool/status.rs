@@ -66,6 +66,8 @@ pub(super) fn compute_status(
         delete_first: rollout.delete_first
             && rollout.failures.is_empty()
             && !rollout.is_blocked_by_limit(state),
+        surplus_replicas: None,
+        grows_for_cooldowns: false,
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
         observed_generation: generation,

@@ -1,7 +1,8 @@
 //! The fields of a `ProxyPool` that leases need. Only these are decoded, so that an unreadable template stops no lease.
 
 use crawl_api::pool::{
-    AllowedNamespaces, LeasePolicy, ProxyPool, ProxyPoolSpec, ProxyTemplate, TemplateMetadata,
+    AllowedNamespaces, LeasePolicy, ProxyPool, ProxyPoolSpec, ProxyPoolStatus, ProxyTemplate,
+    TemplateMetadata,
 };
 use crawl_api::proxy::ProxySpec;
 use kube::Resource;
@@ -13,6 +14,7 @@ use serde::Deserialize;
 pub(crate) struct PoolFields {
     metadata: ObjectMeta,
     spec: SpecFields,
+    status: Option<StatusFields>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -24,10 +26,21 @@ struct SpecFields {
     max_leases_per_target: Option<i32>,
 }
 
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusFields {
+    #[serde(default)]
+    grows_for_cooldowns: bool,
+}
+
 impl PoolFields {
     /// Returns a pool with these fields. Its other fields have defaults, and its template is empty.
     pub(crate) fn into_pool(self) -> ProxyPool {
-        let Self { metadata, spec } = self;
+        let Self {
+            metadata,
+            spec,
+            status,
+        } = self;
         let defaults = ProxyPoolSpec::of(ProxyTemplate {
             metadata: TemplateMetadata::default(),
             spec: ProxySpec::managed(""),
@@ -42,7 +55,10 @@ impl PoolFields {
                     .unwrap_or(defaults.max_leases_per_target),
                 ..defaults
             },
-            status: None,
+            status: status.map(|status| ProxyPoolStatus {
+                grows_for_cooldowns: status.grows_for_cooldowns,
+                ..ProxyPoolStatus::default()
+            }),
         }
     }
 }

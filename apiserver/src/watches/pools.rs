@@ -22,7 +22,6 @@ impl WatchHandler for PoolHandler {
     type Object = PoolFields;
     type Key = PoolKey;
     const PLURAL: &'static str = "proxypools";
-    const UNNEEDED: &'static [&'static str] = &["status"];
 
     fn key(metadata: &ObjectMeta) -> Option<PoolKey> {
         Some(PoolKey {

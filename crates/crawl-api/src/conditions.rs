@@ -29,6 +29,9 @@ pub const CORRELATED: &str = "FailureCorrelated";
 /// Of a pool, as of a Deployment: False when a rollout cannot continue by itself, otherwise True.
 pub const PROGRESSING: &str = "Progressing";
 
+/// Of a pool. Present and True only while it has surplus members, which it deletes when their leases have ended.
+pub const SHRINKING: &str = "Shrinking";
+
 /// Of a pool with `external.listFrom`: every line of the list is a member. False: see the reason. Members never
 /// go because the list cannot be read.
 pub const LIST_VALID: &str = "ListValid";
@@ -202,6 +205,8 @@ pub const REASON_RESTORED: &str = "Restored";
 pub const REASON_READY: &str = "Ready";
 /// The proxy works, and gets no new leases because `spec.cordoned` is set.
 pub const REASON_CORDONED: &str = "Cordoned";
+/// The proxy works, and gets no new leases because its pool has shrunk.
+pub const REASON_SURPLUS: &str = "Surplus";
 /// The pool has `spec.replicas` ready members.
 pub const REASON_ALL_MEMBERS_READY: &str = "AllMembersReady";
 /// Some members of the pool are not ready.
@@ -222,6 +227,13 @@ pub const REASON_ROLLOUT_COMPLETE: &str = "RolloutComplete";
 
 /// Of the condition Reconciling: members are being added, removed or changed, or are not available yet.
 pub const REASON_MEMBERS_CHANGING: &str = "MembersChanging";
+
+/// Surplus members stay until their leases have ended.
+pub const REASON_WAITING_FOR_LEASES: &str = "WaitingForLeases";
+/// Event: the pool has chosen members to go. They get no new leases.
+pub const REASON_MEMBERS_SURPLUS: &str = "MembersSurplus";
+/// Event: the pool needs surplus members again, and they get new leases.
+pub const REASON_MEMBERS_REUSED: &str = "MembersReused";
 
 /// The pool's limits.replicas is reached.
 pub const REASON_REPLICA_LIMIT: &str = "ReplicaLimit";

@@ -114,7 +114,7 @@ pub struct LeaseDemandStatus {
     /// Leases that these proxies can have: the sum of their `maxLeases`.
     pub capacity: i32,
     /// The other members of the pool, by the reason why they accept no leases: Starting (no probe has succeeded yet), Deleting,
-    /// Cordoned, Draining, Unhealthy, Unleasable or CredentialsUnavailable.
+    /// Surplus, Cordoned, Draining, Unhealthy, Unleasable or CredentialsUnavailable.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub not_leasable: BTreeMap<String, i32>,
     /// Leasable proxies that add no exit IP, because another one has the same. Missing if there are none.

@@ -31,6 +31,13 @@ pub const ANNOTATION_APPLIED_TEMPLATE: &str = "crawl.example.com/applied-templat
 /// it afterwards.
 pub const ANNOTATION_UNLISTED: &str = "crawl.example.com/unlisted";
 
+/// Annotation of a Proxy of a pool: the RFC 3339 time since which the pool has more members than it needs, and has
+/// chosen this one to go. The proxy gets no new leases, and is deleted when it has none left.
+pub const ANNOTATION_SURPLUS_SINCE: &str = "crawl.example.com/surplus-since";
+/// Annotation of a surplus Proxy: the RFC 3339 time at which its leases end. The pool sets it shortly before its
+/// `surplusTimeoutSeconds` have passed.
+pub const ANNOTATION_SURPLUS_DEADLINE: &str = "crawl.example.com/surplus-deadline";
+
 /// Annotation of a Secret with generated credentials: the RFC 3339 time of their last rotation. If missing,
 /// they are as old as the Secret.
 pub const ANNOTATION_ROTATED_AT: &str = "crawl.example.com/rotated-at";

@@ -68,6 +68,13 @@ pub enum LeasePolicy {
         description = "Time since the object was created"
     ),
     printcolumn(
+        name = "Surplus",
+        type_ = "integer",
+        json_path = ".status.surplusReplicas",
+        description = "Further members, which go when their leases have ended",
+        priority = 1
+    ),
+    printcolumn(
         name = "Policy",
         type_ = "string",
         json_path = ".spec.leasePolicy",
@@ -113,6 +120,10 @@ pub enum LeasePolicy {
         .message("maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider")
         .reason(Reason::FieldValueForbidden)
         .field_path(".external"),
+    validation = Rule::new("!has(self.external) || !has(self.surplusTimeoutSeconds)")
+        .message("surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".surplusTimeoutSeconds"),
     validation = Rule::new("self.template.spec.exit.mode != 'Session' || has(self.external) || (has(self.template.spec.auth) && has(self.template.spec.auth.secretRef))")
         .message("auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session")
         .reason(Reason::FieldValueRequired)
@@ -138,6 +149,11 @@ pub struct ProxyPoolSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 600, max = 31_536_000))]
     pub max_age_seconds: Option<u32>,
+    /// How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member
+    /// is deleted. Default: no limit, so a pool that shrinks revokes no lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 31_536_000))]
+    pub surplus_timeout_seconds: Option<u32>,
     /// Other namespaces that may lease from this pool. Its own namespace always may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_namespaces: Option<AllowedNamespaces>,
@@ -290,7 +306,7 @@ pub struct PoolLimits {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_000_000))]
     pub creates_per_hour: Option<u32>,
-    /// How many members there may be, including those that are being deleted. The limit prevents new
+    /// How many members there may be, including those that are surplus or being deleted. The limit prevents new
     /// members and deletes none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100_000))]
@@ -365,7 +381,7 @@ pub struct ProxyPoolStatus {
     /// Members that the pool should have: `spec.replicas`, or the number of endpoints in its list.
     #[serde(default)]
     pub desired_replicas: i32,
-    /// Members that exist and are not being deleted.
+    /// Members that exist, and are neither surplus nor being deleted.
     #[serde(default)]
     pub replicas: i32,
     /// Members that can be leased.
@@ -377,6 +393,14 @@ pub struct ProxyPoolStatus {
     /// Members that have been Ready for `strategy.minReadySeconds`.
     #[serde(default)]
     pub available_replicas: i32,
+    /// Members that the pool no longer needs. They get no new leases, and are deleted when they have none left. The other
+    /// numbers do not include them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub surplus_replicas: Option<i32>,
+    /// Whether an AutoScaler with `countCooldown` adds members when exits are in cooldown. A lease that is denied for a
+    /// cooldown is then told to try again soon.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub grows_for_cooldowns: bool,
     /// The label selector of the members, for the scale subresource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
@@ -384,8 +408,8 @@ pub struct ProxyPoolStatus {
     /// a surge.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete_first: bool,
-    /// Ready, Progressing, and Withheld while something prevents new members or replacements. ListValid
-    /// with `external.listFrom`.
+    /// Ready, Progressing, and Withheld while something prevents new members or replacements. Shrinking while
+    /// there are surplus members, and ListValid with `external.listFrom`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -413,6 +437,7 @@ impl ProxyPoolSpec {
             external: None,
             strategy: PoolStrategy::default(),
             max_age_seconds: None,
+            surplus_timeout_seconds: None,
             allowed_namespaces: None,
             lease_policy: LeasePolicy::default(),
             max_leases_per_target: default_max_leases_per_target(),

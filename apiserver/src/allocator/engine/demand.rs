@@ -305,6 +305,7 @@ fn count_active(
                     continue;
                 },
                 (Err(_), Lifecycle::Starting) => STARTING,
+                (Err(_), Lifecycle::Surplus) => Reason::Surplus.name(),
                 (Err(_), Lifecycle::Deleting) => DELETING,
                 (Err(refusal), Lifecycle::InService) => refusal.reason(),
             };

@@ -15,6 +15,9 @@ use crate::allocator::rules::{LeaseFacts, ProxyFacts, Reason};
 /// If more leases must end before a slot is free, the time is unknown.
 const MAX_ENDS: usize = 64;
 
+/// Nobody knows when a new proxy will be ready, so a client that waits for one asks again after this time.
+const NEW_PROXY_RETRY: Duration = Duration::from_secs(5);
+
 /// When an exit IP has capacity for another lease for the target. The key has the exit IP, and the number of leases that
 /// must end first.
 pub(super) type TargetFreeAt = HashMap<(Arc<str>, usize), Option<Duration>>;
@@ -61,12 +64,37 @@ impl State {
             .max(lease.turn.paced_until)
     }
 
-    /// When other leases have probably released enough slots.
+    /// When another attempt is worth making, because other leases are released or a new proxy may be ready.
     pub(super) fn expected_at(
         &mut self,
         request: &LeaseRequest,
         denial: &Denial,
     ) -> Option<Duration> {
+        let new_proxy = self.expects_new_proxy(request, denial);
+        let new_proxy = new_proxy.then_some(self.now + NEW_PROXY_RETRY);
+        let release = self.expected_release(request, denial);
+        release.into_iter().chain(new_proxy).min()
+    }
+
+    /// Whether the pool grows for a lease that has found exits in cooldown. The end of a cooldown then says nothing about
+    /// how long the client has to wait.
+    fn expects_new_proxy(&mut self, request: &LeaseRequest, denial: &Denial) -> bool {
+        let Candidates::Pool(pool) = &request.candidates else {
+            return false;
+        };
+        let is_at_site_limit = |domain: &Arc<str>| {
+            self.sites
+                .is_at_limit(domain, &request.namespace, &pool.namespace, self.now)
+        };
+        let info = self.proxies.pool(pool);
+        info.is_some_and(|info| info.grows_for_cooldowns)
+            && denial.reasons().any(|reason| reason == Reason::InCooldown)
+            && !request.target.as_ref().is_some_and(is_at_site_limit)
+            && !self.needs_own_exit(request)
+    }
+
+    /// When other leases have probably released enough slots.
+    fn expected_release(&mut self, request: &LeaseRequest, denial: &Denial) -> Option<Duration> {
         let turn = self.proxies.turn(request, self.now);
         let is_excluded_by = |reason: Reason| denial.counts.contains_key(reason.name());
         // With `OtherExit`, the lease needs a slot of a certain exit.

@@ -32,10 +32,15 @@ impl Allocator {
         self.0.denied.lock().add(pool, id, lease);
     }
 
-    /// A lease that may have been denied before now has a proxy, or waits for one.
+    /// A lease that may have been denied before now has a proxy, or waits for one. This also ends the other denials of its
+    /// session for the same site.
     pub fn remove_denied(&self, id: AttemptId, constraints: &LeaseConstraints) {
         if let Candidates::Pool(pool) = &constraints.candidates {
-            self.0.denied.lock().remove(pool, id);
+            let mut denied = self.0.denied.lock();
+            denied.remove(pool, id);
+            if constraints.session.is_some() {
+                denied.remove_session(pool, &LeaseRequest::of(constraints));
+            }
         }
     }
 

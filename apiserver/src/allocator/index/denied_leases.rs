@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::allocator::model::constraints::SessionKey;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::Reason;
@@ -22,6 +23,14 @@ pub(crate) struct DeniedLeases(HashMap<PoolKey, DeniedLeasesOfPool>);
 struct DeniedLeasesOfPool {
     leases: HashMap<AttemptId, DeniedLease>,
     ends: BTreeSet<(Duration, AttemptId)>,
+    of_sessions: BTreeSet<(SessionAtSite, AttemptId)>,
+}
+
+/// A session, and the registrable domain of its lease.
+type SessionAtSite = (Arc<SessionKey>, Option<Arc<str>>);
+
+fn session_at_site(request: &LeaseRequest) -> Option<SessionAtSite> {
+    Some((request.session_key()?, request.target.clone()))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +48,9 @@ impl DeniedLeases {
         let pool = self.0.entry(pool.clone()).or_default();
         pool.remove(id);
         pool.ends.insert((lease.ends_at, id));
+        let session = session_at_site(&lease.request);
+        pool.of_sessions
+            .extend(session.map(|session| (session, id)));
         pool.leases.insert(id, lease);
         if pool.leases.len() > MAX_LEASES {
             pool.remove_first();
@@ -47,6 +59,22 @@ impl DeniedLeases {
 
     pub(crate) fn remove(&mut self, pool: &PoolKey, id: AttemptId) {
         if let Some(pool) = self.0.get_mut(pool) {
+            pool.remove(id);
+        }
+    }
+
+    /// Removes all attempts that the session of this request has made for its site, whatever their names and holders.
+    pub(crate) fn remove_session(&mut self, pool: &PoolKey, request: &LeaseRequest) {
+        let Some((pool, session)) = self.0.get_mut(pool).zip(session_at_site(request)) else {
+            return;
+        };
+        let attempts = (session.clone(), AttemptId::MIN)..=(session, AttemptId::MAX);
+        let ids: Vec<_> = pool
+            .of_sessions
+            .range(attempts)
+            .map(|(_, id)| *id)
+            .collect();
+        for id in ids {
             pool.remove(id);
         }
     }
@@ -70,12 +98,15 @@ impl DeniedLeasesOfPool {
     fn remove(&mut self, id: AttemptId) {
         if let Some(lease) = self.leases.remove(&id) {
             self.ends.remove(&(lease.ends_at, id));
+            if let Some(session) = session_at_site(&lease.request) {
+                self.of_sessions.remove(&(session, id));
+            }
         }
     }
 
     fn remove_first(&mut self) {
         if let Some((_, id)) = self.ends.pop_first() {
-            self.leases.remove(&id);
+            self.remove(id);
         }
     }
 }

@@ -227,6 +227,10 @@ impl ProxyIndex {
         self.capacity_freed = true;
     }
 
+    pub(crate) fn pool(&self, key: &PoolKey) -> Option<&PoolInfo> {
+        self.limits.pools.get(key)
+    }
+
     /// Sets the stored grants record.
     pub(crate) fn set_record(
         &mut self,

@@ -18,7 +18,7 @@ pub struct Denial {
     pub counts: BTreeMap<&'static str, usize>,
     /// Monotonic time at which a slot becomes free if no lease is renewed, if known.
     pub free_at: Option<Duration>,
-    /// Monotonic time at which a slot is likely to be free, because others release theirs earlier.
+    /// Monotonic time at which a slot is likely to be free, because others release theirs earlier or the pool grows.
     pub expected_at: Option<Duration>,
     /// Why the credentials of a candidate cannot be read, and what to do.
     pub credentials_problem: Option<Arc<str>>,

@@ -32,18 +32,22 @@ impl LeaseDisposition {
                 }
             }
         }
-        if proxy.is_marked_for_drain() {
-            return Self::Drain {
-                deadline: drain_deadline(proxy, current, now),
-            };
+        let drain = proxy
+            .is_marked_for_drain()
+            .then(|| drain_deadline(proxy, current, now));
+        if let Some(deadline) = drain.into_iter().chain(proxy.surplus_deadline()).min() {
+            return Self::Drain { deadline };
         }
+        let unhealthy = Self::Warn {
+            reason: NotAccepting::Unhealthy.reason(),
+        };
         match proxy.accepts_leases() {
-            Err(NotAccepting::Unhealthy) => Self::Warn {
-                reason: NotAccepting::Unhealthy.reason(),
-            },
+            Err(NotAccepting::Unhealthy) => unhealthy,
+            Err(NotAccepting::Surplus) if !proxy.is_healthy() => unhealthy,
             Ok(())
             | Err(
                 NotAccepting::Draining
+                | NotAccepting::Surplus
                 | NotAccepting::Cordoned
                 | NotAccepting::Unleasable
                 | NotAccepting::CredentialsUnavailable,
@@ -81,5 +85,38 @@ mod tests {
         assert_eq!(first, LeaseDisposition::Drain { deadline: at(160) });
         let later = LeaseDisposition::of(&proxy, Some(&first), at(150));
         assert_eq!(later, first);
+    }
+
+    #[test]
+    fn the_leases_of_a_surplus_proxy_end_only_at_the_deadline_of_its_pool_or_in_a_drain() {
+        let of = |healthy: &str, deadline: Option<&str>, drain: bool| {
+            let proxy = serde_json::json!({
+                "metadata": {
+                    "annotations": {"crawl.example.com/surplus-since": "1970-01-01T00:00:00Z"},
+                    "ownerReferences": [{
+                        "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu", "uid": "1", "controller": true,
+                    }],
+                },
+                "spec": {"provider": "p", "drain": drain, "drainTimeoutSeconds": 60},
+                "status": {"conditions": [{
+                    "type": "Healthy", "status": healthy, "reason": "", "message": "", "lastTransitionTime": "1970-01-01T00:00:00Z",
+                }]},
+            });
+            let mut proxy: Proxy = serde_json::from_value(proxy).unwrap();
+            let key = "crawl.example.com/surplus-deadline";
+            let annotations = proxy.metadata.annotations.get_or_insert_default();
+            annotations.extend(deadline.map(|time| (key.to_owned(), time.to_owned())));
+            LeaseDisposition::of(&proxy, None, Timestamp::from_second(100).unwrap())
+        };
+        let until = |second| LeaseDisposition::Drain {
+            deadline: Timestamp::from_second(second).unwrap(),
+        };
+        let (soon, late) = (Some("1970-01-01T00:02:00Z"), Some("1970-01-01T00:05:00Z"));
+        assert_eq!(of("True", None, false), LeaseDisposition::Keep);
+        assert_eq!(of("True", late, false), until(300));
+        assert_eq!(of("True", late, true), until(160));
+        assert_eq!(of("True", soon, true), until(120));
+        let reason = "Unhealthy";
+        assert_eq!(of("False", None, false), LeaseDisposition::Warn { reason });
     }
 }

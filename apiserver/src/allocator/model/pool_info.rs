@@ -19,6 +19,8 @@ pub struct PoolInfo {
     pub max_leases_per_target: usize,
     /// Whether other namespaces may lease from it.
     pub is_shared: bool,
+    /// Whether an AutoScaler adds proxies for leases that find the exits in cooldown.
+    pub grows_for_cooldowns: bool,
 }
 
 impl PoolKey {
@@ -37,6 +39,7 @@ impl PoolInfo {
         lease_policy: LeasePolicy::LeastLoaded,
         max_leases_per_target: 1,
         is_shared: false,
+        grows_for_cooldowns: false,
     };
 
     pub fn of(pool: &ProxyPool) -> Self {
@@ -44,6 +47,10 @@ impl PoolInfo {
             lease_policy: pool.spec.lease_policy,
             max_leases_per_target: usize::try_from(pool.spec.max_leases_per_target).unwrap_or(1),
             is_shared: pool.allows_other_namespaces(),
+            grows_for_cooldowns: pool
+                .status
+                .as_ref()
+                .is_some_and(|status| status.grows_for_cooldowns),
         }
     }
 }

@@ -56,6 +56,8 @@ pub enum Lifecycle {
     /// No probe of its present instance has succeeded yet.
     Starting,
     InService,
+    /// Its pool does not need it, so it gets no substitute, whatever else is the matter with it.
+    Surplus,
     Deleting,
 }
 
@@ -67,6 +69,8 @@ impl Lifecycle {
         });
         if proxy.metadata.deletion_timestamp.is_some() {
             Self::Deleting
+        } else if proxy.is_surplus() {
+            Self::Surplus
         } else if has_worked || proxy.is_healthy() {
             Self::InService
         } else {

@@ -189,6 +189,7 @@ impl Run {
             0 => {
                 proxy.accepting = Err(self.pick(&[
                     NotAccepting::Draining,
+                    NotAccepting::Surplus,
                     NotAccepting::Cordoned,
                     NotAccepting::Unleasable,
                     NotAccepting::Unhealthy,

@@ -110,6 +110,9 @@ reasons! {
     Draining, DRAINING: Recovery, Unusable,
         "being drained or deleted",
         "Wait for the proxies that replace them. If you drained them yourself, run kubectl px uncordon";
+    Surplus, SURPLUS: Recovery, Unusable,
+        "the pool has shrunk, and deletes these when their leases have ended",
+        "Raise the replicas of the pool to use them again. An AutoScaler does that when crawlers need them";
     Cordoned, CORDONED: Recovery, Unusable,
         "cordoned",
         "Run kubectl px uncordon when the work on them is done";
@@ -166,6 +169,7 @@ impl From<NotAccepting> for Reason {
     fn from(cause: NotAccepting) -> Self {
         match cause {
             NotAccepting::Draining => Self::Draining,
+            NotAccepting::Surplus => Self::Surplus,
             NotAccepting::Cordoned => Self::Cordoned,
             NotAccepting::Unleasable => Self::Unleasable,
             NotAccepting::Unhealthy => Self::Unhealthy,

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{Phase, Proxy};
 use crate::conditions;
 use crate::endpoint::Endpoint;
 use crate::lease::denial;
-use crate::names::ANNOTATION_UNLISTED;
+use crate::names::{ANNOTATION_SURPLUS_DEADLINE, ANNOTATION_SURPLUS_SINCE, ANNOTATION_UNLISTED};
 use crate::progress::NOT_OBSERVED;
 
 /// Why a proxy gets no new leases.
@@ -24,6 +25,8 @@ pub enum NotAccepting {
     Unhealthy,
     /// lease-apiserver cannot read the credentials of the proxy.
     CredentialsUnavailable,
+    /// Its pool has shrunk, and deletes it when its leases have ended.
+    Surplus,
 }
 
 impl NotAccepting {
@@ -48,6 +51,8 @@ impl Proxy {
     pub fn accepts_leases(&self) -> Result<(), NotAccepting> {
         if self.is_marked_for_drain() {
             Err(NotAccepting::Draining)
+        } else if self.is_surplus() {
+            Err(NotAccepting::Surplus)
         } else if self.spec.cordoned {
             Err(NotAccepting::Cordoned)
         } else if self.spec.max_leases <= 0 {
@@ -71,6 +76,27 @@ impl Proxy {
     pub fn is_unlisted(&self) -> bool {
         let annotations = self.metadata.annotations.as_ref();
         annotations.is_some_and(|annotations| annotations.contains_key(ANNOTATION_UNLISTED))
+    }
+
+    /// Whether its pool has shrunk, and deletes the proxy when its leases have ended.
+    pub fn is_surplus(&self) -> bool {
+        self.surplus_since().is_some()
+    }
+
+    /// Since when the proxy is surplus. A proxy that was taken out of its pool is not surplus any more.
+    pub fn surplus_since(&self) -> Option<Timestamp> {
+        let since = self.annotated_time(ANNOTATION_SURPLUS_SINCE)?;
+        self.pool().map(|_| since)
+    }
+
+    /// When the leases of a surplus proxy end, once its pool has announced that.
+    pub fn surplus_deadline(&self) -> Option<Timestamp> {
+        self.surplus_since()?;
+        self.annotated_time(ANNOTATION_SURPLUS_DEADLINE)
+    }
+
+    fn annotated_time(&self, key: &str) -> Option<Timestamp> {
+        self.metadata.annotations.as_ref()?.get(key)?.parse().ok()
     }
 
     /// The address of the proxy, once it has one. Probes and leases use this address only.

@@ -33,7 +33,7 @@ pub enum Phase {
     Ready,
     /// It has an address, but probes fail.
     Unhealthy,
-    /// It has an address, but gets no new leases because `spec.cordoned` is set.
+    /// It has an address, but gets no new leases because `spec.cordoned` is set or it is surplus in its pool.
     Cordoned,
     /// It waits for its leases to end.
     Draining,

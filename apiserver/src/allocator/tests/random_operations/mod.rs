@@ -77,7 +77,7 @@ impl Driver {
         let packed = PoolInfo {
             lease_policy: LeasePolicy::Pack,
             max_leases_per_target: 2,
-            is_shared: false,
+            ..PoolInfo::DEFAULT
         };
         let mut simulation = Simulation::new();
         simulation.limits = LIMITS;
