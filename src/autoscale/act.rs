@@ -9,12 +9,12 @@ use jiff::SignedDuration;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
-use scaling::{Now, Policy};
+use scaling::{Decision, Now, Policy, Reason};
 
 use super::context::Context;
-use super::error::Error;
+use super::error::{Error, Obstacle};
 use super::explain::{describe_values, explain};
-use super::in_memory_state::{Evaluation, InMemoryState, Increase};
+use super::in_memory_state::{Evaluation, FailedWrite, InMemoryState, Increase};
 use super::instrumentation::{WORKLOAD_CHANGED, WRITTEN};
 use super::metrics::Subject;
 use super::ownership;
@@ -29,6 +29,9 @@ const WRITE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Leases that begin to wait cause one evaluation in this time while that changes nothing, as in a pool at its maximum.
 const QUIET_AFTER_NO_CHANGE: Duration = Duration::from_secs(1);
+
+/// After this many conflicts in a row, the status shows that the replicas cannot be written.
+const MAX_CONFLICTS: u32 = 5;
 
 /// Returns what happened to the replicas, if a decision changes them.
 pub(super) async fn act(
@@ -161,9 +164,12 @@ async fn evaluate(
     ctx.metrics.count_evaluation(scaler, &evaluation);
     let cause = log_decision(&subject, &evaluation, memory.evaluation.as_ref());
     let desired = replicas_to_write(state, policy, target.replicas, evaluation.decision.desired);
+    if desired == target.replicas && !waits_for_next_step(&evaluation.decision) {
+        memory.failed_write = None;
+        memory.conflicts = 0;
+    }
     memory.evaluation = Some(evaluation);
     if desired == target.replicas {
-        memory.refusal = None;
         if !is_poll {
             memory.quiet_until = started + QUIET_AFTER_NO_CHANGE;
         }
@@ -187,16 +193,12 @@ async fn evaluate(
         Written::Changed
     } else {
         let target_ref = &scaler.spec.target_ref;
-        let write = ctx
-            .targets
-            .write(&namespace, target_ref, target, desired)
-            .await;
-        write.map_err(Error::WriteReplicas)?
+        let write = ctx.targets.write(&namespace, target_ref, target, desired);
+        write.await
     };
-    memory.refusal = None;
+    record_result(memory, &written, desired);
     match &written {
         Written::Applied => {
-            memory.other_writers.record_write(desired);
             if desired > target.replicas {
                 let took = ctx.clock.elapsed().saturating_sub(started);
                 ctx.metrics.observe_scale_up(WRITTEN, took);
@@ -219,15 +221,54 @@ async fn evaluate(
             memory.memory = before;
             memory.next_evaluation = None;
         },
-        Written::Forbidden(message) => {
-            memory.memory = before;
-            memory.refusal = Some(message.clone());
-        },
-        Written::Unknown(error) => {
+        Written::Refused(_) => memory.memory = before,
+        Written::Unknown(Obstacle { message: error, .. }) => {
             tracing::warn!(error, "it is unknown whether the replicas were changed");
         },
     }
     Ok(Some(written))
+}
+
+/// Remembers the result of a write of these replicas, for the status and to notice other writers.
+fn record_result(memory: &mut InMemoryState, written: &Written, replicas: u32) {
+    let is_conflict = *written == Written::Changed;
+    memory.conflicts = if is_conflict {
+        memory.conflicts.saturating_add(1)
+    } else {
+        0
+    };
+    let cause = match written {
+        Written::Applied => {
+            memory.other_writers.record_write(replicas);
+            None
+        },
+        Written::Changed if memory.conflicts < MAX_CONFLICTS => return,
+        Written::Changed => {
+            let message = "the workload keeps changing before the replicas are written, or the API server is too slow";
+            Some(Obstacle::new(c::REASON_SCALE_FAILED, message.to_owned()))
+        },
+        Written::Refused(cause) => Some(cause.clone()),
+        Written::Unknown(cause) => {
+            memory.other_writers.record_unknown_write();
+            Some(cause.clone())
+        },
+    };
+    memory.failed_write = cause.map(|cause| FailedWrite { replicas, cause });
+}
+
+/// Whether only an earlier change delays the next one. A write with an unknown result counts as a change, and the status must keep
+/// showing its error until the next attempt.
+fn waits_for_next_step(decision: &Decision) -> bool {
+    decision.reasons().any(|reason| {
+        matches!(
+            reason,
+            Reason::ScaleDownIntervalLimited
+                | Reason::ScaleUpStepLimited
+                | Reason::ScaleUpRateLimited
+                | Reason::ScaleDownStepLimited
+                | Reason::ScaleDownRateLimited
+        )
+    })
 }
 
 /// Logs a decision if it differs from the last one. Returns its values and reasons in words.

@@ -12,8 +12,8 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     pub metric_sources: Option<PathBuf>,
 
-    /// The kinds that AutoScalers may scale, separated by commas. Each needs the permissions `get` for the kind, and
-    /// `get` and `update` for its subresource `scale`.
+    /// The kinds that AutoScalers may scale, separated by commas. Each needs the permissions `get` and `update` for its
+    /// subresource `scale`. With `get` for Deployments, StatefulSets and ProxyPools, the operator also sees their ready replicas.
     #[arg(
         long,
         value_name = "KIND.GROUP,…",

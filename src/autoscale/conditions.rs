@@ -1,9 +1,11 @@
 //! Computes the conditions of an AutoScaler. Pure.
 
+use crawl_api::autoscale::auto_scaler::MetricType;
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::{ConditionUpdate, find, is_true};
 use crawl_api::progress::Progress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt;
 use scaling::{Decision, Reason};
 
 use super::demand::Growth;
@@ -12,10 +14,11 @@ use super::in_memory_state::Evaluation;
 use super::ownership::Ownership;
 use super::plan::State;
 use super::policy::find_invalid_floors;
-use super::target::{Lookup, Written};
+use super::target::Lookup;
 
 /// The status has these only while they say something.
-pub(super) const OPTIONAL_CONDITIONS: [&str; 7] = [
+pub(super) const OPTIONAL_CONDITIONS: [&str; 8] = [
+    c::ABLE_TO_SCALE_TO_ZERO,
     c::METRICS_AVAILABLE,
     c::METRICS_CHECKED,
     c::SCALING_LIMITED,
@@ -28,11 +31,10 @@ pub(super) const OPTIONAL_CONDITIONS: [&str; 7] = [
 pub(super) fn build_conditions(
     state: &State<'_>,
     evaluation: Option<&Evaluation>,
-    written: Option<&Written>,
 ) -> Vec<ConditionUpdate> {
     let spec = &state.scaler.spec;
     let target = target_available(state);
-    let able = able_to_scale(state, written);
+    let able = able_to_scale(state);
     let metrics = evaluation.map(|evaluation| metrics_available(state, evaluation));
     let all_failed = metrics
         .iter()
@@ -65,6 +67,7 @@ pub(super) fn build_conditions(
         ready,
     ];
     present.extend(floors_valid(state));
+    present.extend(able_to_scale_to_zero(state));
     if let Some((evaluation, metrics)) = evaluation.zip(metrics) {
         let decision = &evaluation.decision;
         let message = if decision.degraded {
@@ -87,9 +90,10 @@ pub(super) fn build_conditions(
 /// Decides from the other conditions whether the AutoScaler works as specified, for GitOps tools. A missing workload and a conflict
 /// do not stall it, because the same commit may add or remove the other object.
 pub(super) fn compute_progress(conditions: &[Condition], is_evaluated: bool) -> Progress {
-    const NEEDS_ACTION: [&str; 4] = [
+    const NEEDS_ACTION: [&str; 5] = [
         c::REASON_INVALID_SPEC,
         c::REASON_KIND_NOT_ALLOWED,
+        c::REASON_KIND_NOT_SCALABLE,
         c::REASON_INVALID_FLOOR,
         c::REASON_REPLICAS_CONTESTED,
     ];
@@ -208,28 +212,32 @@ fn out_of_bounds(state: &State<'_>, decision: &Decision) -> Option<ConditionUpda
 }
 
 fn target_available(state: &State<'_>) -> ConditionUpdate {
-    let target = &state.scaler.spec.target_ref;
-    let (reason, message) = match state.lookup {
-        Lookup::Found(_) => {
-            return ConditionUpdate::new(c::TARGET_AVAILABLE, true, c::REASON_TARGET_FOUND, "");
-        },
-        Lookup::NotFound => (
-            c::REASON_TARGET_NOT_FOUND,
-            format!("the namespace has no {} {}", target.kind, target.name),
-        ),
-        Lookup::KindNotAllowed(message) => (c::REASON_KIND_NOT_ALLOWED, message.clone()),
-        Lookup::Forbidden(message) => (c::REASON_FORBIDDEN, message.clone()),
+    let (is_found, reason, message) = match state.lookup {
+        Lookup::Found(_) => (true, c::REASON_TARGET_FOUND, ""),
+        Lookup::Unavailable(obstacle) => (false, obstacle.reason, obstacle.message.as_str()),
     };
-    ConditionUpdate::new(c::TARGET_AVAILABLE, false, reason, message)
+    ConditionUpdate::new(c::TARGET_AVAILABLE, is_found, reason, message)
 }
 
-fn able_to_scale(state: &State<'_>, written: Option<&Written>) -> ConditionUpdate {
+/// Only an AutoScaler with a MetricProfile has this condition, because the API server has checked all others.
+fn able_to_scale_to_zero(state: &State<'_>) -> Option<ConditionUpdate> {
+    let spec = &state.scaler.spec;
+    let mut types = spec.metrics.iter().map(|metric| metric.type_);
+    let applies = spec.min_replicas == 0 && types.any(|type_| type_ == MetricType::Prometheus);
+    let (is_able, reason, message) = match &state.zero_obstacle {
+        None => (true, c::REASON_WAKES_ON_DEMAND, ""),
+        Some(obstacle) => (false, obstacle.reason, obstacle.message.as_str()),
+    };
+    applies.then(|| ConditionUpdate::new(c::ABLE_TO_SCALE_TO_ZERO, is_able, reason, message))
+}
+
+fn able_to_scale(state: &State<'_>) -> ConditionUpdate {
     let unable =
         |reason, message: String| ConditionUpdate::new(c::ABLE_TO_SCALE, false, reason, message);
     if let Err(error) = &state.policy {
         return unable(c::REASON_INVALID_SPEC, error.to_string());
     }
-    match (&state.ownership, written) {
+    match (&state.ownership, &state.failure) {
         (Ownership::Hpa(name), _) => unable(
             c::REASON_CONFLICTING_AUTOSCALER,
             format!(
@@ -242,14 +250,21 @@ fn able_to_scale(state: &State<'_>, written: Option<&Written>) -> ConditionUpdat
                 "the AutoScaler {name} scales this workload: delete one of them, or use dryRun"
             ),
         ),
-        (_, Some(Written::Forbidden(message))) => unable(c::REASON_FORBIDDEN, message.clone()),
-        (_, None) if let Some(message) = &state.refusal => {
-            unable(c::REASON_FORBIDDEN, message.clone())
-        },
+        (_, Some(failure)) => unable(failure.reason, failure.message.clone()),
+        // This lasts if the binding has a finalizer, or if the operator cannot read its holder.
+        (Ownership::Orphaned(binding), _) if !state.scaler.spec.dry_run => unable(
+            c::REASON_BINDING_CONFLICT,
+            format!(
+                "the ScaleBinding {} still reserves this workload for the AutoScaler {}: if this lasts, delete both",
+                binding.name_any(),
+                binding.spec.holder.name
+            ),
+        ),
         _ if state.is_contested => {
             let writer = state
                 .target()
-                .and_then(|target| target.other_writer.as_deref());
+                .and_then(|target| target.last_writer.as_deref())
+                .filter(|writer| *writer != crate::FIELD_MANAGER);
             unable(
                 c::REASON_REPLICAS_CONTESTED,
                 format!(
@@ -309,6 +324,9 @@ fn scaling_limited(state: &State<'_>, decision: &Decision) -> ConditionUpdate {
         )
     };
     match reasons.find(is_limit) {
+        Some(reason @ Reason::TooFewReplicas) if let Some(obstacle) = &state.zero_obstacle => {
+            limited(&reason.to_string(), obstacle.message.clone())
+        },
         Some(reason) => limited(&reason.to_string(), explain(reason).into()),
         None => ConditionUpdate::new(
             c::SCALING_LIMITED,

@@ -11,12 +11,14 @@ use tracing::Instrument;
 
 use super::act;
 use super::context::Context;
-use super::error::Error;
+use super::error::{Error, Obstacle};
+use super::in_memory_state::InMemoryState;
 use super::instrumentation::OVERWRITTEN;
 use super::plan::{self, Action, State};
 use super::policy;
 use super::status_writer::{self, StatusWriter};
 use super::target::Lookup;
+use super::zero;
 use crate::watch::exists;
 
 /// The pause after a pass that found an outdated cache, or that changed a binding. The watch starts a pass, too.
@@ -37,7 +39,18 @@ pub async fn reconcile(scaler: Arc<AutoScaler>, ctx: Arc<Context>) -> Result<Nex
         uid = scaler.uid(),
         generation = scaler.metadata.generation,
     );
-    Box::pin(run_pass(&ctx, &scaler).instrument(span)).await
+    let result = Box::pin(run_pass(&ctx, &scaler).instrument(span)).await;
+    // All other errors show in the status.
+    if let Err(error @ Error::Status(_)) = &result
+        && !error.is_outdated_cache()
+    {
+        let Obstacle { reason, message } = error.to_obstacle();
+        let event = ctx
+            .events
+            .publish_warning(&*scaler, "Scale", reason, message);
+        event.await;
+    }
+    result
 }
 
 /// Decides when a failed pass is repeated.
@@ -69,7 +82,11 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
 
     let namespace = scaler.namespace().unwrap_or_default();
     let lookup = ctx.targets.read(&namespace, &scaler.spec.target_ref).await;
-    let lookup = lookup.map_err(Error::ReadTarget)?;
+    let read = lookup.map_err(Error::ReadTarget);
+    let lookup = match &read {
+        Ok(lookup) => lookup.clone(),
+        Err(error) => Lookup::Unavailable(error.to_obstacle()),
+    };
     let elapsed = ctx.clock.elapsed();
     if let Lookup::Found(target) = &lookup
         && memory.observe_target(target, elapsed, &ctx.metrics)
@@ -79,40 +96,84 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     if ctx.waiting_leases.take(scaler) {
         memory.evaluate_early(elapsed);
     }
-    let state = State {
-        scaler,
-        policy: policy::build(scaler, ctx.max_replicas_limit, ctx.clock.now()),
-        lookup: &lookup,
-        ownership: ctx.owners.find(scaler),
-        is_contested: memory.other_writers.is_contested(elapsed),
-        refusal: memory.refusal.clone(),
-    };
+    let mut state = build_state(ctx, scaler, &lookup, &memory);
     let action = plan::plan(&state);
     tracing::debug!(?action, "decided");
     if !matches!(action, Action::Evaluate(..)) {
         memory.evaluation = None;
+        // Otherwise the status would lack a decision until the next poll.
+        memory.next_evaluation = None;
     }
     let mut status = StatusWriter::new(ctx, scaler);
     let written = act::act(ctx, &state, &mut memory, &mut status, &action);
-    let written = Box::pin(written).await?;
+    let written = Box::pin(written).await;
+    let delay = compute_delay(scaler, &action, &memory, ctx.clock.elapsed());
+    let (written, error) = match written {
+        Ok(written) => (written, None),
+        Err(error) if error.is_outdated_cache() || matches!(error, Error::Status(_)) => {
+            return Err(error);
+        },
+        Err(error) => (None, Some(error)),
+    };
+    let failed_write = memory.failed_write.as_ref();
+    state.failure = match &error {
+        Some(error) => Some(error.to_obstacle()),
+        None => failed_write.map(|write| write.cause.clone()),
+    };
     let status = status.write(&state, &mut memory, written.as_ref()).await;
     if !exists(&ctx.owners.scalers, scaler) {
         ctx.forget(scaler);
     }
     status?;
+    read?;
+    if let Some(error) = error {
+        return Err(error);
+    }
     ctx.states.reset_backoff(scaler);
+    Ok(Next::requeue(delay))
+}
 
-    let poll_interval = Duration::from_secs(scaler.spec.poll_interval_seconds.into());
-    let next = match action {
+fn build_state<'a>(
+    ctx: &Context,
+    scaler: &'a AutoScaler,
+    lookup: &'a Lookup,
+    memory: &InMemoryState,
+) -> State<'a> {
+    let mut policy = policy::build(scaler, ctx.max_replicas_limit, ctx.clock.now());
+    let zero_obstacle = zero::find_obstacle(scaler, |metric| {
+        ctx.metric_reader.find_profile(scaler, metric)
+    });
+    if let (Ok(policy), Lookup::Found(target), Some(_)) = (&mut policy, lookup, &zero_obstacle) {
+        // A workload that has no replicas gets none because of this.
+        policy.min_replicas = target.replicas.min(1);
+    }
+    State {
+        scaler,
+        policy,
+        lookup,
+        ownership: ctx.owners.find(scaler),
+        is_contested: memory.other_writers.is_contested(ctx.clock.elapsed()),
+        zero_obstacle,
+        failure: None,
+    }
+}
+
+/// Returns the time until the next pass.
+fn compute_delay(
+    scaler: &AutoScaler,
+    action: &Action<'_>,
+    memory: &InMemoryState,
+    now: Duration,
+) -> Duration {
+    match action {
         Action::Bind | Action::Unbind(_) | Action::DeleteOrphan(_) => CACHE_RETRY,
         Action::Evaluate(..) => match memory.next_due() {
-            Some(next) => next.saturating_sub(ctx.clock.elapsed()),
+            Some(next) => next.saturating_sub(now),
             None => CACHE_RETRY,
         },
         // Nothing tells when the workload is created, or when a permission is granted.
-        Action::Nothing => poll_interval,
-    };
-    Ok(Next::requeue(next))
+        Action::Nothing => Duration::from_secs(scaler.spec.poll_interval_seconds.into()),
+    }
 }
 
 /// Stores what the engine remembers, so that the next leader does not wait for full windows again. Called when the

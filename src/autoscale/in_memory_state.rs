@@ -10,12 +10,14 @@ use parking_lot::Mutex;
 use scaling::forecast::Forecast;
 use scaling::{Decision, Memory};
 
+use super::error::Obstacle;
 use super::forecasts::Forecasters;
 use super::instrumentation::{ALL_READY, FIRST_READY, Metrics};
 use super::metrics::MetricValue;
 use super::other_writers::OtherWriters;
 use super::recovery::Recoveries;
 use super::target::Target;
+use crate::FIELD_MANAGER;
 
 /// The state of one AutoScaler.
 #[derive(Debug, Default)]
@@ -39,12 +41,21 @@ pub(super) struct InMemoryState {
     pub(super) replicas_when_none_ready: Option<u32>,
     pub(super) other_writers: OtherWriters,
     pub(super) recoveries: Recoveries,
-    /// Why the API server has refused the last change of the replicas.
-    pub(super) refusal: Option<String>,
+    pub(super) failed_write: Option<FailedWrite>,
+    /// How many writes in a row were given up because the workload had changed.
+    pub(super) conflicts: u32,
     /// When the status was written last.
     pub(super) status_written: Option<Duration>,
     /// The last increase, until all replicas are ready.
     pub(super) increase: Option<Increase>,
+}
+
+/// The last change of the replicas, if it has failed.
+#[derive(Debug)]
+pub(super) struct FailedWrite {
+    /// The replicas that the operator tried to write.
+    pub(super) replicas: u32,
+    pub(super) cause: Obstacle,
 }
 
 /// An increase of the replicas whose new replicas are not all ready.
@@ -93,7 +104,7 @@ impl InMemoryState {
             self.generation = scaler.metadata.generation;
             self.next_evaluation = None;
             self.other_writers = OtherWriters::default();
-            self.refusal = None;
+            self.failed_write = None;
         }
     }
 
@@ -104,8 +115,11 @@ impl InMemoryState {
         now: Duration,
         metrics: &Metrics,
     ) -> bool {
-        let is_overwritten =
-            target.other_writer.is_some() && self.other_writers.observe(target.replicas, now);
+        let is_overwritten = target.last_writer.as_deref() != Some(FIELD_MANAGER)
+            && self.other_writers.observe(target.replicas, now);
+        // A write whose response was lost may have succeeded.
+        self.failed_write
+            .take_if(|write| write.replicas == target.replicas);
         let is_none_ready = target.ready == Some(0) && target.replicas > 0;
         let earlier = self.replicas_when_none_ready.unwrap_or(u32::MAX);
         self.replicas_when_none_ready = is_none_ready.then(|| earlier.min(target.replicas));

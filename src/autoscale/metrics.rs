@@ -193,7 +193,7 @@ impl MetricReader {
     }
 
     /// Finds the profile of a metric, if the namespace may use it.
-    fn find_profile(
+    pub(super) fn find_profile(
         &self,
         scaler: &AutoScaler,
         metric: &ScalingMetric,

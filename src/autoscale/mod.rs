@@ -15,6 +15,8 @@ mod plan;
 mod status;
 mod status_writer;
 mod target;
+mod target_details;
+mod zero;
 
 // Shared by the steps.
 mod args;
@@ -27,6 +29,7 @@ mod scaler_series;
 mod schedule;
 
 // Sources of metrics.
+mod backlog;
 mod demand;
 mod profile;
 mod prometheus;

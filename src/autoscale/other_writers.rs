@@ -28,6 +28,11 @@ impl OtherWriters {
         self.written = Some(replicas);
     }
 
+    /// Records a write whose result is unknown, so that it is not blamed on others.
+    pub(super) fn record_unknown_write(&mut self) {
+        self.written = None;
+    }
+
     /// Compares the present replicas with those that the operator has written last. Returns whether they differ.
     pub(super) fn observe(&mut self, replicas: u32, now: Duration) -> bool {
         if self.written.is_none_or(|written| written == replicas) {

@@ -6,6 +6,7 @@ use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::scale_binding::ScaleBinding;
 use scaling::Policy;
 
+use super::error::Obstacle;
 use super::ownership::Ownership;
 use super::policy::InvalidSpec;
 use super::target::{Lookup, Target};
@@ -18,15 +19,17 @@ pub(super) struct State<'a> {
     pub(super) ownership: Ownership,
     /// Whether others keep changing the replicas.
     pub(super) is_contested: bool,
-    /// Why the API server has refused the last change of the replicas.
-    pub(super) refusal: Option<String>,
+    /// Why the workload keeps one replica although `minReplicas` is 0.
+    pub(super) zero_obstacle: Option<Obstacle>,
+    /// Why the last attempt to reserve or to scale the workload has failed.
+    pub(super) failure: Option<Obstacle>,
 }
 
 impl State<'_> {
     pub(super) fn target(&self) -> Option<&Target> {
         match self.lookup {
             Lookup::Found(target) => Some(target),
-            Lookup::NotFound | Lookup::KindNotAllowed(_) | Lookup::Forbidden(_) => None,
+            Lookup::Unavailable(_) => None,
         }
     }
 }
@@ -80,7 +83,8 @@ mod tests {
             lookup: &Lookup::Found(target(2, 2)),
             ownership,
             is_contested: false,
-            refusal: None,
+            zero_obstacle: None,
+            failure: None,
         };
         let action = format!("{:?}", plan(&state));
         action.split('(').next().unwrap().to_owned()

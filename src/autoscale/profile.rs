@@ -5,10 +5,10 @@ use std::time::Duration;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions as c;
 use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricKind, MetricProfile};
-use jiff::SignedDuration;
 use kube::ResourceExt;
 use scaling::{Measurement, MetricFailure, Reading};
 
+use super::backlog::{Backlog, check_in_flight};
 use super::metrics::{Metric, MetricValue};
 use super::query_range;
 use super::response::{QueryError, Value};
@@ -149,29 +149,24 @@ impl Responses {
         metric: Metric<'_>,
     ) -> Result<MetricValue, QueryError> {
         let empty_is_zero = profile.spec.empty_means == EmptyMeaning::Zero;
-        let number = |result: Option<&QueryResult>| match result {
-            None => Ok(0.0),
-            // Checked one by one, because a negative part could hide in a sum.
-            Some(Ok(value)) => load_of(Measurement::Total(value.number)),
-            Some(Err(error)) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
-            Some(Err(error)) => Err(error.clone()),
+        let number = || match &self.value {
+            Ok(value) => load_of(Measurement::Total(value.number)),
+            Err(error) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
+            Err(error) => Err(error.clone()),
         };
-        let value = number(Some(&self.value))?;
+        let mut wakes = false;
         let (load, unready) = match profile.spec.kind {
-            MetricKind::Total => (value, None),
-            MetricKind::PerReplicaAverage => total_of_average(value, metric)?,
+            MetricKind::Total => (number()?, None),
+            MetricKind::PerReplicaAverage => total_of_average(number()?, metric)?,
             MetricKind::Backlog => {
-                let clear_seconds = profile.spec.clear_seconds.unwrap_or(1).max(1);
-                let backlog = Measurement::Backlog {
-                    arrival_rate: number(self.arrival.as_ref())?,
-                    unfinished: value + number(self.in_flight.as_ref())?,
-                    clear_within: SignedDuration::from_secs(clear_seconds.into()),
-                };
-                (load_of(backlog)?, None)
+                let backlog = Backlog::read(self, profile, metric)?;
+                wakes = backlog.wakes(metric);
+                (backlog.keep_busy(backlog.load, metric), backlog.problem)
             },
         };
+        let unready = unready.or_else(|| check_in_flight(profile, metric));
         let stale = self.check_freshness(profile, metric);
-        let is_usable = stale.is_none() || profile.spec.stale_may_scale_up;
+        let is_usable = stale.is_none() || profile.spec.stale_may_scale_up || wakes;
         let problem = stale
             .or_else(|| self.check_coverage(profile))
             .or_else(|| self.values().find_map(|value| value.warning.clone()))
@@ -248,7 +243,7 @@ impl Responses {
     }
 }
 
-fn load_of(measurement: Measurement) -> Result<f64, QueryError> {
+pub(super) fn load_of(measurement: Measurement) -> Result<f64, QueryError> {
     match measurement.reading() {
         Ok(reading) => Ok(reading.load),
         Err(failure) => Err(QueryError::new(failure, failure.to_string())),

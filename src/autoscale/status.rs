@@ -30,7 +30,7 @@ pub(super) fn compute_status(
     let applied = applied.map(|decision| decision.desired);
     let mut conditions = before.conditions.clone();
     let generation = state.scaler.metadata.generation;
-    let present = build_conditions(state, evaluation, written);
+    let present = build_conditions(state, evaluation);
     for type_ in OPTIONAL_CONDITIONS {
         if !present.iter().any(|condition| condition.type_ == type_) {
             conditions::remove(&mut conditions, type_);

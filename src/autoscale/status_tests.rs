@@ -6,6 +6,7 @@ use scaling::{MetricDecision, MetricFailure, Reading, Reason, Stage, StageResult
 use serde_json::json;
 
 use super::*;
+use crate::autoscale::error::Obstacle;
 use crate::autoscale::metrics::MetricValue;
 use crate::autoscale::ownership::Ownership;
 use crate::autoscale::policy;
@@ -22,6 +23,10 @@ fn found(replicas: u32) -> Lookup {
     Lookup::Found(target(replicas, replicas))
 }
 
+fn obstacle(reason: &'static str) -> Obstacle {
+    Obstacle::new(reason, "no".into())
+}
+
 fn state<'a>(scaler: &'a AutoScaler, lookup: &'a Lookup) -> State<'a> {
     State {
         scaler,
@@ -29,7 +34,8 @@ fn state<'a>(scaler: &'a AutoScaler, lookup: &'a Lookup) -> State<'a> {
         lookup,
         ownership: Ownership::Own("b".into()),
         is_contested: false,
-        refusal: None,
+        zero_obstacle: None,
+        failure: None,
     }
 }
 
@@ -104,8 +110,8 @@ fn the_time_of_the_last_change_follows_from_acknowledged_writes_only() {
     for written in [
         None,
         Some(Written::Changed),
-        Some(Written::Forbidden("no".into())),
-        Some(Written::Unknown("no answer".into())),
+        Some(Written::Refused(obstacle(c::REASON_FORBIDDEN))),
+        Some(Written::Unknown(obstacle(c::REASON_SCALE_FAILED))),
     ] {
         let later = compute(&applied, written, after(60));
         assert_eq!(later.last_successful_scale_time, Some(api_time(START)));
@@ -161,16 +167,15 @@ fn ready_tells_why_a_workload_cannot_be_scaled() {
     let unchanged = |_: &mut State<'_>| {};
     let found = found(2);
     assert_eq!(ready(&found, &unchanged), "True ReadyToScale");
-    for (lookup, reason) in [
-        (Lookup::NotFound, "TargetNotFound"),
-        (Lookup::KindNotAllowed("no".into()), "KindNotAllowed"),
-        (Lookup::Forbidden("no".into()), "Forbidden"),
-    ] {
-        assert_eq!(ready(&lookup, &unchanged), format!("False {reason}"));
-    }
+    let missing = Lookup::Unavailable(obstacle(c::REASON_TARGET_NOT_FOUND));
+    assert_eq!(ready(&missing, &unchanged), "False TargetNotFound");
+    let refused = |state: &mut State<'_>| state.failure = Some(obstacle(c::REASON_SCALE_REFUSED));
+    assert_eq!(ready(&found, &refused), "False ScaleRefused");
+    let orphan = crate::autoscale::ownership::build_binding(&scaler);
     for (ownership, reason) in [
         (Ownership::Hpa("h".into()), "ConflictingAutoscaler"),
         (Ownership::Other("a".into()), "BindingConflict"),
+        (Ownership::Orphaned(orphan.into()), "BindingConflict"),
     ] {
         let change = |state: &mut State<'_>| state.ownership = ownership.clone();
         assert_eq!(ready(&found, &change), format!("False {reason}"));

@@ -1,4 +1,4 @@
-//! Reads the workload of an AutoScaler, and changes its replicas.
+//! Reads and changes the replicas of a workload through its scale subresource, which alone knows where a kind keeps them.
 //!
 //! The workload is read once per poll, as a HorizontalPodAutoscaler does. A cache of all Deployments would need more
 //! memory than the rest of the operator.
@@ -7,18 +7,18 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::str::FromStr;
 
-use crawl_api::autoscale::ScaleTargetRef;
-use crawl_api::conditions as c;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ManagedFieldsEntry};
+use crawl_api::autoscale::{ScaleTargetRef, conditions as c};
+use k8s_openapi::api::autoscaling::v1::Scale;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::core::gvk::{GroupVersion, ParseGroupVersionError};
-use kube::{Api, Client, ResourceExt, discovery};
+use kube::discovery::{self, Scope};
+use kube::{Api, Client};
 use parking_lot::Mutex;
 use runtime_kit::{Classify, ErrorClass};
-use serde::Deserialize;
-use serde_json::Value;
 
-use crate::{FIELD_MANAGER, post_params};
+use super::error::{Obstacle, describe};
+use super::target_details::{add_details, is_known};
+use crate::post_params;
 
 /// A kind that may be scaled, such as `Deployment.apps`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,35 +43,47 @@ impl FromStr for ScalableKind {
 pub(super) struct Targets {
     client: Client,
     scalable: Vec<ScalableKind>,
-    /// The resources of the kinds, as the API server names them.
+    /// The resources of the kinds that have a scale subresource, as the API server names them.
     resources: Mutex<HashMap<GroupVersionKind, ApiResource>>,
 }
 
-/// A workload.
+/// A workload. The optional fields are known only for Deployments, StatefulSets and ProxyPools.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) uid: String,
-    /// The replicas in its spec.
+    /// The replicas that it should have.
     pub(super) replicas: u32,
-    /// The ready replicas, if its kind counts them.
+    /// The replicas that exist, whether they are ready or not.
+    pub(super) existing: u32,
     pub(super) ready: Option<u32>,
-    /// Why a ProxyPool has fewer members than `replicas`, if a limit is the reason.
+    /// Why fewer replicas exist than it should have, if a limit is the reason.
     pub(super) capacity_limit: Option<String>,
-    /// Who has set the replicas last, if it was not the operator.
-    pub(super) other_writer: Option<String>,
-    /// How many leases a new member of a ProxyPool would accept. None for other kinds.
+    /// The field manager that has set the replicas last.
+    pub(super) last_writer: Option<String>,
+    /// How many leases a new member of a ProxyPool would accept.
     pub(super) leases_per_member: Option<u32>,
+}
+
+impl From<&Scale> for Target {
+    fn from(scale: &Scale) -> Self {
+        let count = |replicas: Option<i32>| u32::try_from(replicas.unwrap_or(0)).unwrap_or(0);
+        Self {
+            uid: scale.metadata.uid.clone().unwrap_or_default(),
+            replicas: count(scale.spec.as_ref().and_then(|spec| spec.replicas)),
+            existing: count(scale.status.as_ref().map(|status| status.replicas)),
+            ready: None,
+            capacity_limit: None,
+            last_writer: None,
+            leases_per_member: None,
+        }
+    }
 }
 
 /// The result of reading a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Lookup {
     Found(Target),
-    NotFound,
-    /// The kind is not in `--scalable-kinds`, or the cluster does not have it.
-    KindNotAllowed(String),
-    /// The operator lacks a permission.
-    Forbidden(String),
+    Unavailable(Obstacle),
 }
 
 /// The result of changing the replicas.
@@ -80,9 +92,10 @@ pub(super) enum Written {
     Applied,
     /// The workload is not what the decision was made for: another object, or other replicas.
     Changed,
-    Forbidden(String),
-    /// Nobody knows whether the API server has changed the replicas.
-    Unknown(String),
+    /// The replicas are as they were.
+    Refused(Obstacle),
+    /// The replicas may have changed.
+    Unknown(Obstacle),
 }
 
 impl Targets {
@@ -94,7 +107,7 @@ impl Targets {
         }
     }
 
-    /// Reads a workload.
+    /// Reads a workload. After an error, another attempt may succeed soon.
     pub(super) async fn read(
         &self,
         namespace: &str,
@@ -102,25 +115,32 @@ impl Targets {
     ) -> Result<Lookup, kube::Error> {
         let api = match self.api(namespace, target).await? {
             Ok(api) => api,
-            Err(reason) => return Ok(Lookup::KindNotAllowed(reason)),
+            Err(obstacle) => return Ok(Lookup::Unavailable(obstacle)),
         };
-        let object = match api.get(&target.name).await {
-            Ok(object) => object,
-            Err(error) => return lookup_error(error),
-        };
-        // Other kinds have their replicas elsewhere, and only the subresource knows where.
-        let in_spec = object.data.pointer("/spec/replicas").and_then(to_replicas);
-        let replicas = match in_spec {
-            Some(replicas) => replicas,
-            None => match api.get_scale(&target.name).await {
-                Ok(scale) => {
-                    let replicas = scale.spec.and_then(|spec| spec.replicas);
-                    u32::try_from(replicas.unwrap_or_default()).unwrap_or_default()
-                },
-                Err(error) => return lookup_error(error),
+        let unavailable = |reason, message| Ok(Lookup::Unavailable(Obstacle::new(reason, message)));
+        let mut found = match api.get_scale(&target.name).await {
+            Ok(scale) => Target::from(&scale),
+            Err(error) if error.class() == ErrorClass::NotFound => {
+                // The response is the same if the kind or its subresource was removed, so the next pass asks for them again.
+                let mut resources = self.resources.lock();
+                resources.retain(|gvk, _| gvk.kind != target.kind);
+                let message = format!("the namespace has no {} {}", target.kind, target.name);
+                return unavailable(c::REASON_TARGET_NOT_FOUND, message);
             },
+            Err(error) if error.class() == ErrorClass::Forbidden => {
+                return unavailable(c::REASON_FORBIDDEN, describe(&error));
+            },
+            Err(error) => return Err(error),
         };
-        Ok(Lookup::Found(describe(&object, replicas)))
+        if is_known(target) {
+            match api.get(&target.name).await {
+                Ok(object) => add_details(&mut found, &object),
+                // The permission for the subresource is enough to scale.
+                Err(error) if error.class() == ErrorClass::Forbidden => {},
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Lookup::Found(found))
     }
 
     /// Sets the replicas, if the workload has still this UID and these replicas.
@@ -130,27 +150,25 @@ impl Targets {
         target: &ScaleTargetRef,
         evaluated: &Target,
         replicas: u32,
-    ) -> Result<Written, kube::Error> {
-        let Ok(api) = self.api(namespace, target).await? else {
-            return Ok(Written::Changed);
+    ) -> Written {
+        let write = async {
+            let Ok(api) = self.api(namespace, target).await? else {
+                return Ok(Written::Changed);
+            };
+            let mut scale = api.get_scale(&target.name).await?;
+            let present = Target::from(&scale);
+            if present.uid != evaluated.uid || present.replicas != evaluated.replicas {
+                return Ok(Written::Changed);
+            }
+            scale.spec.get_or_insert_default().replicas = i32::try_from(replicas).ok();
+            // The resourceVersion in `scale` lets the API server refuse the write if the workload has changed.
+            let params = post_params();
+            let stored = api.replace_scale(&target.name, &params, &scale).await?;
+            let stored = Target::from(&stored).replicas;
+            Ok(check_stored(evaluated.replicas, replicas, stored))
         };
-        let mut scale = match api.get_scale(&target.name).await {
-            Ok(scale) => scale,
-            Err(error) => return write_error(error),
-        };
-        let spec = scale.spec.get_or_insert_default();
-        let present = u32::try_from(spec.replicas.unwrap_or_default()).ok();
-        if scale.metadata.uid.as_ref() != Some(&evaluated.uid)
-            || present != Some(evaluated.replicas)
-        {
-            return Ok(Written::Changed);
-        }
-        spec.replicas = i32::try_from(replicas).ok();
-        // The resourceVersion in `scale` lets the API server refuse the write if the workload has changed.
-        let written = api
-            .replace_scale(&target.name, &post_params(), &scale)
-            .await;
-        written.map_or_else(write_error, |_| Ok(Written::Applied))
+        let written: Result<Written, kube::Error> = write.await;
+        written.unwrap_or_else(|error| classify_write_error(&error))
     }
 
     /// The API of a kind, or why it cannot be scaled.
@@ -158,164 +176,149 @@ impl Targets {
         &self,
         namespace: &str,
         target: &ScaleTargetRef,
-    ) -> Result<Result<Api<DynamicObject>, String>, kube::Error> {
+    ) -> Result<Result<Api<DynamicObject>, Obstacle>, kube::Error> {
         let ScaleTargetRef {
             api_version, kind, ..
         } = target;
+        let not_allowed = |message| Ok(Err(Obstacle::new(c::REASON_KIND_NOT_ALLOWED, message)));
+        let not_scalable = |message| Ok(Err(Obstacle::new(c::REASON_KIND_NOT_SCALABLE, message)));
         let version: Result<GroupVersion, ParseGroupVersionError> = api_version.parse();
         let Ok(version) = version else {
-            return Ok(Err(format!("{api_version} is not an API version")));
+            return not_allowed(format!("{api_version} is not an API version"));
         };
         let gvk = version.with_kind(kind);
         let is_scalable =
             |scalable: &ScalableKind| scalable.kind == gvk.kind && scalable.group == gvk.group;
         if !self.scalable.iter().any(is_scalable) {
             let name = format!("{kind}.{}", gvk.group);
-            return Ok(Err(format!(
-                "the operator may not scale the kind {name}: add it to --scalable-kinds, and grant the permissions"
-            )));
+            return not_allowed(format!(
+                "the operator may not scale the kind {}: check apiVersion and kind of targetRef, or add the kind to --scalable-kinds \
+                 and grant the permissions",
+                name.trim_end_matches('.')
+            ));
         }
+        let api = |resource| Api::namespaced_with(self.client.clone(), namespace, resource);
         let known = self.resources.lock().get(&gvk).cloned();
-        let resource = match known {
-            Some(resource) => resource,
-            None => match discovery::pinned_kind(&self.client, &gvk).await {
-                Ok((resource, _)) => {
-                    self.resources.lock().insert(gvk, resource.clone());
-                    resource
-                },
-                Err(kube::Error::Discovery(_)) => {
-                    return Ok(Err(format!(
-                        "the cluster has no kind {kind} in {api_version}"
-                    )));
-                },
-                Err(error) if error.class() == ErrorClass::NotFound => {
-                    return Ok(Err(format!("the cluster has no API version {api_version}")));
-                },
-                Err(error) => return Err(error),
+        if let Some(resource) = &known {
+            return Ok(Ok(api(resource)));
+        }
+        let (resource, capabilities) = match discovery::pinned_kind(&self.client, &gvk).await {
+            Ok(found) => found,
+            Err(kube::Error::Discovery(_)) => {
+                return not_allowed(format!("the cluster has no kind {kind} in {api_version}"));
             },
+            Err(error) if error.class() == ErrorClass::NotFound => {
+                return not_allowed(format!("the cluster has no API version {api_version}"));
+            },
+            Err(error) => return Err(error),
         };
-        let client = self.client.clone();
-        Ok(Ok(Api::namespaced_with(client, namespace, &resource)))
+        let mut subresources = capabilities.subresources.iter();
+        if !subresources.any(|(subresource, _)| subresource.plural == "scale") {
+            return not_scalable(format!(
+                "the kind {kind} has no scale subresource in {api_version}"
+            ));
+        }
+        if capabilities.scope == Scope::Cluster {
+            return not_scalable(format!(
+                "the kind {kind} has no namespace, and an AutoScaler only scales workloads in its own namespace"
+            ));
+        }
+        self.resources.lock().insert(gvk, resource.clone());
+        Ok(Ok(api(&resource)))
     }
 }
 
-fn lookup_error(error: kube::Error) -> Result<Lookup, kube::Error> {
+/// A mutating webhook can store other replicas than those that were sent.
+fn check_stored(before: u32, sent: u32, stored: u32) -> Written {
+    if stored == sent {
+        return Written::Applied;
+    }
+    let message = format!(
+        "the API server stored {stored} replicas instead of {sent}: look for a mutating webhook or policy"
+    );
+    if stored == before {
+        Written::Refused(Obstacle::new(c::REASON_SCALE_REFUSED, message))
+    } else {
+        Written::Unknown(Obstacle::new(c::REASON_SCALE_FAILED, message))
+    }
+}
+
+fn classify_write_error(error: &kube::Error) -> Written {
+    let message = describe(error);
+    // Webhooks and policies choose their own status codes, so only the words of the API server identify them.
+    let from_admission = [
+        "admission webhook",
+        "failed calling webhook",
+        "ValidatingAdmissionPolicy",
+    ];
+    if from_admission.iter().any(|words| message.contains(words)) {
+        return Written::Refused(Obstacle::new(c::REASON_SCALE_REFUSED, message));
+    }
     match error.class() {
-        ErrorClass::NotFound => Ok(Lookup::NotFound),
-        ErrorClass::Forbidden => Ok(Lookup::Forbidden(runtime_kit::chain(&error).to_string())),
-        ErrorClass::AlreadyExists
-        | ErrorClass::Quota
-        | ErrorClass::RateLimited
-        | ErrorClass::Unauthenticated
-        | ErrorClass::Invalid
-        | ErrorClass::Conflict
-        | ErrorClass::Transient => Err(error),
+        ErrorClass::NotFound | ErrorClass::Conflict => Written::Changed,
+        ErrorClass::Forbidden => Written::Refused(Obstacle::new(c::REASON_FORBIDDEN, message)),
+        ErrorClass::AlreadyExists | ErrorClass::Quota | ErrorClass::Invalid => {
+            Written::Refused(Obstacle::new(c::REASON_SCALE_REFUSED, message))
+        },
+        ErrorClass::RateLimited | ErrorClass::Unauthenticated => {
+            Written::Refused(Obstacle::new(c::REASON_SCALE_FAILED, message))
+        },
+        ErrorClass::Transient => Written::Unknown(Obstacle::new(c::REASON_SCALE_FAILED, message)),
     }
-}
-
-fn write_error(error: kube::Error) -> Result<Written, kube::Error> {
-    let text = || runtime_kit::chain(&error).to_string();
-    match error.class() {
-        ErrorClass::NotFound | ErrorClass::Conflict => Ok(Written::Changed),
-        ErrorClass::Forbidden => Ok(Written::Forbidden(text())),
-        ErrorClass::Transient => Ok(Written::Unknown(text())),
-        ErrorClass::AlreadyExists
-        | ErrorClass::Quota
-        | ErrorClass::RateLimited
-        | ErrorClass::Unauthenticated
-        | ErrorClass::Invalid => Err(error),
-    }
-}
-
-fn describe(object: &DynamicObject, replicas: u32) -> Target {
-    // A Deployment without ready replicas has a status without the field.
-    let has_status = object.data.pointer("/status/observedGeneration").is_some();
-    let ready = object.data.pointer("/status/readyReplicas");
-    let ready = ready
-        .and_then(to_replicas)
-        .or_else(|| has_status.then_some(0));
-    let conditions = object.data.pointer("/status/conditions").cloned();
-    let conditions: Vec<Condition> = conditions
-        .and_then(|list| serde_json::from_value(list).ok())
-        .unwrap_or_default();
-    let withheld = c::find(&conditions, c::WITHHELD).filter(|withheld| withheld.status == "True");
-    Target {
-        uid: object.uid().unwrap_or_default(),
-        replicas,
-        ready,
-        capacity_limit: withheld.map(|withheld| withheld.message.clone()),
-        other_writer: find_writer(object.managed_fields()),
-        leases_per_member: count_leases_per_member(object),
-    }
-}
-
-fn count_leases_per_member(object: &DynamicObject) -> Option<u32> {
-    let template = object.data.pointer("/spec/template/spec")?;
-    let max_leases = to_replicas(template.get("maxLeases")?)?;
-    let is_set = |field| template.get(field) == Some(&Value::Bool(true));
-    let accepts_none = is_set("cordoned") || is_set("drain");
-    Some(if accepts_none { 0 } else { max_leases })
-}
-
-fn to_replicas(value: &Value) -> Option<u32> {
-    u32::deserialize(value).ok()
-}
-
-/// Returns the manager that has set `spec.replicas` last, if it is not the operator.
-fn find_writer(fields: &[ManagedFieldsEntry]) -> Option<String> {
-    let sets_replicas = |entry: &&ManagedFieldsEntry| {
-        let fields = entry.fields_v1.as_ref();
-        fields.is_some_and(|fields| fields.0.pointer("/f:spec/f:replicas").is_some())
-    };
-    let writers = fields.iter().filter(sets_replicas);
-    let last = writers.max_by_key(|entry| entry.time.as_ref().map(|time| time.0))?;
-    let manager = last.manager.clone()?;
-    (manager != FIELD_MANAGER).then_some(manager)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kube::core::Status;
 
     use super::*;
 
-    fn object(value: Value) -> DynamicObject {
-        serde_json::from_value(value).unwrap()
+    fn summarize(written: &Written) -> String {
+        match written {
+            Written::Applied | Written::Changed => format!("{written:?}"),
+            Written::Refused(obstacle) => format!("Refused {}", obstacle.reason),
+            Written::Unknown(obstacle) => format!("Unknown {}", obstacle.reason),
+        }
     }
 
     #[test]
-    fn ready_replicas_are_read_from_kinds_that_have_them() {
-        let ready = |status: Value| {
-            let object = object(json!({"metadata": {"name": "a"}, "status": status}));
-            describe(&object, 3).ready
-        };
-        assert_eq!(
-            ready(json!({"observedGeneration": 1, "readyReplicas": 2})),
-            Some(2)
-        );
-        assert_eq!(ready(json!({"observedGeneration": 1})), Some(0));
-        assert_eq!(ready(json!({})), None);
+    fn only_a_change_of_the_workload_fails_a_write_without_a_reason() {
+        let denied = "admission webhook \"limit.example.com\" denied the request: no";
+        for (code, message, expected) in [
+            (409, "the object has been modified", "Changed"),
+            (404, "deployments.apps \"shop\" not found", "Changed"),
+            (
+                403,
+                "User \"a\" cannot update resource",
+                "Refused Forbidden",
+            ),
+            (403, "exceeded quota: pods", "Refused ScaleRefused"),
+            (400, denied, "Refused ScaleRefused"),
+            (403, denied, "Refused ScaleRefused"),
+            (409, denied, "Refused ScaleRefused"),
+            (
+                422,
+                "should be less than or equal to 5",
+                "Refused ScaleRefused",
+            ),
+            (401, "Unauthorized", "Refused ScaleFailed"),
+            (429, "Too many requests", "Refused ScaleFailed"),
+            (504, "Timeout", "Unknown ScaleFailed"),
+        ] {
+            let status = Status::failure(message, "").with_code(code);
+            let written = classify_write_error(&kube::Error::Api(Box::new(status)));
+            assert_eq!(summarize(&written), expected, "{code} {message}");
+        }
     }
 
     #[test]
-    fn the_last_writer_of_the_replicas_is_named_unless_it_is_the_operator() {
-        let entry = |manager: &str, time: &str, field: &str| {
-            json!({
-                "manager": manager,
-                "time": time,
-                "fieldsType": "FieldsV1",
-                "fieldsV1": {"f:spec": {field: {}}},
-            })
-        };
-        let writer = |entries: Value| {
-            let object = object(json!({"metadata": {"name": "a", "managedFields": entries}}));
-            describe(&object, 3).other_writer
-        };
-        let argo = entry("argocd", "2026-01-01T00:00:00Z", "f:replicas");
-        let helm = entry("helm", "2026-01-03T00:00:00Z", "f:template");
-        let own = entry(FIELD_MANAGER, "2026-01-02T00:00:00Z", "f:replicas");
-        assert_eq!(writer(json!([argo, helm])), Some("argocd".into()));
-        assert_eq!(writer(json!([argo, helm, own])), None);
-        assert_eq!(writer(json!([helm])), None);
+    fn a_write_is_applied_only_if_its_replicas_were_stored() {
+        for (stored, expected) in [
+            (6, "Applied"),
+            (2, "Refused ScaleRefused"),
+            (4, "Unknown ScaleFailed"),
+        ] {
+            assert_eq!(summarize(&check_stored(2, 6, stored)), expected);
+        }
     }
 }

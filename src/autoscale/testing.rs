@@ -25,9 +25,10 @@ pub(super) fn target(replicas: u32, ready: u32) -> Target {
     Target {
         uid: "t".into(),
         replicas,
+        existing: replicas,
         ready: Some(ready),
         capacity_limit: None,
-        other_writer: None,
+        last_writer: None,
         leases_per_member: None,
     }
 }

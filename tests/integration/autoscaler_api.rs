@@ -159,6 +159,10 @@ async fn auto_scalers_are_refused_with_what_to_change() {
         "/metrics/0/poolRef": {"name": "eu"},
         "/minReplicas": 0,
     });
+    let mut workers_on_lease_demand = lease_demand.clone();
+    workers_on_lease_demand["/targetRef/kind"] = json!("Deployment");
+    let mut leases_in_flight = lease_demand.clone();
+    leases_in_flight["/metrics/0/inFlightPerReplica"] = json!(2);
     let cases = [
         (json!({}), ""),
         (lease_demand, ""),
@@ -191,7 +195,17 @@ async fn auto_scalers_are_refused_with_what_to_change() {
             json!({"/minReplicas": 21}),
             "minReplicas may not be above maxReplicas",
         ),
-        (json!({"/minReplicas": 0}), "only a ProxyPool"),
+        (json!({"/minReplicas": 0}), ""),
+        (workers_on_lease_demand, "only a ProxyPool"),
+        (json!({"/metrics/0/inFlightPerReplica": 16}), ""),
+        (
+            json!({"/metrics/0/inFlightPerReplica": 0}),
+            "greater than or equal to 1",
+        ),
+        (
+            leases_in_flight,
+            "inFlightPerReplica is only for the type Prometheus",
+        ),
         (
             json!({"/onFailure": {"floorReplicas": 21, "afterSeconds": 60}}),
             "floorReplicas may not be above maxReplicas",

@@ -153,6 +153,7 @@ pub(crate) fn describe_problem(condition: &Condition) -> Option<String> {
         | c::METRICS_AVAILABLE
         | c::METRICS_CHECKED
         | c::ABLE_TO_SCALE
+        | c::ABLE_TO_SCALE_TO_ZERO
         | c::FLOORS_VALID
         | c::LEASES_SERVED => status == "False",
         c::OUT_OF_BOUNDS => status == "True",
@@ -177,7 +178,10 @@ fn remedy(reason: &str) -> Option<&'static str> {
         c::REASON_METRICS_PARTIALLY_UNAVAILABLE | c::REASON_ALL_METRICS_FAILED => {
             "run the query of the MetricProfile in Prometheus. Until the metric is back, no replicas are removed"
         },
-        c::REASON_TARGET_CAPACITY => "see what limits the pool: kubectl px doctor POOL",
+        c::REASON_TARGET_CAPACITY => {
+            "raise this limit. For a pool, see: kubectl px doctor --pool POOL"
+        },
+        c::REASON_SCALE_REFUSED => "allow the operator's change in this webhook, policy or quota",
         _ => return None,
     })
 }

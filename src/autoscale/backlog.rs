@@ -1,0 +1,105 @@
+//! Turns the responses for a MetricProfile of the kind Backlog into a load. Pure.
+
+use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricProfile};
+use jiff::SignedDuration;
+use kube::ResourceExt;
+use scaling::{Measurement, MetricFailure};
+
+use super::metrics::Metric;
+use super::profile::{QueryResult, Responses, load_of};
+use super::response::QueryError;
+
+/// The work in a queue, and the work that the replicas have taken from it.
+pub(super) struct Backlog {
+    /// The items per second that the replicas must finish to clear the queue in time.
+    pub(super) load: f64,
+    /// Why the real load may be higher.
+    pub(super) problem: Option<String>,
+    in_flight: f64,
+}
+
+impl Backlog {
+    /// Fails if the length of the queue is unknown, or if a query has failed.
+    pub(super) fn read(
+        responses: &Responses,
+        profile: &MetricProfile,
+        metric: Metric<'_>,
+    ) -> Result<Self, QueryError> {
+        let spec = &profile.spec;
+        let empty_is_zero = spec.empty_means == EmptyMeaning::Zero;
+        // Returns None for an empty answer that does not mean zero.
+        let read = |result: Option<&QueryResult>| match result {
+            None => Ok(Some(0.0)),
+            // Each part is checked by itself, because a negative one could hide in the sum.
+            Some(Ok(value)) => load_of(Measurement::Total(value.number)).map(Some),
+            Some(Err(error)) if error.failure == MetricFailure::Empty => {
+                Ok(empty_is_zero.then_some(0.0))
+            },
+            Some(Err(error)) => Err(error.clone()),
+        };
+        let waiting = match (read(Some(&responses.value))?, &responses.value) {
+            (None, Err(error)) => return Err(error.clone()),
+            (waiting, _) => waiting.unwrap_or_default(),
+        };
+        let arrival = read(responses.arrival.as_ref())?;
+        // Workers often report their own items, so nobody reports any while there are no workers.
+        let in_flight = read(responses.in_flight.as_ref())?
+            .or_else(|| (metric.subject.target.replicas == 0).then_some(0.0));
+
+        let problem = if arrival.is_none() {
+            Some("the answer to arrivalQuery has no value".to_owned())
+        } else if in_flight.is_none() {
+            Some("the answer to inFlightQuery has no value".to_owned())
+        } else {
+            None
+        };
+        let in_flight = in_flight.unwrap_or_default();
+        let clear_seconds = spec.clear_seconds.unwrap_or(1).max(1);
+        let load = load_of(Measurement::Backlog {
+            arrival_rate: arrival.unwrap_or_default(),
+            unfinished: waiting + in_flight,
+            clear_within: SignedDuration::from_secs(clear_seconds.into()),
+        })?;
+        Ok(Self {
+            load,
+            problem,
+            in_flight,
+        })
+    }
+
+    /// Raises a load to one that keeps the busy replicas.
+    ///
+    /// This never adds replicas, because the items in progress already have theirs. Otherwise workers that take more items than
+    /// `inFlightPerReplica` says would multiply with every poll.
+    pub(super) fn keep_busy(&self, load: f64, metric: Metric<'_>) -> f64 {
+        let per_replica = f64::from(metric.spec.in_flight_per_replica.unwrap_or(1).max(1));
+        let replicas = f64::from(metric.subject.target.replicas);
+        let busy = (self.in_flight / per_replica).ceil().min(replicas);
+        #[expect(
+            clippy::as_conversions,
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "a whole number between 0 and the replicas"
+        )]
+        load.max(metric.policy.capacity(busy as u32))
+    }
+
+    /// Whether work waits for a workload that was scaled to zero. Even a stale value counts then, because `freshness` may ask for
+    /// a metric of the workers, which would never come back.
+    pub(super) fn wakes(&self, metric: Metric<'_>) -> bool {
+        let subject = metric.subject;
+        self.load > 0.0 && subject.target.replicas == 0 && subject.scaler.spec.min_replicas == 0
+    }
+}
+
+/// Returns why the busy replicas cannot be kept although the metric asks for it.
+pub(super) fn check_in_flight(profile: &MetricProfile, metric: Metric<'_>) -> Option<String> {
+    let is_ignored =
+        metric.spec.in_flight_per_replica.is_some() && profile.spec.in_flight_query.is_none();
+    is_ignored.then(|| {
+        format!(
+            "the MetricProfile {} does not count the items in progress: add its inFlightQuery, or remove inFlightPerReplica",
+            profile.name_any()
+        )
+    })
+}

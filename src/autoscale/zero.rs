@@ -1,0 +1,154 @@
+//! Decides whether the last replica of a workload may be removed. Pure.
+//!
+//! The API server accepts `minReplicas: 0` without knowing the MetricProfiles, so they are checked here.
+
+use std::sync::Arc;
+
+use crawl_api::autoscale::auto_scaler::{AutoScaler, MetricType, ScalingMetric};
+use crawl_api::autoscale::conditions as c;
+use crawl_api::autoscale::metric_profile::{MetricKind, MetricProfile};
+use kube::ResourceExt;
+
+use super::error::Obstacle;
+use super::profile::find_missing_check;
+use super::response::QueryError;
+
+/// Returns why the workload keeps one replica although `minReplicas` is 0.
+///
+/// A metric must show work while no replica runs, and every profile must be able to tell "no work" from "no data". Advisory
+/// metrics do not count, because their failure would not prevent the removal.
+pub(super) fn find_obstacle(
+    scaler: &AutoScaler,
+    find_profile: impl Fn(&ScalingMetric) -> Result<Arc<MetricProfile>, QueryError>,
+) -> Option<Obstacle> {
+    let spec = &scaler.spec;
+    if spec.min_replicas > 0 {
+        return None;
+    }
+    let keep_one = |reason, cause: &str| {
+        Some(Obstacle::new(
+            reason,
+            format!("the last replica stays, because {cause}"),
+        ))
+    };
+    let mut wakes = false;
+    let mut missing_check = None;
+    for metric in spec.metrics.iter().filter(|metric| !metric.advisory) {
+        match metric.type_ {
+            MetricType::LeaseDemand => wakes |= spec.target_ref.kind == "ProxyPool",
+            MetricType::Prometheus => match find_profile(metric) {
+                Ok(profile) => {
+                    let is_queue = profile.spec.kind == MetricKind::Backlog;
+                    wakes |= is_queue;
+                    // A count of the workers says nothing about the exporter of the queue.
+                    let mut coverage = profile.spec.coverage.iter();
+                    if is_queue && !coverage.any(|coverage| coverage.minimum > 0.0) {
+                        let cause = format!(
+                            "the MetricProfile {} cannot tell an empty queue from a failed exporter: add coverage, with a minimum above 0",
+                            profile.name_any()
+                        );
+                        return keep_one(c::REASON_NO_COVERAGE_QUERY, &cause);
+                    }
+                    missing_check = missing_check.or_else(|| find_missing_check(&profile));
+                },
+                Err(error) => return keep_one(c::REASON_NO_BACKLOG_METRIC, &error.message),
+            },
+        }
+    }
+    if !wakes {
+        return keep_one(
+            c::REASON_NO_BACKLOG_METRIC,
+            "no metric would bring the workload back: use a MetricProfile of the kind Backlog, or set minReplicas to 1",
+        );
+    }
+    missing_check.and_then(|check| keep_one(check.reason, &check.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use scaling::MetricFailure;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::autoscale::testing::scaler;
+
+    /// The name of a profile is its kind, followed by the checks that it has.
+    fn find_profile(metric: &ScalingMetric) -> Result<Arc<MetricProfile>, QueryError> {
+        let name = metric.metric_profile_ref.as_deref().unwrap_or_default();
+        let (kind, checks) = name
+            .split_once(' ')
+            .ok_or_else(|| QueryError::new(MetricFailure::Unavailable, "no such profile"))?;
+        let mut spec = json!({"source": "main", "query": "q", "kind": kind});
+        if checks.contains("freshness") {
+            spec["freshness"] = json!({"query": "f", "maxAgeSeconds": 60});
+        }
+        if checks.contains("coverage") {
+            spec["coverage"] = json!({"query": "c", "minimum": 1});
+        }
+        let spec = serde_json::from_value(spec);
+        let spec = spec.unwrap_or_else(|error| panic!("{name}: {error}"));
+        Ok(Arc::new(MetricProfile::new(name, spec)))
+    }
+
+    #[test]
+    fn the_last_replica_goes_only_if_checked_metrics_would_bring_it_back() {
+        let metric = |profile: &str| json!({"name": profile, "type": "Prometheus", "metricProfileRef": profile, "targetPerReplica": 1});
+        let advisory = |mut metric: Value| {
+            metric["advisory"] = json!(true);
+            metric
+        };
+        let queue = metric("Backlog freshness coverage");
+        let requests = metric("Total freshness coverage");
+        let leases = json!({"name": "leases", "type": "LeaseDemand", "poolRef": {"name": "eu"}, "targetPerReplica": 1});
+        for (kind, metrics, reason) in [
+            ("Deployment", json!([queue]), None),
+            ("Deployment", json!([queue, requests]), None),
+            (
+                "Deployment",
+                json!([queue, advisory(metric("Total "))]),
+                None,
+            ),
+            ("ProxyPool", json!([leases]), None),
+            ("ProxyPool", json!([leases, requests]), None),
+            ("Deployment", json!([requests]), Some("NoBacklogMetric")),
+            (
+                "Deployment",
+                json!([leases, requests]),
+                Some("NoBacklogMetric"),
+            ),
+            (
+                "Deployment",
+                json!([advisory(queue.clone()), requests]),
+                Some("NoBacklogMetric"),
+            ),
+            (
+                "Deployment",
+                json!([metric("missing")]),
+                Some("NoBacklogMetric"),
+            ),
+            (
+                "Deployment",
+                json!([metric("Backlog coverage")]),
+                Some("NoFreshnessQuery"),
+            ),
+            (
+                "Deployment",
+                json!([metric("Backlog freshness")]),
+                Some("NoCoverageQuery"),
+            ),
+            (
+                "Deployment",
+                json!([queue, metric("Total freshness")]),
+                Some("NoCoverageQuery"),
+            ),
+        ] {
+            let target = json!({"kind": kind, "name": "eu"});
+            let mut scaler =
+                scaler(&json!({"targetRef": target, "minReplicas": 0, "metrics": metrics}));
+            let found = find_obstacle(&scaler, find_profile);
+            assert_eq!(found.map(|found| found.reason), reason, "{kind} {metrics}");
+            scaler.spec.min_replicas = 1;
+            assert_eq!(find_obstacle(&scaler, find_profile), None);
+        }
+    }
+}
