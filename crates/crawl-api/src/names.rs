@@ -79,6 +79,8 @@ pub const TAG_NAME: &str = "crawl-name";
 /// Cloud tag of an instance: the value of [`ANNOTATION_SPEC_HASH`], with a dash instead of the colon. If the
 /// operator stops before it writes the annotation, it reads the hash from this tag.
 pub const TAG_SPEC_HASH: &str = "crawl-spec-hash";
+/// Cloud tag of an instance, at providers whose names are not unique: the number of the create that made it.
+pub const TAG_ATTEMPT: &str = "crawl-attempt";
 
 /// Annotation of a ProxyPool or Proxy: the RFC 3339 time at which somebody ran `kubectl px resume`. Instances that
 /// disappeared earlier no longer prevent the creation of new ones (`MassExternalDeletion`). Other values are

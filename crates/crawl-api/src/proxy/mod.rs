@@ -21,7 +21,8 @@ pub use self::parts::{
     Auth, CloudInit, Exit, ExitMode, ExitSession, Placement, SecretKeyRef, SecretRef,
 };
 pub use self::status::{
-    InstanceFailure, Phase, ProxyStatus, SecretVersion, Termination, TerminationCause,
+    CreateAttempt, InstanceFailure, Phase, ProxyStatus, SecretVersion, Termination,
+    TerminationCause,
 };
 use crate::endpoint::{Endpoint, Scheme};
 

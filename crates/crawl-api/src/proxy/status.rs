@@ -139,6 +139,32 @@ pub struct InstanceFailure {
     pub generation: Option<i64>,
 }
 
+/// A request for an instance. The operator stores it before it calls the provider.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CreateAttempt {
+    /// Counts the requests of this Proxy, from 1. A request that is repeated because it had no response keeps
+    /// its number.
+    pub number: u32,
+    /// When the request was last sent.
+    pub time: Time,
+    /// True until the provider has answered the request or shown its instance.
+    #[serde(default)]
+    pub pending: bool,
+}
+
+impl CreateAttempt {
+    /// An attempt that is pending.
+    pub fn new(number: u32, time: Time) -> Self {
+        Self {
+            number,
+            time,
+            pending: true,
+        }
+    }
+}
+
 /// One version of a Secret in the namespace of the Proxy.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
@@ -188,6 +214,10 @@ pub struct ProxyStatus {
     /// the error of this operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<String>,
+    /// The last request for an instance. Present only at providers that allow two instances with the same name,
+    /// where it prevents a second instance after a lost response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub create_attempt: Option<CreateAttempt>,
     /// The resourceVersion at which the drain began. Present only while the proxy is drained. The instance is
     /// not deleted before the lease API has seen this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
