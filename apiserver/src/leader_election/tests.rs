@@ -51,17 +51,27 @@ impl Process {
         let lead = self.candidate.lead();
         tokio::pin!(lead);
         let revision = self.fenced.revision();
-        for _ in 0..100_000 {
-            if let Some(lost) = lead.as_mut().now_or_never() {
-                return Some(lost);
+        let outcome = async {
+            loop {
+                if let Some(lost) = lead.as_mut().now_or_never() {
+                    return Some(lost);
+                }
+                if self.fenced.revision() > revision {
+                    return None;
+                }
+                self.wake().await;
             }
-            if self.fenced.revision() > revision {
-                return None;
-            }
+        };
+        let outcome = tokio::time::timeout(PATIENCE, outcome).await;
+        outcome.expect("a heartbeat or an end")
+    }
+
+    /// Ends a sleep of the candidate. No time passes while it waits for the store, whose thread may be slow.
+    async fn wake(&self) {
+        if self.clock.sleepers() > 0 {
             self.clock.advance(HEARTBEAT_INTERVAL);
-            tokio::task::yield_now().await;
         }
-        panic!("neither a heartbeat nor an end")
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -169,8 +179,11 @@ async fn one_of_many_candidates_leads_and_all_others_are_ready_and_follow_it() {
             if others.len() == 7 && health.ready().is_ok() {
                 return others;
             }
+            // The leader writes no heartbeats here, so time passes only for those who do not know it yet.
             for process in &processes {
-                process.clock.advance(Duration::from_millis(10));
+                if *process.candidate.leader().borrow() == Leader::Unknown {
+                    process.wake().await;
+                }
             }
             tokio::task::yield_now().await;
         }
