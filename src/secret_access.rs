@@ -17,10 +17,18 @@ pub(crate) fn describe_error(
     }
     let account = runtime_kit::refused_service_account(&text);
     let account = account.unwrap_or("proxy-operator:proxy-operator");
+    // lease-apiserver reads the same Secrets later, and a namespace that lacks one binding usually lacks both.
+    let home = account.split_once(':').map_or(account, |(home, _)| home);
+    let bind = |program: &str, account: &str| {
+        format!(
+            "kubectl create rolebinding {program}-secrets -n {namespace} --clusterrole={program}-secrets \
+             --serviceaccount={account}"
+        )
+    };
     let message = format!(
-        "the operator may not use Secret {name}: {text}; allow it with: kubectl create \
-         rolebinding proxy-operator-secrets -n {namespace} --clusterrole=proxy-operator-secrets \
-         --serviceaccount={account}"
+        "the operator may not use Secret {name}: {text}; allow it with: {} && {}",
+        bind("proxy-operator", account),
+        bind("lease-apiserver", &format!("{home}:lease-apiserver"))
     );
     (conditions::REASON_SECRET_FORBIDDEN, message)
 }

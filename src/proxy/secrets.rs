@@ -371,7 +371,9 @@ mod tests {
             failure.message,
             "the operator may not use Secret s: secrets \"s\" is forbidden (403); allow it with: \
              kubectl create rolebinding proxy-operator-secrets -n shop \
-             --clusterrole=proxy-operator-secrets --serviceaccount=proxy-operator:proxy-operator"
+             --clusterrole=proxy-operator-secrets --serviceaccount=proxy-operator:proxy-operator && \
+             kubectl create rolebinding lease-apiserver-secrets -n shop \
+             --clusterrole=lease-apiserver-secrets --serviceaccount=proxy-operator:lease-apiserver"
         );
         let failure = access_failure(&proxy, "s", &refused(503, "ServiceUnavailable"));
         assert_eq!(failure.reason, "SecretUnreadable");

@@ -69,8 +69,7 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let cluster = &*Box::leak(Box::new(start_cluster().await));
     let _server = start_lease_apiserver_with(cluster, "lease-apiserver", "memory").await;
     let env = Environment::on(cluster, "fleet").await;
-    env.allow_secrets();
-    let _operator = env.operator();
+    let operator = env.operator();
     let path = program("kubectl-px").await;
     let px = Plugin { env, path };
     for line in [
@@ -81,13 +80,30 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
         px.kubectl(line);
     }
 
-    // lease-apiserver may not read the passwords.
+    // Neither server may use Secrets. One remedy mends both.
+    let both = format!("--serviceaccount=proxy-operator:proxy-operator && {REMEDY}");
+    let text = px.wait_for("doctor", false, &both).await;
+    let cause = text.lines().find(|line| line.contains("SecretForbidden"));
+    assert!(cause.unwrap().starts_with("FAIL"), "{text}");
+    let next = "NEXT\nlet both servers use the Secrets of the namespace: kubectl create";
+    px.wait_for("doctor --pool fleet/eu", false, next).await;
+
+    // Only lease-apiserver may not read the passwords. A new operator does not wait for its next attempt.
+    px.env.allow_secrets();
+    drop(operator);
+    let _operator = px.env.operator();
     px.wait_for("doctor", false, "3 of 3 are ready").await;
     let text = px.wait_for("doctor", false, REMEDY).await;
     assert!(text.contains("pool fleet/eu grants no lease"), "{text}");
     let next = format!("NEXT\nAllow it: {REMEDY}");
     px.wait_for("doctor eu -n fleet", false, &next).await;
     px.wait_for("doctor --pool fleet/eu", false, &next).await;
+    px.wait_for(
+        "why fleet/eu -n fleet",
+        true,
+        ": kubectl px doctor --pool fleet/eu\n",
+    )
+    .await;
     let member = px.kubectl("get proxies -n fleet -o jsonpath={.items[0].metadata.name}");
     let line = format!("doctor {member} -n fleet");
     px.wait_for(&line, false, &next).await;

@@ -2,12 +2,13 @@
 
 use std::process::ExitCode;
 
-use crawl_api::lease::denial::Reason;
+use crawl_api::lease::denial::{EndedBy, Reason};
 use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::text::single_line;
 use kube::Api;
 use kube::api::PostParams;
 
+use crate::doctor::Scope;
 use crate::error::Error;
 use crate::lease::flags::{SchemeFlag, check_site, scheme};
 use crate::pool_flags::PoolFlags;
@@ -64,7 +65,11 @@ impl Why {
             Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
         };
         let limits = SiteLimits::read(&session, &spec).await;
-        print(&render(&status, &limits))
+        let group = pool.map(|pool| {
+            let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
+            Scope::group_of(namespace, Some(&pool.name))
+        });
+        print(&render(&status, &limits, group.as_ref()))
     }
 }
 
@@ -81,7 +86,7 @@ pub(crate) async fn review(
     Ok(answer.await?.status.unwrap_or_default())
 }
 
-fn render(status: &LeaseReviewStatus, limits: &SiteLimits) -> String {
+fn render(status: &LeaseReviewStatus, limits: &SiteLimits, pool: Option<&Scope>) -> String {
     let rows: Vec<_> = status
         .proxies
         .iter()
@@ -107,6 +112,10 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits) -> String {
         if let Some(reason) = Reason::named(reason) {
             let remedy = limits.remedy(reason).unwrap_or_else(|| reason.remedy());
             text.extend([format!("  {remedy}.\n")]);
+            if let Some(pool) = pool.filter(|_| reason.ended_by() == EndedBy::Repair) {
+                let doctor = pool.doctor_command();
+                text.extend([format!("  To find the cause and its remedy: {doctor}\n")]);
+            }
         }
     }
     let explanation = limits.explain();
@@ -142,7 +151,7 @@ mod tests {
         });
         let status = serde_json::from_value(status).expect("a status");
         assert_eq!(
-            render(&status, &SiteLimits::default()),
+            render(&status, &SiteLimits::default(), None),
             "PROXY   VERDICT      UNTIL\n\
              eu-1    Free\n\
              eu-2    InCooldown   2030-01-01T00:00:00Z\n\
@@ -162,7 +171,7 @@ mod tests {
             &json!({"maxRequestsPerSecond": 20}),
             &json!({"limitedBy": "Ceiling", "leases": 3, "requestsPerSecond": 19.5}),
         );
-        let text = render(&status, &SiteLimits::of(vec![site]));
+        let text = render(&status, &SiteLimits::of(vec![site]), None);
         let end = "3 AtTargetCapacity: taken\n  \
              Wait for a lease to end. More proxies would not make this crawl faster.\n\
              \n\

@@ -39,7 +39,7 @@ pub(crate) enum Outcome {
     Forbidden {
         namespace: String,
     },
-    /// The result says nothing about the leases of crawlers, for this reason.
+    /// The dry run does not show whether crawlers get leases. The text says why.
     Inconclusive(String),
     /// The request has failed with this message, as that of a crawler would.
     Failed(String),

@@ -21,6 +21,14 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
     findings
 }
 
+/// Finds what keeps the operator from provisioning these proxies.
+pub(super) fn check_provisioning(proxies: &[Proxy]) -> Vec<Finding> {
+    let mut findings = check_providers(proxies);
+    findings.extend(check_proxies(proxies));
+    findings.retain(|finding| finding.topic <= Topic::NotProvisioned);
+    findings
+}
+
 /// Objects that have the same problem. The first one is the example.
 struct Cases<'a> {
     first: Scope,
@@ -167,18 +175,7 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         c::REASON_DELETING,
     ];
     for cases in failing(c::PROVISIONED, &temporary) {
-        let prefix = "not provisioned, ";
-        let finding = cases.finding(Level::Warn, "proxies", prefix, Topic::NotProvisioned);
-        let command = cases.message.split_once(": kubectl ");
-        findings.push(match command {
-            Some((_, command)) if cases.reason == c::REASON_SECRET_FORBIDDEN => finding.remedy(
-                format!(
-                    "let the operator use the Secret, and then run doctor again, because lease-apiserver may need \
-                     a RoleBinding too: kubectl {command}"
-                ),
-            ),
-            Some(_) | None => finding.remedy(provisioning_remedy(cases.reason)),
-        });
+        findings.push(not_provisioned(cases));
     }
     for cases in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
         let first = proxies
@@ -194,6 +191,19 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         }));
     }
     findings
+}
+
+fn not_provisioned(mut cases: Cases<'_>) -> Finding {
+    let (level, remedy) = match cases.message.split_once("; allow it with: ") {
+        Some((problem, commands)) => {
+            cases.message = problem;
+            let remedy = format!("let both servers use the Secrets of the namespace: {commands}");
+            (Level::Fail, remedy)
+        },
+        None => (Level::Warn, provisioning_remedy(cases.reason).to_owned()),
+    };
+    let finding = cases.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
+    finding.remedy(remedy)
 }
 
 /// Each pool has findings of its own, so that their commands can name it.

@@ -43,7 +43,7 @@ pub(crate) async fn check(
     Ok(findings)
 }
 
-/// Unless `can_lease`, another finding already says why no pool grants a lease.
+/// Checks all proxies and pools. `can_lease` is false if another finding already says why no pool grants a lease.
 async fn read_fleet(
     session: &Session,
     all_namespaces: bool,

@@ -113,6 +113,14 @@ impl NextStep {
         }
     }
 
+    /// Waiting for the members of a pool does not help if they cannot be provisioned. The next step is then the remedy for that.
+    pub(crate) fn unless_stuck_on(self, causes: &[Finding]) -> Self {
+        match causes.iter().find_map(|cause| cause.remedy.as_ref()) {
+            Some(remedy) if self.action == POOL_GROWS => next(remedy, None),
+            Some(_) | None => self,
+        }
+    }
+
     fn is_nothing(&self) -> bool {
         [PROXY_WORKS, POOL_WORKS].contains(&self.action.as_str())
     }
@@ -192,11 +200,12 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
         return next(list_remedy(&list.reason), None);
     }
     if is_false(c::READY) && pool.spec.replicas > 0 {
-        return next("the operator continues until all members are ready", None);
+        return next(POOL_GROWS, None);
     }
     next(POOL_WORKS, None)
 }
 
+const POOL_GROWS: &str = "the operator continues until all members are ready";
 const POOL_WORKS: &str = "nothing";
 const PROXY_WORKS: &str = "nothing: the proxy works";
 const NO_STATUS: &str =

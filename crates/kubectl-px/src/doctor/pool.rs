@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::dry_run::{self, Outcome};
 use super::finding::{self, Finding};
+use super::fleet::check_provisioning;
 use super::history::{read_events, render_history};
 use super::leasing;
 use super::next_step::{NextStep, next_pool_step};
@@ -41,11 +42,13 @@ pub(crate) async fn read(
     lease_namespaces: &[&str],
 ) -> Result<PoolState, Error> {
     let pool: ProxyPool = session.get(name).await?;
+    let members = session.list(&members_of(name)).await?.skip_unreadable();
     let leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
+    let next = next_pool_step(&pool).unless_stuck_on(&check_provisioning(&members));
     Ok(PoolState {
-        members: session.list(&members_of(name)).await?.skip_unreadable(),
+        members,
         events: read_events(session, &pool).await,
-        next: next_pool_step(&pool).or_remedy_of(&leases),
+        next: next.or_remedy_of(&leases),
         leases,
         pool,
     })
