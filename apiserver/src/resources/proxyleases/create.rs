@@ -313,7 +313,7 @@ impl LeaseStrategy {
             ));
         }
         if host.is_none() && self.allocator.has_cooldown(proxy, &constraints.namespace) {
-            ctx.warn("this exit is in cooldown for some sites: name yours in spec.target to get an exit that it accepts");
+            ctx.warn("this exit is in cooldown for some sites: name yours with --site, or in spec.target, to get an exit that it accepts");
         }
     }
 

@@ -161,8 +161,8 @@ fn cells(lease: &ProxyLease) -> [Option<String>; COLUMNS.len()] {
         Some(lease.name_any()),
         Some(format!("{:?}", status.phase)),
         pool.map(|pool| match &pool.namespace {
-            Some(namespace) => full_name(pool, namespace),
-            None => pool.name.clone(),
+            Some(namespace) if pool.namespace != lease.namespace() => full_name(pool, namespace),
+            Some(_) | None => pool.name.clone(),
         }),
         domain_of(lease),
         status.proxy.map(|proxy| proxy.name),
