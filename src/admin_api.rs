@@ -121,7 +121,8 @@ async fn find_instance(
     };
     let status = proxy.status.as_ref();
     if let Some(id) = status.and_then(|status| status.provider_id.as_deref()) {
-        return provider.get(id).await;
+        let found = provider.get(id).await?;
+        return Ok(found.filter(|found| !matches!(found.state, InstanceState::Gone(_))));
     }
     let found = provider.list(&identity_tags(cluster_id, proxy)).await?;
     Ok(found.into_iter().next())
@@ -149,7 +150,7 @@ fn instance_view(instance: Instance) -> InstanceView {
         InstanceState::Provisioning => "Provisioning",
         InstanceState::Running => "Running",
         InstanceState::Stopping => "Stopping",
-        InstanceState::Stopped => "Stopped",
+        InstanceState::Stopped | InstanceState::Gone(_) => "Stopped",
     };
     InstanceView {
         id,

@@ -15,7 +15,9 @@ use runtime_kit::{Classify, Clock, ErrorClass};
 
 use super::list_cache::{ListCache, Lookup};
 use super::rate_limit::{CALL_TIMEOUT, Priority, RateLimiter};
-use super::{AccountState, Created, Error, Instance, InstanceRequest, Listing, Provider, Tags};
+use super::{
+    AccountState, Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
+};
 
 /// A transient error after this time counts as no answer. Clients of providers have timeouts of their own.
 const LATE_ERROR: Duration = Duration::from_secs(10);
@@ -151,6 +153,7 @@ impl Middleware {
 
     fn remember_proxy(&self, id: &str, found: Option<&Instance>) {
         let mut proxies = self.proxies.lock();
+        let found = found.filter(|found| !matches!(found.state, InstanceState::Gone(_)));
         match found.and_then(Instance::proxy_uid) {
             Some(uid) => proxies.insert(id.to_owned(), uid.to_owned()),
             None => proxies.remove(id),
@@ -251,6 +254,14 @@ impl Provider for Middleware {
         }
     }
 
+    fn check_create_limit(&self) -> Result<(), Error> {
+        self.rate_limiter.check_create()
+    }
+
+    fn has_unique_names(&self) -> bool {
+        self.inner.has_unique_names()
+    }
+
     fn consistency_delay(&self) -> Duration {
         self.inner.consistency_delay()
     }
@@ -274,7 +285,7 @@ mod tests {
     use runtime_kit::SteppedClock;
 
     use super::*;
-    use crate::providers::{InstanceState, Limits, Rate, UnreadableZone};
+    use crate::providers::{Limits, Rate, UnreadableZone};
 
     /// Refuses the first read with "too many requests, retry after 7 s".
     #[derive(Default)]

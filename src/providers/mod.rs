@@ -10,15 +10,19 @@ mod gcp;
 mod hetzner;
 mod mock;
 
+mod config_checks;
 mod credentials_file;
-mod endpoint;
 mod error;
+mod http;
+mod json_api;
 mod list_cache;
 mod middleware;
+mod numbered_id;
 mod provider;
 mod provider_types;
 mod providers_file;
 mod rate_limit;
+mod request_checks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +33,8 @@ pub use self::error::Error;
 pub use self::list_cache::Lookup;
 pub use self::middleware::{Middleware, RequestMetrics};
 pub use self::provider::{
-    AccountState, BuildContext, Created, Instance, InstanceRequest, InstanceState, Listing,
-    Provider, ProviderConfig, Tags, UnreadableZone,
+    AccountState, BuildContext, Created, GoneCause, Instance, InstanceRequest, InstanceState,
+    Listing, Provider, ProviderConfig, Tags, UnreadableZone,
 };
 pub use self::providers_file::{ProviderEntry, ProvidersFile};
 pub use self::rate_limit::{CallRefused, Limits, Priority, Rate, RateLimiter};
@@ -87,7 +91,7 @@ impl Providers {
         Ok(Self(Arc::new(providers)))
     }
 
-    /// Makes one call to each account, and logs the accounts that refuse it. The operator continues
+    /// Checks each account, and logs those that cannot be used. The operator continues
     /// without them, because the proxies of other accounts need it.
     pub async fn check(&self) {
         for (name, provider) in self.iter() {

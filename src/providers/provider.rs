@@ -42,7 +42,8 @@ pub trait ProviderConfig: fmt::Debug + Send + Sync {
         Limits::default()
     }
 
-    /// Builds the provider. Reads its credentials, but makes no call.
+    /// Builds the provider. Reads its credentials from a file or from the environment, but makes no
+    /// call. If they have to be exchanged for a token, the first call does that.
     ///
     /// # Errors
     /// The credentials are missing or malformed.
@@ -64,27 +65,39 @@ pub struct BuildContext {
 #[async_trait]
 pub trait Provider: Send + Sync {
     /// Creates an instance, and does not wait until it runs. If an earlier request for the same
-    /// Proxy has created the instance, returns that one (see `Created::existing`).
+    /// Proxy has created the instance, returns that one (see `Created::existing`). Without
+    /// [unique names](Self::has_unique_names), that is required only as far as the cloud allows it.
     ///
     /// # Errors
-    /// Among others [`ErrorClass::Conflict`]: an instance that was not created for this Proxy has
-    /// the name.
+    /// - [`ErrorClass::Transient`] whenever this call may have created an instance.
+    /// - [`ErrorClass::Conflict`]: names are unique, and the instance with this one was not created
+    ///   for this Proxy.
+    /// - [`ErrorClass::AlreadyExists`]: the cloud accepts this [attempt](InstanceRequest::attempt)
+    ///   no more, so the next one is needed.
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error>;
+
+    /// Whether the cloud refuses a second instance with the same name. If it does not, each request
+    /// has an [attempt](InstanceRequest::attempt), and a create without a response is repeated only
+    /// if its instance has not appeared within the [`Self::consistency_delay`].
+    fn has_unique_names(&self) -> bool {
+        true
+    }
 
     /// Why the instance of this request will probably not work, although the cloud accepts it. Makes no call.
     fn warning(&self, _request: &InstanceRequest) -> Option<String> {
         None
     }
 
-    /// Reads an instance by its [`Instance::id`]. Returns `None` if it does not exist.
+    /// Reads an instance by its [`Instance::id`]. Returns `None` if the cloud does not know it,
+    /// and the state [`InstanceState::Gone`] if the cloud still shows an instance that has ended.
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error>;
 
-    /// Starts the deletion of an instance, which is then [`InstanceState::Stopping`]. Succeeds if
-    /// the instance does not exist.
+    /// Starts the deletion of an instance. Succeeds if the instance does not exist. The call is
+    /// repeated until the instance is [`InstanceState::Stopping`] or gone.
     async fn delete(&self, id: &str) -> Result<(), Error>;
 
     /// Lists the instances that have all these tags, in every zone. A zone that cannot be read is
-    /// in [`Listing::unreadable_zones`].
+    /// in [`Listing::unreadable_zones`]. Instances that are [`InstanceState::Gone`] are left out.
     async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error>;
 
     /// Returns why an accepted create failed, because some clouds report a lack of quota or
@@ -92,7 +105,7 @@ pub trait Provider: Send + Sync {
     /// the operation any more.
     async fn operation_error(&self, operation: &str) -> Result<Option<Error>, Error>;
 
-    /// Makes one read-only call, to check whether the account accepts the credentials.
+    /// Checks with a few read-only calls whether the account can be used. The error names the remedy.
     async fn check(&self) -> Result<(), Error>;
 
     /// Reads the end of the console output, if the provider has it.
@@ -100,7 +113,7 @@ pub trait Provider: Send + Sync {
         Ok(None)
     }
 
-    /// For how long reads may not find an instance after its create was accepted.
+    /// For how long reads may not find an instance after its create was sent.
     fn consistency_delay(&self) -> Duration {
         Duration::ZERO
     }
@@ -127,6 +140,15 @@ pub trait Provider: Send + Sync {
     /// Nothing was found and a zone could not be read: there may be instances in it.
     async fn list(&self, tags: &Tags) -> Result<Vec<Instance>, Error> {
         self.list_all_zones(tags).await?.into_instances()
+    }
+
+    /// Checks whether the rate limits allow a create now, without a call. Only
+    /// [`super::Middleware`] implements this.
+    ///
+    /// # Errors
+    /// [`ErrorClass::RateLimited`], with the time to wait.
+    fn check_create_limit(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     /// The state of the account, without a call. Only [`super::Middleware`] implements this.
@@ -166,6 +188,20 @@ pub struct InstanceRequest {
     /// The credentials that clients of the proxy need.
     pub auth: Option<Credentials>,
     pub tags: Tags,
+}
+
+impl InstanceRequest {
+    /// The number of this create among those of its Proxy, from 1, for an idempotency token. It
+    /// stays the same while a create without a response is repeated. It is one of the tags, and 0
+    /// at providers with [unique names](Provider::has_unique_names).
+    pub fn attempt(&self) -> u32 {
+        read_attempt(&self.tags)
+    }
+}
+
+fn read_attempt(tags: &Tags) -> u32 {
+    let tag = tags.get(names::TAG_ATTEMPT);
+    tag.and_then(|tag| tag.parse().ok()).unwrap_or_default()
 }
 
 /// The response to a create.
@@ -223,8 +259,13 @@ impl Instance {
         self.tags.get(names::TAG_PROXY_UID).map(String::as_str)
     }
 
+    /// The [attempt](InstanceRequest::attempt) that created it.
+    pub fn attempt(&self) -> u32 {
+        read_attempt(&self.tags)
+    }
+
     /// Whether it was created for the Proxy of this request, by an earlier attempt.
-    fn belongs_to_proxy_of(&self, request: &InstanceRequest) -> bool {
+    pub(super) fn belongs_to_proxy_of(&self, request: &InstanceRequest) -> bool {
         let same = |tag| self.tags.get(tag) == request.tags.get(tag);
         same(names::TAG_CLUSTER) && same(names::TAG_PROXY_UID)
     }
@@ -240,10 +281,22 @@ pub enum InstanceState {
     /// It was accepted and has never run.
     Provisioning,
     Running,
-    /// It is being stopped or deleted.
+    /// It is being stopped or deleted. Not every cloud shows this.
     Stopping,
     /// It is stopped, for example because it was preempted. It exists until it is deleted.
     Stopped,
+    /// It has ended for good and needs no delete, although the cloud still shows it.
+    Gone(GoneCause),
+}
+
+/// Why an instance is [`InstanceState::Gone`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum GoneCause {
+    /// The cloud took it back, as it does with spot instances.
+    Reclaimed,
+    /// Somebody deleted it, or it could not be started.
+    Other,
 }
 
 /// The instances of an account, as far as they could be read.

@@ -205,18 +205,32 @@ impl RateLimiter {
     pub(super) fn take_create(&self, proxy: Option<&str>) -> Result<(), Error> {
         let now = self.0.clock.elapsed();
         let mut usage = self.0.usage.lock();
-        if let Some(rate) = self.0.limits.creates {
-            let wait = usage.creates.wait(now, rate.interval(), rate.capacity());
-            if !wait.is_zero() {
-                let (count, seconds) = (rate.count, rate.window.as_secs());
-                return Err(self.refuse(wait, CallRefused::CreateLimit { count, seconds }));
-            }
-        }
+        self.check_creates_left(&usage)?;
         self.charge_write(&mut usage, proxy)?;
         if let Some(rate) = self.0.limits.creates {
             usage.creates.take(now, rate.interval());
         }
         Ok(())
+    }
+
+    /// Returns what [`Self::take_create`] would return, and takes nothing.
+    pub(super) fn check_create(&self) -> Result<(), Error> {
+        let usage = self.0.usage.lock();
+        self.check_creates_left(&usage)?;
+        self.check_pause(&usage)
+    }
+
+    fn check_creates_left(&self, usage: &Usage) -> Result<(), Error> {
+        let Some(rate) = self.0.limits.creates else {
+            return Ok(());
+        };
+        let now = self.0.clock.elapsed();
+        let wait = usage.creates.wait(now, rate.interval(), rate.capacity());
+        if wait.is_zero() {
+            return Ok(());
+        }
+        let (count, seconds) = (rate.count, rate.window.as_secs());
+        Err(self.refuse(wait, CallRefused::CreateLimit { count, seconds }))
     }
 
     /// Takes a call that deletes an instance.

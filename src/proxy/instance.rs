@@ -100,6 +100,7 @@ pub(super) fn observe_instance(
         },
         (InstanceState::Stopping, _) => ObservedInstance::Stopping,
         (InstanceState::Stopped, _) => ObservedInstance::Stopped,
+        (InstanceState::Gone(_), _) => ObservedInstance::Missing,
     }
 }
 

@@ -10,7 +10,7 @@ use url::Url;
 
 use super::Gcp;
 use crate::providers::{
-    BuildContext, Error, Limits, Provider, ProviderConfig, Rate, Tags, endpoint,
+    BuildContext, Error, Limits, Provider, ProviderConfig, Rate, Tags, config_checks,
 };
 
 /// A project at Compute Engine, and the defaults of its instances.
@@ -144,26 +144,13 @@ impl ProviderConfig for GcpConfig {
             let remedy = "write the project's id, as `gcloud projects list` shows it";
             return Err((format!("gcp.project {project:?} is no project id"), remedy));
         }
-        if zones.is_empty() {
-            let remedy = "name at least one zone, for example europe-west1-b";
-            return Err(("gcp.zones is empty".into(), remedy));
+        let is_zone = |zone: &String| is_resource_name(zone) && zone.contains('-');
+        if let Some(zone) = zones.iter().find(|zone| !is_zone(zone)) {
+            let remedy = "write zones like europe-west1-b";
+            return Err((format!("gcp.zones has {zone:?}"), remedy));
         }
-        for (index, zone) in zones.iter().enumerate() {
-            if !is_resource_name(zone) || !zone.contains('-') {
-                let remedy = "write zones like europe-west1-b";
-                return Err((format!("gcp.zones has {zone:?}"), remedy));
-            }
-            if zones.iter().take(index).any(|earlier| earlier == zone) {
-                let remedy = "name each zone once";
-                return Err((format!("gcp.zones has {zone} twice"), remedy));
-            }
-        }
-        if let Some(url) = endpoint
-            && !endpoint::is_safe(url)
-        {
-            let what = format!("gcp.endpoint {url} cannot be used");
-            return Err((what, endpoint::REMEDY));
-        }
+        config_checks::check_zones("gcp.zones", zones)?;
+        config_checks::check_endpoint("gcp.endpoint", endpoint.as_ref())?;
         if disk.size_gigabytes < MIN_DISK_GIGABYTES {
             let remedy = "give it 10 or more";
             let what = format!(

@@ -57,15 +57,7 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
         auth: _,
         tags,
     } = request;
-    let zone = placement.zone.as_ref().or_else(|| zones.first());
-    let zone = zone.filter(|zone| zones.contains(zone)).ok_or_else(|| {
-        let asked = placement.zone.as_deref().unwrap_or_default();
-        let message = format!(
-            "zone {asked:?} is not one of the provider's: use one of {}, or add it to gcp.zones",
-            zones.join(", ")
-        );
-        Error::new(ErrorClass::Invalid, message)
-    })?;
+    let zone = request.choose_zone("gcp.zones", zones)?;
     let machine_type = placement.machine_type.as_ref().unwrap_or(machine_type);
     let image = placement.image.as_ref().unwrap_or(image);
     let network = placement.network.as_ref().unwrap_or(network);
@@ -87,9 +79,7 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
             .set_type(AccessType::OneToOneNat)
             .set_name("External NAT")]);
     if let Some(subnetwork) = subnetwork {
-        let region = zone
-            .rsplit_once('-')
-            .map_or(zone.as_str(), |(region, _)| region);
+        let region = zone.rsplit_once('-').map_or(zone, |(region, _)| region);
         interface = interface.set_subnetwork(complete_path(subnetwork, || {
             format!("regions/{region}/subnetworks/{subnetwork}")
         }));
@@ -135,7 +125,7 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
         instance = instance.set_scheduling(scheduling);
     }
     Ok(InsertRequest {
-        zone: zone.clone(),
+        zone: zone.to_owned(),
         instance,
         labels: all_labels,
         project: project.clone(),

@@ -9,11 +9,12 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use super::Hetzner;
-use super::client::Client;
-use crate::providers::{
-    BuildContext, Error, Limits, Provider, ProviderConfig, Rate, Tags, endpoint,
+use super::{Hetzner, error};
+use crate::providers::config_checks::{
+    Problem, check_endpoint, check_not_blank, check_tags, check_token_file, check_zones,
 };
+use crate::providers::json_api::{ApiSettings, JsonApi};
+use crate::providers::{BuildContext, Error, Limits, Provider, ProviderConfig, Rate, Tags};
 
 /// A project at Hetzner Cloud, and the defaults of its servers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -90,17 +91,27 @@ impl ProviderConfig for HetznerConfig {
     }
 
     async fn build(&self, context: BuildContext) -> Result<Arc<dyn Provider>, Error> {
+        let settings = ApiSettings {
+            endpoint: self.endpoint.as_ref(),
+            public_endpoint: "https://api.hetzner.cloud",
+            version: "v1",
+            token_file: &self.token_file,
+            token_key: "hetzner.tokenFile",
+            to_error: error::api_error,
+            calls_left: |response| response.header("ratelimit-remaining")?.parse().ok(),
+        };
         Ok(Arc::new(Hetzner {
-            client: Client::new(self, context)?,
+            clock: Arc::clone(&context.clock),
+            client: JsonApi::new(settings, context)?,
             config: self.clone(),
         }))
     }
 
-    fn validate(&self) -> Result<(), (String, &'static str)> {
+    fn validate(&self) -> Result<(), Problem> {
         let Self {
             token_file,
             locations,
-            endpoint: url,
+            endpoint,
             server_type,
             image,
             ssh_keys,
@@ -110,26 +121,14 @@ impl ProviderConfig for HetznerConfig {
             ipv6,
             labels,
         } = self;
-        if token_file.as_os_str().is_empty() {
-            let remedy = "name the file that holds the project's API token";
-            return Err(("hetzner.tokenFile is empty".into(), remedy));
-        }
-        check_locations(locations)?;
-        if let Some(url) = url
-            && !endpoint::is_safe(url)
-        {
-            let what = format!("hetzner.endpoint {url} cannot be used");
-            return Err((what, endpoint::REMEDY));
-        }
-        let texts = [("serverType", server_type), ("image", image)];
-        let keys = ssh_keys.iter().filter_map(|key| match key {
-            SshKey::Id(_) => None,
-            SshKey::Name(name) => Some(("sshKeys", name)),
-        });
-        for (key, text) in texts.into_iter().chain(keys) {
-            if text.trim().is_empty() {
-                let remedy = "give it a value, or leave the key out";
-                return Err((format!("hetzner.{key} has an empty value"), remedy));
+        check_token_file("hetzner.tokenFile", token_file)?;
+        check_zones("hetzner.locations", locations)?;
+        check_endpoint("hetzner.endpoint", endpoint.as_ref())?;
+        check_not_blank("hetzner.serverType", server_type)?;
+        check_not_blank("hetzner.image", image)?;
+        for key in ssh_keys {
+            if let SshKey::Name(name) = key {
+                check_not_blank("hetzner.sshKeys", name)?;
             }
         }
         if networks.contains(&0) || firewalls.contains(&0) || ssh_keys.contains(&SshKey::Id(0)) {
@@ -143,49 +142,8 @@ impl ProviderConfig for HetznerConfig {
             let remedy = "let one of them be true: a proxy without a public address has no exit";
             return Err(("hetzner.ipv4 and hetzner.ipv6 are false".into(), remedy));
         }
-        check_labels(labels)
+        check_tags("hetzner.labels", labels)
     }
-}
-
-fn check_locations(locations: &[String]) -> Result<(), (String, &'static str)> {
-    if locations.is_empty() {
-        let remedy = "name at least one location, for example fsn1";
-        return Err(("hetzner.locations is empty".into(), remedy));
-    }
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    for (index, location) in locations.iter().enumerate() {
-        if location.is_empty() || !location.bytes().all(inner) {
-            let remedy = "write locations like fsn1";
-            return Err((format!("hetzner.locations has {location:?}"), remedy));
-        }
-        let mut earlier = locations.iter().take(index);
-        if earlier.any(|earlier| earlier == location) {
-            let remedy = "name each location once";
-            return Err((format!("hetzner.locations has {location} twice"), remedy));
-        }
-    }
-    Ok(())
-}
-
-fn check_labels(labels: &Tags) -> Result<(), (String, &'static str)> {
-    for (key, value) in labels {
-        if !is_label(key) || !(value.is_empty() || is_label(value)) {
-            let remedy = "use at most 63 letters, digits, and inner dashes, underscores and dots";
-            return Err((format!("hetzner.labels has {key:?}: {value:?}"), remedy));
-        }
-        if key.starts_with("crawl-") {
-            let remedy = "labels that begin with crawl- are the operator's: use another name";
-            return Err((format!("hetzner.labels has {key:?}"), remedy));
-        }
-    }
-    Ok(())
-}
-
-/// The rule for keys and values of labels.
-fn is_label(text: &str) -> bool {
-    let edge = |c: char| c.is_ascii_alphanumeric();
-    let inner = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-    text.len() <= 63 && text.starts_with(edge) && text.ends_with(edge) && text.bytes().all(inner)
 }
 
 #[cfg(test)]

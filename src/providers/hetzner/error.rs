@@ -1,42 +1,22 @@
 //! Classifies Hetzner Cloud's errors. `docs/providers/hetzner.md` has the table.
 
-use std::time::Duration;
-
-use http::{HeaderMap, StatusCode, header};
-use jiff::Timestamp;
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
 
 use super::server::{Action, ApiError};
 use crate::providers::Error;
-use crate::providers::error::{class_of_gateway_response, parse_retry_after};
+use crate::providers::http::{Response, shorten};
 
-/// The header with the Unix time at which the project has all its requests again.
-const RATE_LIMIT_RESET: &str = "ratelimit-reset";
 /// The header that identifies a request for Hetzner's support.
 const CORRELATION_ID: &str = "x-correlation-id";
-/// The maximum pause because of [`RATE_LIMIT_RESET`]. The reset may be an hour away, but single
-/// requests are possible earlier.
-const MAX_RESET_PAUSE: Duration = Duration::from_mins(1);
-const MAX_MESSAGE_CHARS: usize = 500;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CallError {
-    #[error(
-        "Hetzner Cloud answers: {message} ({code}, HTTP {status}, correlation id {correlation})"
-    )]
-    Refused {
-        code: String,
-        message: String,
-        status: u16,
-        correlation: String,
-    },
-    #[error("HTTP {status}, and the response does not come from the API")]
-    NotFromApi { status: u16 },
-    #[error("Hetzner Cloud cannot be reached")]
-    Send(#[source] reqwest::Error),
-    #[error("the response is too long")]
-    TooLong,
+#[error("Hetzner Cloud answers: {message} ({code}, HTTP {status}, correlation id {correlation})")]
+struct Refused {
+    code: String,
+    message: String,
+    status: u16,
+    correlation: String,
 }
 
 #[derive(Deserialize)]
@@ -44,33 +24,22 @@ struct ErrorBody {
     error: ApiError,
 }
 
-pub(super) fn api_error(
-    what: &str,
-    status: StatusCode,
-    headers: &HeaderMap,
-    body: &[u8],
-    now: Timestamp,
-) -> Error {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let number = status.as_u16();
-    let Ok(ErrorBody { error }) = serde_json::from_slice(body) else {
-        let source = CallError::NotFromApi { status: number };
-        let class = class_of_gateway_response(number);
-        return Error::new(class, format!("cannot {what}"))
-            .with_retry_after(retry_after(class, headers, now))
-            .caused_by(source);
+pub(super) fn api_error(what: &str, response: &Response) -> Error {
+    let Ok(ErrorBody { error }) = serde_json::from_slice(&response.body) else {
+        return response.gateway_error(what);
     };
     let ApiError { code, message } = error;
-    let class = class_of_response(number, &code);
+    let status = response.status.as_u16();
+    let class = class_of_response(status, &code);
     let remedy = remedy(&code);
-    let source = CallError::Refused {
+    let source = Refused {
         code,
-        message: message.chars().take(MAX_MESSAGE_CHARS).collect(),
-        status: number,
-        correlation: header(CORRELATION_ID).unwrap_or("unknown").to_owned(),
+        message: shorten(&message),
+        status,
+        correlation: response.header(CORRELATION_ID).unwrap_or("unknown").into(),
     };
     Error::new(class, format!("cannot {what}{remedy}"))
-        .with_retry_after(retry_after(class, headers, now))
+        .with_retry_after(response.retry_after(class))
         .caused_by(source)
 }
 
@@ -123,19 +92,6 @@ fn class_of_code(code: &str) -> Option<ErrorClass> {
     Some(class)
 }
 
-fn retry_after(class: ErrorClass, headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let after =
-        header(header::RETRY_AFTER.as_str()).and_then(|value| parse_retry_after(value, now));
-    if after.is_some() || class != ErrorClass::RateLimited {
-        return after;
-    }
-    let reset = header(RATE_LIMIT_RESET)?.trim().parse().ok()?;
-    let reset = Timestamp::from_second(reset).ok()?;
-    let until = Duration::try_from(reset.duration_since(now)).unwrap_or_default();
-    Some(until.clamp(Duration::from_secs(1), MAX_RESET_PAUSE))
-}
-
 /// The error of an action; `None` if it did not fail.
 pub(super) fn action_error(action: Action, location: &str) -> Option<Error> {
     let Action { id, status, error } = action;
@@ -159,8 +115,10 @@ pub(super) fn action_error(action: Action, location: &str) -> Option<Error> {
 #[cfg(test)]
 mod tests {
     use std::error::Error as _;
+    use std::time::Duration;
 
-    use http::HeaderValue;
+    use http::{HeaderMap, HeaderValue, StatusCode};
+    use jiff::Timestamp;
     use runtime_kit::Classify;
 
     use super::*;
@@ -171,8 +129,17 @@ mod tests {
 
     fn response(status: u16, code: &str, headers: &HeaderMap) -> Error {
         let body = format!(r#"{{"error": {{"code": "{code}", "message": "m", "details": null}}}}"#);
-        let status = StatusCode::from_u16(status).unwrap();
-        api_error("list", status, headers, body.as_bytes(), now())
+        error_of(status, headers, &body)
+    }
+
+    fn error_of(status: u16, headers: &HeaderMap, body: &str) -> Error {
+        let response = Response {
+            status: StatusCode::from_u16(status).unwrap(),
+            headers: headers.clone(),
+            body: body.into(),
+            received: now(),
+        };
+        api_error("list", &response)
     }
 
     /// The codes are those of the documentation ("Errors"; the errors of servers, actions and
@@ -226,9 +193,7 @@ mod tests {
             (502, ErrorClass::Transient),
         ] {
             for body in ["<html></html>", "", "{}", "null"] {
-                let code = StatusCode::from_u16(status).unwrap();
-                let headers = HeaderMap::new();
-                let error = api_error("list", code, &headers, body.as_bytes(), now());
+                let error = error_of(status, &HeaderMap::new(), body);
                 assert_eq!(error.class(), wanted, "{status} {body}");
             }
         }
@@ -263,7 +228,7 @@ mod tests {
                 headers.insert("retry-after", HeaderValue::from_static(after));
             }
             if let Some(reset) = reset {
-                headers.insert(RATE_LIMIT_RESET, HeaderValue::from(reset));
+                headers.insert("ratelimit-reset", HeaderValue::from(reset));
             }
             let error = response(429, "rate_limit_exceeded", &headers);
             assert_eq!(error.retry_after(), wanted, "{after:?} {reset:?}");

@@ -7,22 +7,25 @@
 //! A server that is `off` while an action runs counts as starting, because one action creates it and the next starts
 //! it. If it counted as stopped, the operator would delete and create servers without end.
 
-mod client;
 mod config;
 mod error;
 mod request;
 mod server;
+mod server_type;
 
 use std::path::Path;
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use runtime_kit::{Classify, ErrorClass};
+use runtime_kit::{Classify, Clock, ErrorClass};
+use serde::de::DeserializeOwned;
 
-use self::client::Client;
 pub(super) use self::config::HetznerConfig;
 use self::server::{
-    ActionList, ActionResponse, CreatedServer, Id, Server, ServerList, ServerResponse,
+    ActionList, ActionResponse, CreatedServer, PREFIX, Page, Server, ServerResponse,
 };
+use super::json_api::JsonApi;
+use super::numbered_id::NumberedId;
 use super::{Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags};
 
 /// The maximum that Hetzner Cloud allows.
@@ -30,7 +33,8 @@ const PAGE_SIZE: u32 = 50;
 
 struct Hetzner {
     config: HetznerConfig,
-    client: Client,
+    client: JsonApi,
+    clock: Arc<dyn Clock>,
 }
 
 impl Hetzner {
@@ -43,38 +47,42 @@ impl Hetzner {
         let name = &request.name;
         let what = format!("look for server {name}");
         let query = [("name", name.clone())];
-        let found: ServerList = self.client.get(&what, "servers", &query).await?;
-        let Some(found) = found.servers.into_iter().next() else {
+        let found: Page<Server> = self.client.get(&what, "servers", &query).await?;
+        let Some(found) = found.items.into_iter().next() else {
             let message = format!("a server named {name} exists and is not visible yet");
             return Err(Error::new(ErrorClass::Transient, message).caused_by(refusal));
         };
         Created::existing(found.into_instance(), request, refusal)
     }
 
-    async fn read(&self, Id { location, number }: Id<'_>) -> Result<Option<Server>, Error> {
-        let what = format!("read server {number} in {location}");
-        let path = format!("servers/{number}");
-        let found: Result<ServerResponse, Error> = self.client.get(&what, &path, &[]).await;
-        match found {
-            Ok(ServerResponse { server }) => Ok(Some(server)),
-            Err(error) if error.class() == ErrorClass::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+    async fn read(&self, id: NumberedId<'_>) -> Result<Option<Server>, Error> {
+        let NumberedId { zone, number } = id;
+        let what = format!("read server {number} in {zone}");
+        let found = self
+            .client
+            .find(&what, &format!("servers/{number}"))
+            .await?;
+        Ok(found.map(|ServerResponse { server }| server))
     }
 
     /// Whether an action is running on a server. Until the action that starts a new server has
     /// ended, the server is off and was not stopped.
-    async fn has_running_action(&self, Id { location, number }: Id<'_>) -> Result<bool, Error> {
-        let what = format!("read the actions of server {number} in {location}");
+    async fn has_running_action(&self, id: NumberedId<'_>) -> Result<bool, Error> {
+        let NumberedId { zone, number } = id;
+        let what = format!("read the actions of server {number} in {zone}");
         let path = format!("servers/{number}/actions");
         let query = [("status", "running".to_owned())];
         let ActionList { actions } = self.client.get(&what, &path, &query).await?;
         Ok(!actions.is_empty())
     }
 
-    /// Lists the servers that have all these tags. Returns also the number of pages.
-    async fn list_pages(&self, tags: &Tags) -> Result<(Vec<Server>, u32), Error> {
-        let selector = build_selector(tags);
+    /// Reads all pages of a list. Returns also their number.
+    async fn list_pages<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        filters: &[(&str, String)],
+    ) -> Result<(Vec<T>, u32), Error> {
+        let what = format!("list the {}", path.replace('_', " "));
         let mut found = Vec::new();
         let mut pages = 0;
         let mut page = 1;
@@ -82,22 +90,19 @@ impl Hetzner {
             let mut query = vec![
                 ("page", page.to_string()),
                 ("per_page", PAGE_SIZE.to_string()),
-                ("sort", "id:asc".to_owned()),
             ];
-            query.extend(selector.clone().map(|text| ("label_selector", text)));
-            let what = "list the servers";
-            let list: ServerList = self.client.get(what, "servers", &query).await?;
+            query.extend_from_slice(filters);
+            let list: Page<T> = self.client.get(&what, path, &query).await?;
             pages += 1;
             let next = list.next_page();
-            found.extend(list.servers);
+            found.extend(list.items);
             match next {
                 None => return Ok((found, pages)),
                 Some(next) if next > page => page = next,
                 // With an incomplete list, servers would count as deleted.
                 Some(next) => {
-                    let message = format!(
-                        "cannot list the servers: the response names page {next} after page {page}"
-                    );
+                    let message =
+                        format!("cannot {what}: the response names page {next} after page {page}");
                     return Err(Error::new(ErrorClass::Transient, message));
                 },
             }
@@ -145,7 +150,7 @@ impl Provider for Hetzner {
     }
 
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {
-        let id = Id::parse(id)?;
+        let id = NumberedId::parse(PREFIX, id)?;
         let Some(mut server) = self.read(id).await? else {
             return Ok(None);
         };
@@ -166,21 +171,18 @@ impl Provider for Hetzner {
     }
 
     async fn delete(&self, id: &str) -> Result<(), Error> {
-        let Id { location, number } = Id::parse(id)?;
-        let what = format!("delete server {number} in {location}");
-        match self
-            .client
+        let NumberedId { zone, number } = NumberedId::parse(PREFIX, id)?;
+        let what = format!("delete server {number} in {zone}");
+        self.client
             .delete(&what, &format!("servers/{number}"))
             .await
-        {
-            Err(error) if error.class() != ErrorClass::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
     }
 
     /// One list has the servers of all locations, including those that are no longer configured.
     async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error> {
-        let (servers, pages) = self.list_pages(tags).await?;
+        let mut filters = vec![("sort", "id:asc".to_owned())];
+        filters.extend(build_selector(tags).map(|text| ("label_selector", text)));
+        let (servers, pages) = self.list_pages("servers", &filters).await?;
         let instances = servers.into_iter().map(Server::into_instance);
         Ok(Listing {
             // Checked here too, because the garbage collector deletes instances of this list.
@@ -193,18 +195,13 @@ impl Provider for Hetzner {
     }
 
     async fn operation_error(&self, operation: &str) -> Result<Option<Error>, Error> {
-        let Some((location, number)) = server::parse_location_and_number(operation) else {
-            let message = format!("operation {operation:?} is not of the form LOCATION/NUMBER");
-            return Err(Error::new(ErrorClass::Invalid, message));
-        };
+        let NumberedId { zone, number } = NumberedId::parse("", operation)?;
         let what = format!("read action {number}");
-        let path = format!("actions/{number}");
-        let found: Result<ActionResponse, Error> = self.client.get(&what, &path, &[]).await;
-        match found {
-            Ok(ActionResponse { action }) => Ok(error::action_error(action, location)),
-            Err(error) if error.class() == ErrorClass::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        let found = self
+            .client
+            .find(&what, &format!("actions/{number}"))
+            .await?;
+        Ok(found.and_then(|ActionResponse { action }| error::action_error(action, zone)))
     }
 
     fn credentials_file(&self) -> Option<&Path> {
@@ -212,9 +209,7 @@ impl Provider for Hetzner {
     }
 
     async fn check(&self) -> Result<(), Error> {
-        let query = [("per_page", "1".to_owned())];
-        let listed: Result<ServerList, Error> =
-            self.client.get("list the servers", "servers", &query).await;
-        listed.map(|_| ())
+        let (types, _) = self.list_pages("server_types", &[]).await?;
+        server_type::check(&self.config, &types, self.clock.now())
     }
 }

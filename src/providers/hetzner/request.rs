@@ -68,15 +68,7 @@ pub(super) fn build(
         tags,
     } = request;
     let invalid = |message: String| Err(Error::new(ErrorClass::Invalid, message));
-    let location = placement.zone.as_ref().or_else(|| locations.first());
-    let Some(location) = location.filter(|location| locations.contains(location)) else {
-        return invalid(format!(
-            "location {:?} is not one of the provider's: use one of {}, or add it to \
-             hetzner.locations",
-            placement.zone.as_deref().unwrap_or_default(),
-            locations.join(", ")
-        ));
-    };
+    let location = request.choose_zone("hetzner.locations", locations)?;
     if placement.spot {
         return invalid("Hetzner Cloud has no spot servers: set placement.spot to false".into());
     }
@@ -96,20 +88,13 @@ pub(super) fn build(
             ));
         },
     };
-    if let Some(length) = cloud_init.as_ref().map(String::len)
-        && length > MAX_USER_DATA_BYTES
-    {
-        return invalid(format!(
-            "cloudInit has {length} bytes, and Hetzner Cloud allows {MAX_USER_DATA_BYTES}: shorten it, or \
-             download the rest in it"
-        ));
-    }
+    request.check_cloud_init_size("Hetzner Cloud", MAX_USER_DATA_BYTES)?;
     let mut all_labels = labels.clone();
     all_labels.extend(tags.clone());
     let firewalls = firewalls.iter().map(|id| Firewall { firewall: *id });
     Ok(CreateServer {
         name: name.clone(),
-        location: location.clone(),
+        location: location.to_owned(),
         server_type: placement
             .machine_type
             .as_ref()

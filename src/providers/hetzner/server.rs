@@ -3,12 +3,11 @@
 use std::net::Ipv6Addr;
 
 use jiff::Timestamp;
-use runtime_kit::ErrorClass;
 use serde::Deserialize;
 
-use crate::providers::{Error, Instance, InstanceState, Tags};
+use crate::providers::{Instance, InstanceState, Tags};
 
-const PREFIX: &str = "hcloud://";
+pub(super) const PREFIX: &str = "hcloud://";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Server {
@@ -75,8 +74,9 @@ pub(super) struct ActionList {
 
 /// A page of a list.
 #[derive(Debug, Deserialize)]
-pub(super) struct ServerList {
-    pub(super) servers: Vec<Server>,
+pub(super) struct Page<T> {
+    #[serde(rename = "servers", alias = "server_types")]
+    pub(super) items: Vec<T>,
     meta: Meta,
 }
 
@@ -90,38 +90,10 @@ struct Pagination {
     next_page: Option<u64>,
 }
 
-impl ServerList {
+impl<T> Page<T> {
     pub(super) fn next_page(&self) -> Option<u64> {
         self.meta.pagination.next_page
     }
-}
-
-/// The parts of an instance id. Unlike the name, the number is never used again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Id<'a> {
-    pub(super) location: &'a str,
-    pub(super) number: u64,
-}
-
-impl<'a> Id<'a> {
-    pub(super) fn parse(text: &'a str) -> Result<Self, Error> {
-        let id = text
-            .strip_prefix(PREFIX)
-            .and_then(parse_location_and_number);
-        id.map(|(location, number)| Self { location, number })
-            .ok_or_else(|| {
-                let message =
-                    format!("providerID {text:?} is not of the form {PREFIX}LOCATION/NUMBER");
-                Error::new(ErrorClass::Invalid, message)
-            })
-    }
-}
-
-/// Parses a location and a number: `fsn1/17`.
-pub(super) fn parse_location_and_number(text: &str) -> Option<(&str, u64)> {
-    let (location, number) = text.split_once('/')?;
-    let number = number.parse().ok()?;
-    (!location.is_empty()).then_some((location, number))
 }
 
 impl Server {
@@ -180,7 +152,6 @@ fn address(net: PublicNet) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use runtime_kit::Classify;
     use serde_json::{Value, json};
 
     use super::*;
@@ -254,24 +225,6 @@ mod tests {
             let instance = server(&json!({"status": status}));
             assert_eq!(instance.state, wanted, "{status}");
             assert_eq!(instance.ip.is_some(), wanted == Running, "{status}");
-        }
-    }
-
-    #[test]
-    fn an_id_has_a_location_and_other_ids_are_refused() {
-        let id = Id::parse("hcloud://fsn1/42").unwrap();
-        assert_eq!((id.location, id.number), ("fsn1", 42));
-        for text in [
-            "",
-            "42",
-            "hcloud://42",
-            "hcloud:///42",
-            "hcloud://fsn1/name",
-            "hcloud://fsn1/42/x",
-            "gce://p/fsn1/42",
-        ] {
-            let error = Id::parse(text).unwrap_err();
-            assert_eq!(error.class(), ErrorClass::Invalid, "{text}");
         }
     }
 }

@@ -426,7 +426,7 @@ async fn an_invalid_token_is_reported_without_a_call() {
         assert!(error.contains(wanted), "{error}");
         assert!(!error.contains("hidden"), "{error}");
     }
-    assert_eq!(fake.calls("list_servers").await, 0);
+    assert_eq!(fake.calls("list_server_types").await, 0);
 }
 
 /// The server is faulty: the next page is always page 1.
@@ -462,4 +462,17 @@ async fn an_endless_list_is_an_error() {
         error.to_string().contains("names page 1 after page 1"),
         "{error}"
     );
+}
+
+#[tokio::test]
+async fn the_check_names_other_server_types_if_the_configured_one_is_sold_out() {
+    let fixture = HetznerFixture::with(&[], "serverType: cpx11").await;
+    fixture.fake.run_script("pages").await;
+    let error = fixture.provider.check().await.unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "the server type cpx11 cannot be ordered in fsn1: set hetzner.serverType to another one; \
+         the cheapest there are cx23, cx33, cpx22"
+    );
+    fixture.finish().await;
 }

@@ -101,7 +101,17 @@ fn location(name: &str) -> Value {
     })
 }
 
-fn server_type(name: &str) -> Value {
+/// The type `cpx11` is sold out everywhere.
+pub(super) fn server_type(name: &str) -> Value {
+    let locations = LOCATIONS.map(|location| {
+        json!({
+            "id": number(&LOCATIONS, location),
+            "name": location,
+            "available": name != "cpx11",
+            "recommended": false,
+            "deprecation": null,
+        })
+    });
     let amount = json!({"net": "0.0060", "gross": "0.0071"});
     json!({
         "id": number(&SERVER_TYPES, name),
@@ -113,7 +123,7 @@ fn server_type(name: &str) -> Value {
         "disk": 40,
         "deprecated": false,
         "deprecation": null,
-        "locations": [{"id": 1, "name": "fsn1", "deprecation": null}],
+        "locations": locations,
         "prices": [{
             "location": "fsn1",
             "price_hourly": amount,

@@ -139,6 +139,7 @@ impl Hetzner {
             "create_server" => self.create(body.unwrap_or_default(), failure, now).await,
             "delete_server" => self.delete(id(call), now).await,
             "list_servers" => self.list(call, now),
+            "list_server_types" => self.server_types(call),
             "get_action" => self.action(id(call), now),
             "list_actions_for_server" => self.actions(call, now),
             _ => self.get(id(call), now),
@@ -223,6 +224,14 @@ impl Hetzner {
         });
         let page = page(call, state.setup.settings.page_size)?;
         Ok(page.of("servers", servers.collect()))
+    }
+
+    fn server_types(&self, call: &Call<'_>) -> Result<Value, ApiError> {
+        let wanted = parameter(call, "name");
+        let names = checks::SERVER_TYPES.into_iter();
+        let names = names.filter(|name| wanted.is_none_or(|wanted| wanted == *name));
+        let page = page(call, self.state.lock().setup.settings.page_size)?;
+        Ok(page.of("server_types", names.map(answers::server_type).collect()))
     }
 
     fn action(&self, id: u64, now: Now) -> Result<Value, ApiError> {
@@ -373,7 +382,7 @@ fn op(call: &Call<'_>) -> Op {
     match call.method.id.as_str() {
         "create_server" => Op::Create,
         "delete_server" => Op::Delete,
-        "list_servers" => Op::List,
+        "list_servers" | "list_server_types" => Op::List,
         "get_action" | "list_actions_for_server" => Op::Operation,
         _ => Op::Get,
     }

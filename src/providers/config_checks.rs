@@ -1,0 +1,83 @@
+//! Checks of the values that the blocks of several provider types have. In each, `key` is the whole
+//! key in the providers file, for example `hetzner.locations`.
+
+use std::path::Path;
+
+use url::{Host, Url};
+
+use super::Tags;
+
+/// What is wrong, and the remedy.
+pub(super) type Problem = (String, &'static str);
+
+pub(super) fn check_zones(key: &str, zones: &[String]) -> Result<(), Problem> {
+    if zones.is_empty() {
+        return Err((format!("{key} is empty"), "name at least one zone"));
+    }
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    for (index, zone) in zones.iter().enumerate() {
+        if zone.is_empty() || !zone.bytes().all(is_allowed) {
+            let remedy = "write the short name, with lower-case letters, digits and dashes";
+            return Err((format!("{key} has {zone:?}"), remedy));
+        }
+        if zones.iter().take(index).any(|earlier| earlier == zone) {
+            return Err((format!("{key} has {zone} twice"), "name each only once"));
+        }
+    }
+    Ok(())
+}
+
+/// Credentials are sent to the endpoint, so it must have https or be on this machine.
+pub(super) fn check_endpoint(key: &str, endpoint: Option<&Url>) -> Result<(), Problem> {
+    let Some(endpoint) = endpoint else {
+        return Ok(());
+    };
+    let is_safe = match (endpoint.scheme(), endpoint.host()) {
+        ("https", Some(_)) | ("http", Some(Host::Domain("localhost"))) => true,
+        ("http", Some(Host::Ipv4(ip))) => ip.is_loopback(),
+        ("http", Some(Host::Ipv6(ip))) => ip.is_loopback(),
+        (_, _) => false,
+    };
+    if is_safe {
+        return Ok(());
+    }
+    let remedy = "use https, because tokens are sent to it; http is allowed only for loopback";
+    Err((format!("{key} {endpoint} cannot be used"), remedy))
+}
+
+pub(super) fn check_token_file(key: &str, path: &Path) -> Result<(), Problem> {
+    if path.as_os_str().is_empty() {
+        let remedy = "name the file that holds the API token";
+        return Err((format!("{key} is empty"), remedy));
+    }
+    Ok(())
+}
+
+pub(super) fn check_not_blank(key: &str, text: &str) -> Result<(), Problem> {
+    if text.trim().is_empty() {
+        let remedy = "give it a value, or leave the key out";
+        return Err((format!("{key} has an empty value"), remedy));
+    }
+    Ok(())
+}
+
+/// Checks the tags that the user adds to every instance.
+pub(super) fn check_tags(key: &str, tags: &Tags) -> Result<(), Problem> {
+    for (name, value) in tags {
+        if !is_tag(name) || !(value.is_empty() || is_tag(value)) {
+            let remedy = "use at most 63 letters, digits, and inner dashes, underscores and dots";
+            return Err((format!("{key} has {name:?}: {value:?}"), remedy));
+        }
+        if name.starts_with("crawl-") {
+            let remedy = "names that begin with crawl- are the operator's: use another name";
+            return Err((format!("{key} has {name:?}"), remedy));
+        }
+    }
+    Ok(())
+}
+
+fn is_tag(text: &str) -> bool {
+    let edge = |c: char| c.is_ascii_alphanumeric();
+    let inner = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
+    text.len() <= 63 && text.starts_with(edge) && text.ends_with(edge) && text.bytes().all(inner)
+}

@@ -1,0 +1,160 @@
+//! Checks whether the configured server type can be ordered. Pure.
+
+use jiff::Timestamp;
+use runtime_kit::ErrorClass;
+use serde::Deserialize;
+
+use super::config::HetznerConfig;
+use crate::providers::Error;
+
+/// How many other types the error names.
+const SUGGESTIONS: usize = 3;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ServerType {
+    id: u64,
+    name: String,
+    /// The locations that support it.
+    locations: Vec<Offer>,
+    prices: Vec<Price>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Offer {
+    name: String,
+    /// False while the type is sold out there.
+    available: Option<bool>,
+    deprecation: Option<Deprecation>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Deprecation {
+    unavailable_after: Timestamp,
+}
+
+#[derive(Debug, Deserialize)]
+struct Price {
+    location: String,
+    price_hourly: Amount,
+}
+
+#[derive(Debug, Deserialize)]
+struct Amount {
+    net: String,
+}
+
+impl ServerType {
+    fn can_be_ordered(&self, location: &str, now: Timestamp) -> bool {
+        self.locations.iter().any(|offer| {
+            let end = offer.deprecation.as_ref();
+            offer.name == location
+                && offer.available != Some(false)
+                && end.is_none_or(|end| now < end.unavailable_after)
+        })
+    }
+
+    fn price_in(&self, location: &str) -> f64 {
+        let price = self.prices.iter().find(|price| price.location == location);
+        let price = price.and_then(|price| price.price_hourly.net.parse().ok());
+        price.unwrap_or(f64::INFINITY)
+    }
+}
+
+/// # Errors
+/// The type cannot be ordered in one of the locations. The message names the cheapest that can.
+pub(super) fn check(
+    config: &HetznerConfig,
+    types: &[ServerType],
+    now: Timestamp,
+) -> Result<(), Error> {
+    let wanted = &config.server_type;
+    let is_wanted = |known: &&ServerType| known.name == *wanted || wanted.parse() == Ok(known.id);
+    let found = types.iter().find(is_wanted);
+    let mut locations = config.locations.iter();
+    let lacking = locations.find(|at| found.is_none_or(|found| !found.can_be_ordered(at, now)));
+    let Some(location) = lacking else {
+        return Ok(());
+    };
+    let others = types.iter();
+    let mut others: Vec<_> = others
+        .filter(|other| other.can_be_ordered(location, now))
+        .collect();
+    others.sort_by(|a, b| a.price_in(location).total_cmp(&b.price_in(location)));
+    let names = others.iter().take(SUGGESTIONS);
+    let names: Vec<_> = names.map(|other| other.name.as_str()).collect();
+    let remedy = if names.is_empty() {
+        "nor can any other, so check hetzner.locations with `hcloud location list`".into()
+    } else {
+        let names = names.join(", ");
+        format!("set hetzner.serverType to another one; the cheapest there are {names}")
+    };
+    let message = format!("the server type {wanted} cannot be ordered in {location}: {remedy}");
+    Err(Error::new(ErrorClass::Invalid, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn server_type(id: u64, name: &str, price: &str, offer: &Value) -> Value {
+        let mut location = json!({"id": 1, "name": "fsn1", "deprecation": null});
+        let fields = offer.as_object().unwrap().clone();
+        location.as_object_mut().unwrap().extend(fields);
+        let price = json!({"location": "fsn1", "price_hourly": {"net": price}});
+        json!({"id": id, "name": name, "locations": [location], "prices": [price]})
+    }
+
+    /// Checks with these details of the type `cx23` in `fsn1`.
+    fn problem(keys: &str, offer: &Value) -> Option<String> {
+        let types = json!([
+            server_type(1, "ccx63", "10.0000", &json!({})),
+            server_type(2, "cx23", "0.0060", offer),
+            server_type(3, "cx33", "0.0100", &json!({"available": false})),
+            server_type(4, "cpx22", "0.0300", &json!({"available": true})),
+            server_type(5, "ccx13", "2.0000", &json!({})),
+            server_type(6, "cpx12", "0.0200", &json!({})),
+        ]);
+        let types: Vec<ServerType> = serde_json::from_value(types).unwrap();
+        let config = serde_saphyr::from_str(&format!("{{tokenFile: t, {keys}}}")).unwrap();
+        let now = "2026-09-03T00:00:00Z".parse().unwrap();
+        let checked = check(&config, &types, now);
+        checked.err().map(|error| error.to_string())
+    }
+
+    fn ends(at: &str) -> Value {
+        json!({"deprecation": {"announced": "2026-01-01T00:00:00Z", "unavailable_after": at}})
+    }
+
+    #[test]
+    fn a_type_that_is_sold_out_withdrawn_or_not_supported_is_reported_with_the_cheapest_others() {
+        for offer in [
+            json!({"available": false}),
+            ends("2026-09-01T00:00:00Z"),
+            json!({"name": "ash"}),
+        ] {
+            let problem = problem("locations: [fsn1]", &offer).unwrap();
+            assert!(
+                problem.contains("cx23 cannot be ordered in fsn1"),
+                "{problem}"
+            );
+            assert!(problem.ends_with("cpx12, cpx22, ccx13"), "{problem}");
+        }
+    }
+
+    #[test]
+    fn a_type_can_be_ordered_until_its_end_and_be_named_by_its_id() {
+        let later = ends("2026-12-01T00:00:00Z");
+        assert_eq!(problem("locations: [fsn1]", &later), None);
+        assert_eq!(problem("locations: [fsn1], serverType: '2'", &later), None);
+    }
+
+    #[test]
+    fn unknown_types_and_locations_are_reported() {
+        let unknown = problem("locations: [fsn1], serverType: cx11", &json!({})).unwrap();
+        assert!(unknown.ends_with("cx23, cpx12, cpx22"), "{unknown}");
+        let unknown = problem("locations: [fsn1, fsn2]", &json!({})).unwrap();
+        assert!(unknown.contains("in fsn2: nor can any other"), "{unknown}");
+    }
+}
