@@ -69,6 +69,11 @@ def tune(program: str, load: Load, ready_after: int) -> tuple[list[float], bool]
     return [float(cell) for cell in together.split()[1:]], "lookAheadSeconds" in output
 
 
+def compare(ours: float, theirs: float) -> str:
+    """Returns two cells of the table: our missing capacity, and how it differs from theirs."""
+    return f"{ours:.1f} | {(ours / theirs - 1) * 100:+.0f} %"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("clones", type=Path, help="the folder with NAB, worldcup98-dataset and web-service-datasets")
@@ -83,13 +88,16 @@ def main() -> None:
         "mentions of Apple": hold(read_csv(nab / "realTweets/Twitter_volume_AAPL.csv")),
         "load balancer": hold(read_csv(nab / "realAWSCloudwatch/elb_request_count_8c0756.csv")),
     }
-    print("| load | ready after | default HPA | tuned HPA | ours | ours against the better HPA | with forecast |")
-    print("|---|---|---|---|---|---|---|")
+    print(
+        "| load | ready after | default HPA | our defaults | against the default HPA "
+        "| tuned HPA | ours, tuned | against the better HPA | with forecast |"
+    )
+    print("|---" * 9 + "|")
     for name, load in traces.items():
         for ready_after in (120, 300):
-            (default_hpa, tuned_hpa, _, ours), has_forecast = tune(args.program, load, ready_after)
-            change = (ours / min(default_hpa, tuned_hpa) - 1) * 100
-            figures = f"{default_hpa:.1f} | {tuned_hpa:.1f} | {ours:.1f} | {change:+.0f} %"
+            (default_hpa, tuned_hpa, defaults, tuned), has_forecast = tune(args.program, load, ready_after)
+            untuned = f"{default_hpa:.1f} | {compare(defaults, default_hpa)}"
+            figures = f"{untuned} | {tuned_hpa:.1f} | {compare(tuned, min(default_hpa, tuned_hpa))}"
             print(f"| {name} | {ready_after} s | {figures} | {'yes' if has_forecast else 'no'} |", flush=True)
 
 
