@@ -103,3 +103,7 @@ pub(super) fn check_in_flight(profile: &MetricProfile, metric: Metric<'_>) -> Op
         )
     })
 }
+
+#[cfg(test)]
+#[path = "backlog_tests.rs"]
+mod tests;

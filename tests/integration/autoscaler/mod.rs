@@ -8,7 +8,9 @@ mod limits;
 mod pods;
 mod pools;
 mod prometheus;
+mod queue;
 mod replicas;
+mod targets;
 mod wrong_values;
 
 use crawl_api::autoscale::auto_scaler::{AutoScaler, AutoScalerStatus};

@@ -1,0 +1,431 @@
+//! Runs examples/redis-workers.yaml with Debian's Redis, its exporter and Prometheus. The test is the kubelet: it runs the
+//! worker's command and a forwarder for each pod.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::autoscale::auto_scaler::AutoScaler;
+use crawl_api::autoscale::metric_profile::MetricProfile;
+use crawl_api::conditions;
+use devcluster::{Cluster, Process, Signal};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+use crate::support::crawler::python_folder;
+use crate::support::metrics_server::{Backend, MetricsServer};
+use crate::support::{
+    Environment, Operator, TIMEOUT, cluster_with_lease_apiserver, kubectl, patch, program,
+    record_replicas,
+};
+
+const RECIPE: &str = "examples/redis-workers.yaml";
+const NAMESPACE: &str = "redis-workers";
+const QUERIES: &str = r#"proxy_operator_metric_query_seconds_count{source="main"}"#;
+const QUERIES_PER_POLL: f64 = 5.0;
+
+/// The times that the AutoScalers and Prometheus work with.
+#[derive(Clone, Copy)]
+struct Pace {
+    scrape_seconds: u32,
+    /// The stabilization window and the range of `rate()`. None keeps those of the recipe.
+    window_seconds: Option<u32>,
+    /// The polls in a window, and some more.
+    polls: u32,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
+    let pace = Pace {
+        scrape_seconds: 2,
+        window_seconds: Some(10),
+        polls: 4,
+    };
+    Box::pin(run_recipe(pace)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes half an hour; `make test-autoscaler` runs it"]
+async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
+    let pace = Pace {
+        scrape_seconds: 60,
+        window_seconds: None,
+        polls: 22,
+    };
+    Box::pin(run_recipe(pace)).await;
+}
+
+async fn run_recipe(pace: Pace) {
+    let recipe = Recipe::apply(pace).await;
+    let counts = record_replicas(recipe.api(), "crawler");
+
+    // Only the exporter runs. It reports no lists, which must not look like an empty queue.
+    let is_down = async || recipe.prometheus.query("redis_up").await == Some(0.0);
+    wait("the first scrape", is_down).await;
+    recipe
+        .wait_for_reason("AbleToScaleToZero", "WakesOnDemand")
+        .await;
+    recipe
+        .wait_for_reason("MetricsAvailable", "AllMetricsFailed")
+        .await;
+    // Not even for somebody who says that an empty answer means no work.
+    recipe.set_empty_means("Zero").await;
+    recipe.wait_for_polls(4).await;
+    assert!(!counts.lock().contains(&0));
+    recipe.set_empty_means("Failure").await;
+
+    // Redis has none of the keys yet.
+    let _redis = recipe.start_redis().await;
+    recipe.wait_until_all_are_gone().await;
+
+    let site = Site::start().await;
+    let kubelet = tokio::spawn(Kubelet::new(&recipe).await.run());
+    let urls: Vec<_> = (0..30)
+        .map(|page| format!("http://{}/{page}", site.address))
+        .collect();
+    let urls: Vec<_> = urls.iter().map(String::as_str).collect();
+    recipe.redis(&[&["rpush", "crawler:waiting"], &urls[..]].concat());
+    recipe.redis(&["incrby", "crawler:added", "30"]);
+    wait("three busy workers", async || {
+        site.requests.lock().len() == 3
+    })
+    .await;
+    wait("the watch", async || counts.lock().last() == Some(&3)).await;
+    let busy_since = counts.lock().len();
+
+    // As a load, three items in progress would need only one worker.
+    recipe.redis(&["rename", "crawler:waiting", "later"]);
+    recipe
+        .wait_for_reason("ScalingLimited", "DesiredWithinRange")
+        .await;
+    let is_quiet = async || {
+        let query = r#"sum(redis_key_size{key="crawler:waiting"})"#;
+        recipe.prometheus.query(query).await == Some(0.0)
+    };
+    wait("an empty queue", is_quiet).await;
+    recipe.wait_for_polls(pace.polls).await;
+    recipe.wait_for_reason("Degraded", "SamplesValid").await;
+    assert_eq!(counts.lock()[busy_since - 1..], [3]);
+
+    recipe.redis(&["rename", "later", "crawler:waiting"]);
+    site.is_open.send_replace(true);
+    recipe.wait_until_all_are_gone().await;
+    let lists = [
+        "exists",
+        "crawler:waiting",
+        "crawler:running",
+        "crawler:failed",
+    ];
+    assert_eq!(recipe.redis(&lists), "0");
+    let requests = site.requests.lock().clone();
+    let paths: BTreeSet<_> = requests.iter().map(|(path, _)| path).collect();
+    assert_eq!(paths.len(), 30, "{requests:?}");
+    let is_direct = |(_, client): &(String, IpAddr)| *client == Ipv4Addr::LOCALHOST;
+    assert!(!requests.iter().any(is_direct), "{requests:?}");
+    assert!(!kubelet.is_finished(), "pods are no longer run");
+    kubelet.abort();
+}
+
+/// A failed scrape delays a decrease by a range and a window, and the scrapes of a busy machine can fail several times.
+async fn wait(what: &str, mut check: impl AsyncFnMut() -> bool) {
+    let deadline = TIMEOUT * 20;
+    let waited = devcluster::wait_for(what, deadline, async || {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        Ok(check().await.then_some(()))
+    });
+    waited.await.unwrap();
+}
+
+fn free_address(cluster: &Cluster) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.free_port().unwrap()))
+}
+
+/// The objects of the recipe, and the servers around them.
+struct Recipe {
+    env: Environment,
+    prometheus: MetricsServer,
+    redis: SocketAddr,
+    operator: Operator,
+    _exporter: Process,
+}
+
+impl Recipe {
+    async fn apply(pace: Pace) -> Self {
+        let cluster = cluster_with_lease_apiserver().await;
+        let mut env = Environment::on(cluster, NAMESPACE).await;
+        env.allow_secrets();
+        env.allow_secrets_for_leases();
+        env.set_flag("--controllers", "proxies,autoscalers");
+        let apply = ["apply", "--validate=strict", "-n", NAMESPACE, "-f", RECIPE];
+        let applied = kubectl(cluster, &apply);
+        assert!(!applied.contains("Warning"), "{applied}");
+
+        let deployments: Api<Deployment> = Api::namespaced(env.client.clone(), NAMESPACE);
+        let queue = deployments.get("crawler-queue").await.unwrap();
+        let template = queue.spec.unwrap().template;
+        let container = template.spec.unwrap().containers.remove(1);
+        let (redis, metrics) = (free_address(cluster), free_address(cluster));
+        let mut command = Command::new("prometheus-redis-exporter");
+        command
+            .args(container.args.unwrap())
+            .arg(format!("--redis.addr=redis://{redis}"))
+            .arg(format!("--web.listen-address={metrics}"));
+        let exporter = cluster.spawn("redis-exporter", command).unwrap();
+        let prometheus =
+            MetricsServer::start(cluster, "redis", Backend::Prometheus, pace.scrape_seconds);
+        let mut labels = template.metadata.unwrap().labels.unwrap();
+        labels.insert("namespace".into(), NAMESPACE.into());
+        prometheus.set_targets("redis", &[(metrics, json!(labels))]);
+
+        let sources = cluster.dir().join("redis-sources.yaml");
+        let text = format!(
+            "sources: [{{name: main, url: 'http://{}'}}]",
+            prometheus.address
+        );
+        std::fs::write(&sources, text).unwrap();
+        let flags = [
+            "--no-leader-elect",
+            "--metric-sources",
+            sources.to_str().unwrap(),
+        ];
+        let recipe = Self {
+            operator: env.operator_with(&flags),
+            env,
+            prometheus,
+            redis,
+            _exporter: exporter,
+        };
+        let allowed = json!({"spec": {"allowedNamespaces": {"names": [NAMESPACE]}}});
+        patch(&recipe.profiles(), "redis-queue", allowed).await;
+        // Each worker costs two processes.
+        let few = json!({"spec": {"maxReplicas": 3}});
+        patch(&recipe.api::<AutoScaler>(), "crawler", few).await;
+        if let Some(seconds) = pace.window_seconds {
+            recipe.shorten_times(seconds).await;
+        }
+        recipe
+    }
+
+    async fn shorten_times(&self, seconds: u32) {
+        let profile = self.profiles().get("redis-queue").await.unwrap();
+        let query = profile.spec.arrival_query.unwrap();
+        let query = query.replace("[2m]", &format!("[{seconds}s]"));
+        let change = json!({"spec": {"arrivalQuery": query}});
+        patch(&self.profiles(), "redis-queue", change).await;
+        let behavior = json!({
+            "scaleDownStabilizationSeconds": seconds,
+            "scaleDownMinIntervalSeconds": 0,
+            "scaleDownMaxStep": "100%",
+        });
+        for name in ["crawler", "crawler-proxies"] {
+            let change = json!({"spec": {"pollIntervalSeconds": 5, "behavior": behavior}});
+            patch(&self.api::<AutoScaler>(), name, change).await;
+        }
+    }
+
+    fn api<K>(&self) -> Api<K>
+    where
+        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
+    {
+        Api::namespaced(self.env.client.clone(), NAMESPACE)
+    }
+
+    fn profiles(&self) -> Api<MetricProfile> {
+        Api::all(self.env.client.clone())
+    }
+
+    async fn set_empty_means(&self, meaning: &str) {
+        let change = json!({"spec": {"emptyMeans": meaning}});
+        patch(&self.profiles(), "redis-queue", change).await;
+    }
+
+    async fn start_redis(&self) -> Process {
+        let mut command = Command::new("redis-server");
+        command
+            .args(["--bind", "127.0.0.1", "--save", ""])
+            .args(["--port", &self.redis.port().to_string()])
+            .current_dir(self.env.cluster.dir());
+        let redis = self.env.cluster.spawn("redis", command).unwrap();
+        let started = redis.wait_for_log("Ready to accept connections", TIMEOUT);
+        started.await.unwrap();
+        redis
+    }
+
+    fn redis(&self, words: &[&str]) -> String {
+        let output = Command::new("redis-cli")
+            .args(["-e", "-p", &self.redis.port().to_string()])
+            .args(words)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{words:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    async fn wait_for_reason(&self, type_: &str, reason: &str) {
+        wait(&format!("{type_} with the reason {reason}"), async || {
+            let scaler = self.api::<AutoScaler>().get("crawler").await.unwrap();
+            let status = scaler.status.unwrap_or_default();
+            conditions::find(&status.conditions, type_).is_some_and(|found| found.reason == reason)
+        })
+        .await;
+    }
+
+    async fn wait_for_polls(&self, polls: u32) {
+        let enough = self.operator.metric(QUERIES).await + QUERIES_PER_POLL * f64::from(polls);
+        wait("polls", async || {
+            self.operator.metric(QUERIES).await >= enough
+        })
+        .await;
+    }
+
+    async fn wait_until_all_are_gone(&self) {
+        wait("no workers and no proxies", async || {
+            let workers = self.api::<Deployment>().get("crawler").await.unwrap();
+            let proxies = self.env.proxies().list(&ListParams::default()).await;
+            workers.spec.unwrap().replicas == Some(0) && proxies.unwrap().items.is_empty()
+        })
+        .await;
+    }
+}
+
+/// Runs the pods of the workers.
+struct Kubelet {
+    cluster: &'static Cluster,
+    pods: Api<Pod>,
+    redis: SocketAddr,
+    kubeconfig: PathBuf,
+    plugin: PathBuf,
+    python: PathBuf,
+}
+
+impl Kubelet {
+    async fn new(recipe: &Recipe) -> Self {
+        let cluster = recipe.env.cluster;
+        let kubeconfig = cluster.service_account_kubeconfig(NAMESPACE, "crawler");
+        Self {
+            cluster,
+            pods: recipe.api(),
+            redis: recipe.redis,
+            kubeconfig: kubeconfig.await.unwrap(),
+            plugin: program("kubectl-px").await,
+            python: python_folder(),
+        }
+    }
+
+    async fn run(self) {
+        let mut running: BTreeMap<String, [Process; 2]> = BTreeMap::new();
+        let workers = ListParams::default().labels("app=crawler");
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let Ok(pods) = self.pods.list(&workers).await else {
+                continue;
+            };
+            let is_gone =
+                |name: &String, _: &mut _| !pods.iter().any(|pod| pod.name_any() == *name);
+            let gone: Vec<_> = running.extract_if(.., is_gone).collect();
+            // The sidecar stops after the worker.
+            for process in gone.iter().flat_map(|(_, processes)| processes) {
+                process.signal(Signal::SIGTERM).unwrap();
+                let exit = process.wait(TIMEOUT * 5).await.unwrap();
+                assert!(exit.success(), "{}: {exit}", process.name());
+            }
+            for pod in pods {
+                if !running.contains_key(&pod.name_any()) {
+                    running.insert(pod.name_any(), self.start(pod).await);
+                }
+            }
+        }
+    }
+
+    /// Returns the worker and its forwarder.
+    async fn start(&self, pod: Pod) -> [Process; 2] {
+        let name = pod.name_any();
+        let proxy = free_address(self.cluster);
+        let mut command = Command::new(&self.plugin);
+        command
+            .args([
+                "connect",
+                "--pool",
+                &pod.labels()["crawl.example.com/connect"],
+            ])
+            .arg(format!("--listen={}", free_address(self.cluster)))
+            .arg(format!("--listen-without-auth={proxy}"))
+            .env("KUBECONFIG", &self.kubeconfig);
+        let forwarder = self
+            .cluster
+            .spawn(&format!("{name}-forwarder"), command)
+            .unwrap();
+        forwarder
+            .wait_for_log("Listening on", TIMEOUT)
+            .await
+            .unwrap();
+
+        let words = pod.spec.unwrap().containers.remove(0).command.unwrap();
+        let mut command = Command::new(self.python.join(&words[0]));
+        command
+            .args(&words[1..])
+            .env_clear()
+            .env("QUEUE", self.redis.to_string())
+            .env("http_proxy", format!("http://{proxy}"));
+        [self.cluster.spawn(&name, command).unwrap(), forwarder]
+    }
+}
+
+/// A site whose pages do not end before it opens.
+#[derive(Clone)]
+struct Site {
+    address: SocketAddr,
+    /// The first line and the client of each request.
+    requests: Arc<Mutex<Vec<(String, IpAddr)>>>,
+    is_open: watch::Sender<bool>,
+}
+
+impl Site {
+    async fn start() -> Self {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let site = Self {
+            address: listener.local_addr().unwrap(),
+            requests: Arc::default(),
+            is_open: watch::Sender::new(false),
+        };
+        let server = site.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, client)) = listener.accept().await {
+                tokio::spawn(server.clone().serve(stream, client.ip()));
+            }
+        });
+        site
+    }
+
+    async fn serve(self, mut stream: TcpStream, client: IpAddr) -> std::io::Result<()> {
+        let mut lines = BufReader::new(&mut stream).lines();
+        let Some(request) = lines.next_line().await? else {
+            return Ok(());
+        };
+        while lines
+            .next_line()
+            .await?
+            .is_some_and(|line| !line.is_empty())
+        {}
+        self.requests.lock().push((request, client));
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
+            .await?;
+        // A page that keeps growing runs into no timeout.
+        while !*self.is_open.borrow() {
+            stream.write_all(b".").await?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        stream.shutdown().await
+    }
+}

@@ -1,0 +1,325 @@
+//! Workloads of other kinds, and what the status says when the API server stops an AutoScaler.
+
+use k8s_openapi::api::events::v1::Event;
+use kube::Api;
+use kube::api::ListParams;
+use serde_json::{Value, json};
+
+use super::environment::Environment;
+use super::prometheus::Answer;
+use super::wait_for_queries;
+use crate::support::{cluster, kubectl, try_kubectl, wait_for};
+
+const GROUP: &str = "birds.example.org";
+
+fn run(environment: &Environment, command: &str) -> String {
+    let (is_ok, output) = try_run(environment, command);
+    assert!(is_ok, "{command}: {output}");
+    output
+}
+
+fn try_run(environment: &Environment, command: &str) -> (bool, String) {
+    let args = ["-n", environment.namespace].into_iter();
+    let args: Vec<_> = args.chain(command.split(' ')).collect();
+    try_kubectl(environment.cluster, &args)
+}
+
+fn apply(environment: &Environment, objects: &[Value]) {
+    let (cluster, namespace) = (environment.cluster, environment.namespace);
+    let file = cluster.dir().join(format!("{namespace}-objects.json"));
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    std::fs::write(&file, list.to_string()).unwrap();
+    kubectl(
+        cluster,
+        &["apply", "-n", namespace, "-f", file.to_str().unwrap()],
+    );
+}
+
+/// A kind that wants at most 12 replicas in `spec.size.wanted`. Its scale subresource has no selector.
+fn definition(kind: &str, scope: &str, has_scale: bool) -> Value {
+    let open = |properties| json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": properties});
+    let size = open(json!({"wanted": {"type": "integer", "maximum": 12}}));
+    let schema = open(json!({"spec": open(json!({"size": size}))}));
+    let mut version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
+    if has_scale {
+        let scale = json!({"specReplicasPath": ".spec.size.wanted", "statusReplicasPath": ".status.size.flying"});
+        version["subresources"] = json!({"scale": scale});
+    }
+    let plural = format!("{}s", kind.to_lowercase());
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.{GROUP}")},
+        "spec": {"group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]},
+    })
+}
+
+/// Gives the operator these verbs on the scale subresource of flocks, and nothing on the flocks themselves.
+fn allow(environment: &Environment, verbs: &[&str]) {
+    let api_version = "rbac.authorization.k8s.io/v1";
+    let role = json!({
+        "apiVersion": api_version, "kind": "Role", "metadata": {"name": "flocks"},
+        "rules": [{"apiGroups": [GROUP], "resources": ["flocks/scale"], "verbs": verbs}],
+    });
+    let binding = json!({
+        "apiVersion": api_version, "kind": "RoleBinding", "metadata": {"name": "flocks"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "flocks"},
+        "subjects": [{"kind": "ServiceAccount", "name": "proxy-operator", "namespace": "proxy-operator"}],
+    });
+    apply(environment, &[role, binding]);
+}
+
+/// Waits until the condition is false for this reason, and checks its message.
+async fn assert_stopped(environment: &Environment, name: &str, [type_, reason, words]: [&str; 3]) {
+    let message = environment
+        .wait_for_condition(name, type_, "False", reason)
+        .await;
+    assert!(message.contains(words), "{name}: {message}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says_why_not() {
+    let environment =
+        Environment::new(cluster().await, "scale-kinds", 2, Answer::number(900.0)).await;
+    let definitions = [
+        definition("Flock", "Namespaced", true),
+        definition("Nest", "Namespaced", false),
+        definition("Sky", "Cluster", true),
+    ];
+    apply(&environment, &definitions);
+    let names = ["flocks", "nests", "skys"].map(|plural| format!("crd/{plural}.{GROUP}"));
+    run(
+        &environment,
+        &format!(
+            "wait --for=condition=Established --timeout=1m {}",
+            names.join(" ")
+        ),
+    );
+    wait_for("the discovery of flocks", async || {
+        try_run(&environment, "get flocks").0.then_some(())
+    })
+    .await;
+    let api_version = format!("{GROUP}/v1");
+    // The fields with the usual names count something else.
+    let flock = |name, spec| {
+        let status = json!({"size": {"flying": 2}, "observedGeneration": 1, "readyReplicas": 50});
+        json!({"apiVersion": api_version, "kind": "Flock", "metadata": {"name": name}, "spec": spec, "status": status})
+    };
+    let geese = flock("geese", json!({"replicas": 50, "size": {"wanted": 2}}));
+    apply(&environment, &[geese, flock("sizeless", json!({}))]);
+
+    let kinds = ["Flock", "Nest", "Sky", "Dodo"].map(|kind| format!("{kind}.{GROUP}"));
+    let flags = ["--no-leader-elect", "--scalable-kinds", &kinds.join(",")];
+    let _operator = environment.operator_with(&flags).await;
+    let create = async |kind: &str, name: &str| {
+        let target = json!({"apiVersion": api_version, "kind": kind, "name": name});
+        environment
+            .create_scaler(name, json!({"targetRef": target}))
+            .await;
+    };
+    let (available, able) = ("TargetAvailable", "AbleToScale");
+    create("Flock", "geese").await;
+    assert_stopped(
+        &environment,
+        "geese",
+        [available, "Forbidden", "flocks/scale"],
+    )
+    .await;
+    allow(&environment, &["get"]);
+    assert_stopped(&environment, "geese", [able, "Forbidden", "cannot update"]).await;
+    allow(&environment, &["get", "update"]);
+
+    for (kind, name, reason, words) in [
+        ("Nest", "nest", "KindNotScalable", "no scale subresource"),
+        ("Sky", "sky", "KindNotScalable", "has no namespace"),
+        (
+            "Dodo",
+            "dodo",
+            "KindNotAllowed",
+            "the cluster has no kind Dodo",
+        ),
+        ("Egg", "egg", "KindNotAllowed", "--scalable-kinds"),
+        ("Flock", "missing", "TargetNotFound", "no Flock missing"),
+        ("Flock", "sizeless", "TargetUnreadable", ".spec.size.wanted"),
+    ] {
+        create(kind, name).await;
+        assert_stopped(&environment, name, [available, reason, words]).await;
+    }
+
+    let ready = environment.wait_for_status("geese", "nine geese", |status| {
+        (status.applied_replicas == Some(9)).then_some(status.ready_replicas)
+    });
+    assert_eq!(ready.await, None);
+    let sizes = "get flock geese -o=jsonpath={.spec.size.wanted},{.spec.replicas}";
+    assert_eq!(run(&environment, sizes), "9,50");
+
+    environment.prometheus.set(Answer::number(1500.0));
+    assert_stopped(
+        &environment,
+        "geese",
+        [able, "ScaleRefused", "less than or equal to 12"],
+    )
+    .await;
+    environment.prometheus.set(Answer::number(900.0));
+    environment
+        .wait_for_condition("geese", able, "True", "ReadyToScale")
+        .await;
+}
+
+/// Waits until the API server refuses a command, because it learns of policies and quotas a little later.
+async fn wait_until_refused(environment: &Environment, command: &str, words: &str) {
+    let command = format!("{command} --dry-run=server");
+    wait_for(words, async || {
+        try_run(environment, &command)
+            .1
+            .contains(words)
+            .then_some(())
+    })
+    .await;
+}
+
+/// A policy that refuses updates of this resource in the namespace of the test.
+fn refuse(environment: &Environment, group: &str, resource: &str) {
+    let (api_version, name) = ("admissionregistration.k8s.io/v1", environment.namespace);
+    let policy = json!({
+        "apiVersion": api_version, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": name},
+        "spec": {
+            "matchConstraints": {
+                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}},
+                "resourceRules": [{"apiGroups": [group], "apiVersions": ["*"], "operations": ["UPDATE"], "resources": [resource]}],
+            },
+            "validations": [{"expression": "false", "message": "frozen for the holidays", "reason": "Forbidden"}],
+        },
+    });
+    let binding = json!({
+        "apiVersion": api_version, "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": name},
+        "spec": {"policyName": name, "validationActions": ["Deny"]},
+    });
+    apply(environment, &[policy, binding]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
+    let environment =
+        Environment::new(cluster().await, "scale-refused", 2, Answer::number(900.0)).await;
+    let (namespace, able) = (environment.namespace, "AbleToScale");
+    let hard = "pods=3,secrets=0,count/scalebindings.autoscale.example.com=0";
+    run(&environment, &format!("create quota limits --hard={hard}"));
+    wait_until_refused(&environment, "create secret generic probe", "quota").await;
+    refuse(&environment, "apps", "deployments/scale");
+    let scale = format!(
+        r#"patch deployment shop --subresource=scale --type=merge -p={}"#,
+        json!({"spec": {"replicas": 3}})
+    );
+    wait_until_refused(&environment, &scale, "frozen").await;
+
+    let _operator = environment.operator().await;
+    environment.create_scaler("shop", json!({})).await;
+    assert_stopped(&environment, "shop", [able, "BindingFailed", "quota"]).await;
+    let hard = json!({"spec": {"hard": {"count/scalebindings.autoscale.example.com": null}}});
+    run(
+        &environment,
+        &format!("patch quota limits --type=merge -p={hard}"),
+    );
+    assert_stopped(
+        &environment,
+        "shop",
+        [able, "ScaleRefused", "frozen for the holidays"],
+    )
+    .await;
+
+    // Nothing listens at the address of this webhook.
+    let port = environment.cluster.free_port().unwrap();
+    let webhook = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration", "metadata": {"name": namespace},
+        "webhooks": [{
+            "name": "down.example.org", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+            "clientConfig": {"url": format!("https://127.0.0.1:{port}")},
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+            "rules": [{"apiGroups": ["apps"], "apiVersions": ["*"], "operations": ["UPDATE"], "resources": ["deployments/scale"]}],
+        }],
+    });
+    apply(&environment, &[webhook]);
+    wait_until_refused(&environment, &scale, "down.example.org").await;
+    // A new message alone would wait for the next write of the status.
+    environment.evaluate_now("shop").await;
+    let names_webhook = environment.wait_for_status("shop", "the webhook", |status| {
+        let able = crawl_api::conditions::find(&status.conditions, able)?;
+        able.message
+            .contains("down.example.org")
+            .then(|| able.reason.clone())
+    });
+    assert_eq!(names_webhook.await, "ScaleRefused");
+    assert_eq!(environment.replicas().await, 2);
+
+    run(
+        &environment,
+        &format!("delete validatingadmissionpolicy,mutatingwebhookconfiguration {namespace}"),
+    );
+    environment.wait_for_replicas(9).await;
+    environment
+        .wait_for_condition("shop", able, "True", "ReadyToScale")
+        .await;
+    let limited =
+        environment.wait_for_condition("shop", "ScalingLimited", "True", "TargetCapacity");
+    let message = limited.await;
+    assert!(message.contains("quota"), "{message}");
+
+    // Without its status, an event is all that the operator has.
+    refuse(&environment, "autoscale.example.com", "autoscalers/status");
+    let write =
+        r#"patch autoscaler shop --subresource=status --type=merge -p={"status":{"memory":""}}"#;
+    wait_until_refused(&environment, write, "frozen").await;
+    environment.prometheus.set(Answer::number(1500.0));
+    let events: Api<Event> = Api::namespaced(environment.client.clone(), namespace);
+    let not_written = ListParams::default().fields("reason=StatusNotWritten");
+    let event = wait_for("an event", async || {
+        events.list(&not_written).await.ok()?.items.pop()
+    })
+    .await;
+    assert!(event.note.unwrap().contains("frozen"));
+    assert_eq!(environment.replicas().await, 9);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_replica_stays_without_a_queue_and_a_workload_that_was_switched_off_stays_off() {
+    let environment = Environment::new(cluster().await, "scale-last", 2, Answer::number(0.0)).await;
+    let _operator = environment.operator().await;
+    environment
+        .create_scaler("shop", json!({"minReplicas": 0}))
+        .await;
+    let to_zero = "AbleToScaleToZero";
+    assert_stopped(
+        &environment,
+        "shop",
+        [to_zero, "NoBacklogMetric", "of the kind Backlog"],
+    )
+    .await;
+    environment.wait_for_replicas(1).await;
+    let queue = json!({"kind": "Backlog", "arrivalQuery": "vector(0)", "clearSeconds": 60});
+    environment.change_profile(queue).await;
+    assert_stopped(
+        &environment,
+        "shop",
+        [to_zero, "NoCoverageQuery", "failed exporter"],
+    )
+    .await;
+    wait_for_queries(&environment, 4).await;
+    assert_eq!(environment.replicas().await, 1);
+
+    environment
+        .change_spec("shop", json!({"minReplicas": 1}))
+        .await;
+    environment
+        .wait_for_status("shop", "the new spec", |status| {
+            (status.observed_generation == Some(2)).then_some(())
+        })
+        .await;
+    run(&environment, "scale deployment shop --replicas=0");
+    environment
+        .wait_for_condition("shop", "ScalingLimited", "True", "SwitchedOff")
+        .await;
+    environment.prometheus.set(Answer::number(900.0));
+    wait_for_queries(&environment, 4).await;
+    assert_eq!(environment.replicas().await, 0);
+}
