@@ -39,7 +39,7 @@ test-outage: ## Crawl through five minutes without lease-apiserver, and five wit
 
 .PHONY: test-autoscaler
 test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (25 minutes)
-	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics
+	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics redis-server prometheus-redis-exporter
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture with_the_documented_times
 
 .PHONY: test-oldest-kubernetes

@@ -131,7 +131,12 @@ groups:
       summary: Metrics of AutoScaler {{ $labels.namespace }}/{{ $labels.name }} fail, so it removes no replicas and may add too few.
       runbook_url: docs/operations.md#autoscalermetricsfailed
   - alert: AutoScalerForbidden
-    expr: max by (namespace, name) (proxy_operator_autoscaler_condition{reason=~"Forbidden|KindNotAllowed"}) == 0
+    expr: |
+      max by (namespace, name) (
+        proxy_operator_autoscaler_condition{
+          reason=~"Forbidden|KindNotAllowed|KindNotScalable|TargetUnreadable|ScaleRefused|ScaleFailed|BindingFailed"
+        }
+      ) == 0
     for: 5m
     labels: {severity: warning}
     annotations:

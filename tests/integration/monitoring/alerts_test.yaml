@@ -217,6 +217,7 @@ tests:
   - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="blind", condition="MetricsAvailable", reason="AllMetricsFailed"}', values: _x6 0x10}
   - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="role", condition="AbleToScale", reason="Forbidden"}', values: 0x15}
   - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="kind", condition="TargetAvailable", reason="KindNotAllowed"}', values: 0x15}
+  - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="webhook", condition="AbleToScale", reason="ScaleRefused"}', values: 0x15}
   - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="gitops", condition="AbleToScale", reason="ReplicasContested"}', values: 0x15}
   - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="hpa", condition="AbleToScale", reason="ConflictingAutoscaler"}', values: 0x15}
   - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="twin", condition="AbleToScale", reason="BindingConflict"}', values: 0x15}
@@ -231,6 +232,7 @@ tests:
     - {labels: '{alertname="AutoScalerMetricsFailed", namespace="a", name="blind"}', value: 1}
     - {labels: '{alertname="AutoScalerForbidden", namespace="a", name="role"}', value: 1}
     - {labels: '{alertname="AutoScalerForbidden", namespace="a", name="kind"}', value: 1}
+    - {labels: '{alertname="AutoScalerForbidden", namespace="a", name="webhook"}', value: 1}
     - {labels: '{alertname="AutoScalerContested", namespace="a", name="gitops"}', value: 1}
     - {labels: '{alertname="AutoScalerContested", namespace="a", name="hpa"}', value: 1}
     - {labels: '{alertname="AutoScalerContested", namespace="a", name="twin"}', value: 1}
