@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use futures::StreamExt;
@@ -196,7 +197,8 @@ impl Startup {
         if self.lead(client, namespace).await {
             leading.set(1);
             if let Some(fleet) = fleet {
-                fleet.start(&controllers, tasks);
+                let scalers = autoscaling.as_ref().map(Autoscaling::scalers);
+                fleet.start(&controllers, scalers, tasks);
             }
             if let Some(autoscaling) = autoscaling {
                 tasks.spawn("autoscaler controller", autoscaling.run(&controllers));
@@ -330,7 +332,12 @@ impl Fleet {
         self.proxies.wait_until_listed().await && self.pools.wait_until_listed().await
     }
 
-    fn start(self, controllers: &Controllers, tasks: &Spawner) {
+    fn start(
+        self,
+        controllers: &Controllers,
+        scalers: Option<&SharedWatch<AutoScaler>>,
+        tasks: &Spawner,
+    ) {
         let Self {
             client,
             events,
@@ -354,7 +361,13 @@ impl Fleet {
         ]);
         let proxy_controller =
             controllers.run_proxies(&proxies, &pools, proxy_context, proxy_triggers);
-        let pool_triggers = objects_with_changed_secrets(client, &pools);
+        let mut pool_triggers = select_all([objects_with_changed_secrets(client, &pools).boxed()]);
+        if let Some(scalers) = scalers {
+            pool_context.set_scalers(scalers.store());
+            let pool_of =
+                |scaler: Arc<AutoScaler>| std::future::ready(pool::pool_of_scaler(&scaler));
+            pool_triggers.push(scalers.touched_objects().filter_map(pool_of).boxed());
+        }
         let pool_controller = controllers.run_pools(&proxies, &pools, pool_context, pool_triggers);
         let shutdown = tasks.shutdown();
 

@@ -40,6 +40,41 @@ pub(crate) enum LeaseView {
     },
 }
 
+impl LeaseView {
+    /// Whether the lease API has seen this resourceVersion of the Proxy. Since Kubernetes 1.35, resourceVersions are ordered
+    /// numbers. If one is not a number, it never counts as seen.
+    pub(crate) fn has_seen(&self, version: &str) -> bool {
+        let Self::Endpoint { observed, .. } = self else {
+            return false;
+        };
+        let number = |version: &str| version.parse::<u64>().ok();
+        matches!((number(observed), number(version)), (Some(observed), Some(version)) if observed >= version)
+    }
+
+    /// Whether the proxy has no leases and gets no new ones, in this resourceVersion or a later one.
+    pub(crate) fn is_idle_since(&self, version: &str) -> bool {
+        let is_idle = matches!(
+            self,
+            Self::Endpoint {
+                accepting: false,
+                active: 0,
+                ..
+            }
+        );
+        is_idle && self.has_seen(version)
+    }
+}
+
+impl From<ProxyEndpointStatus> for LeaseView {
+    fn from(status: ProxyEndpointStatus) -> Self {
+        Self::Endpoint {
+            observed: status.observed_proxy_resource_version,
+            accepting: status.accepting,
+            active: status.active,
+        }
+    }
+}
+
 /// A client of the lease API. It also works in a cluster that has none.
 #[derive(Clone)]
 pub struct LeaseApi {
@@ -61,16 +96,16 @@ impl LeaseApi {
         }
     }
 
-    /// Counts the active leases of the proxies with this label, by the UID of the proxy. A proxy
-    /// without leases may be missing.
+    /// Reads the leases of the proxies with this label, by the UID of the proxy. A proxy that the lease API has not seen
+    /// is missing. Returns `None` if the cluster has no lease API.
     ///
     /// # Errors
     /// The lease API did not answer. The text says why.
-    pub(crate) async fn count(
+    pub(crate) async fn read_all(
         &self,
         namespace: &str,
         label: &str,
-    ) -> Result<BTreeMap<String, i32>, String> {
+    ) -> Result<Option<BTreeMap<String, LeaseView>>, String> {
         match timeout(READ_TIMEOUT, self.list_endpoints(namespace, label)).await {
             Ok(counts) => counts.map_err(|error| runtime_kit::chain(&error).to_string()),
             Err(_) => Err(timed_out()),
@@ -81,17 +116,15 @@ impl LeaseApi {
         &self,
         namespace: &str,
         label: &str,
-    ) -> Result<BTreeMap<String, i32>, kube::Error> {
+    ) -> Result<Option<BTreeMap<String, LeaseView>>, kube::Error> {
         if !self.is_installed().await? {
-            return Ok(BTreeMap::new());
+            return Ok(None);
         }
         let endpoints: Api<ProxyEndpoint> = Api::namespaced(self.client.clone(), namespace);
         let list = endpoints.list(&ListParams::default().labels(label)).await?;
-        let active = |endpoint: ProxyEndpoint| {
-            let active = endpoint.status.map_or(0, |status| status.active);
-            (endpoint.spec.proxy_uid, active)
-        };
-        Ok(list.into_iter().map(active).collect())
+        let view =
+            |endpoint: ProxyEndpoint| Some((endpoint.spec.proxy_uid, endpoint.status?.into()));
+        Ok(Some(list.into_iter().filter_map(view).collect()))
     }
 
     async fn is_installed(&self) -> Result<bool, kube::Error> {
@@ -106,14 +139,7 @@ impl LeaseApi {
         }
         let uid = proxy.uid().unwrap_or_default();
         let status = self.read_status(&ObjectRef::from_obj(proxy), &uid).await?;
-        Ok(match status {
-            Some(status) => LeaseView::Endpoint {
-                observed: status.observed_proxy_resource_version,
-                accepting: status.accepting,
-                active: status.active,
-            },
-            None => LeaseView::NoEndpoint,
-        })
+        Ok(status.map_or(LeaseView::NoEndpoint, LeaseView::from))
     }
 
     /// Reads the status of the ProxyEndpoint, if it belongs to the proxy with this UID.

@@ -5,7 +5,7 @@
 
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::ConditionUpdate;
-use crawl_api::lease::denial::{EndedBy, Reason};
+use crawl_api::lease::denial::{EndedBy, Reason, SURPLUS};
 use crawl_api::lease_demand::{DELETING, LeaseDemandStatus, STARTING};
 use runtime_kit::plural::{count, count_with};
 
@@ -134,9 +134,10 @@ impl Demand {
     }
 
     /// The members for which others are added: they have worked and accept no leases now. Those that have never worked are
-    /// not among them: if the template is broken, each would cause another.
+    /// not among them: if the template is broken, each would cause another. Nor are surplus ones, or the pool would never shrink.
     fn replaced(&self) -> i32 {
-        let counts = reasons_ended_by(EndedBy::Recovery).map(|reason| self.members(reason));
+        let reasons = reasons_ended_by(EndedBy::Recovery).filter(|reason| *reason != SURPLUS);
+        let counts = reasons.map(|reason| self.members(reason));
         if self.can_grow() { counts.sum() } else { 0 }
     }
 
@@ -198,7 +199,8 @@ impl Demand {
         let status = &self.status;
         let proxies = |number| count_with(number, "proxy is", "proxies are");
         let (starting, deleting) = (self.members(STARTING), self.members(DELETING));
-        let members = status.leasable + status.not_leasable.values().sum::<i32>() - deleting;
+        let leaving = deleting + self.members(SURPLUS);
+        let members = status.leasable + status.not_leasable.values().sum::<i32>() - leaving;
         let lacks_members = match growth {
             _ if self.leases_per_member == Some(0) => {
                 let cause = "the template of the pool has cordoned, drain or maxLeases 0, so new proxies accept no leases";

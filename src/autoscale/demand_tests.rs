@@ -36,6 +36,7 @@ fn a_pool_has_enough_usable_proxies_for_all_leases_and_for_the_busiest_site() {
             "6",
         ),
         (json!({"notLeasable": {"Cordoned": 1}}), "0"),
+        (json!({"active": 4, "notLeasable": {"Surplus": 2}}), "2"),
         (
             json!({"waiting": 6, "notLeasable": {"Starting": 3, "Deleting": 9, "CredentialsUnavailable": 1}}),
             "3",

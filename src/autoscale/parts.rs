@@ -105,6 +105,10 @@ impl Autoscaling {
         })
     }
 
+    pub(crate) fn scalers(&self) -> &SharedWatch<AutoScaler> {
+        &self.scalers
+    }
+
     /// Waits until all caches are complete. Returns `false` if a watch has ended before that.
     pub async fn wait_until_listed(&self) -> bool {
         self.scalers.wait_until_listed().await

@@ -8,6 +8,7 @@ use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool, ProxyTemplate, TemplateMetadata};
 use crawl_api::proxy::{Auth, Proxy, SecretRef};
 use futures::future::join_all;
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, ObjectMeta, Patch, Preconditions};
 use kube::{Api, Resource, ResourceExt};
@@ -108,25 +109,13 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
             }
             writes.result
         },
-        Action::Delete(reason, members) => {
-            let mut writes = Writes::default();
-            for member in &members {
-                writes.add(member, delete(ctx, pool, &api, member).await);
-            }
-            let reason = match reason {
-                DeletionReason::TooMany => "there are more members than replicas",
-                DeletionReason::NoCapacity => "their placement has no capacity",
-                DeletionReason::Outdated => "updated members replace them",
-                DeletionReason::Unlisted => "their lines were removed from the list",
-            };
-            if let Some(names) = writes.names() {
-                let note = format!("deleted {names}: {reason}");
-                ctx.events
-                    .publish_normal(pool, "Delete", c::REASON_MEMBERS_DELETED, note)
-                    .await;
-            }
-            writes.result
+        Action::MarkSurplus(members) => {
+            let since = c::api_time(ctx.clock.now()).0;
+            set_surplus(ctx, pool, &api, &members, Some(since)).await
         },
+        Action::Reuse(members) => set_surplus(ctx, pool, &api, &members, None).await,
+        Action::SetDeadlines(members) => set_deadlines(&api, &members).await,
+        Action::Delete(reason, members) => delete_all(ctx, pool, &api, reason, &members).await,
         Action::Patch(members) => {
             let mut writes = Writes::default();
             for member in &members {
@@ -226,6 +215,92 @@ async fn adopt(
         let note = format!("adopted {names}, which had no owner");
         ctx.events
             .publish_normal(pool, "Update", c::REASON_MEMBERS_ADOPTED, note)
+            .await;
+    }
+    writes.result
+}
+
+/// Marks members as surplus since this time. With `None`, it removes their marks.
+async fn set_surplus(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    members: &[Member],
+    since: Option<Timestamp>,
+) -> Result<(), Error> {
+    let change = json!({"metadata": {"annotations": {
+        names::ANNOTATION_SURPLUS_SINCE: since.map(|time| time.to_string()),
+        names::ANNOTATION_SURPLUS_DEADLINE: null,
+    }}});
+    let mut writes = Writes::default();
+    for member in members {
+        ctx.expectations
+            .expect_surplus(pool, &member.uid, since.is_some(), ctx.clock.elapsed());
+        let written = merge(api, member, change.clone()).await;
+        if written.is_err() {
+            ctx.expectations.cancel(pool, &member.uid);
+        }
+        writes.add(member, written);
+    }
+    if let Some(names) = writes.names() {
+        let (reason, note) = match since {
+            Some(_) => (
+                c::REASON_MEMBERS_SURPLUS,
+                format!(
+                    "the pool no longer needs {names}, and deletes each when its leases have ended"
+                ),
+            ),
+            None => (
+                c::REASON_MEMBERS_REUSED,
+                format!("the pool uses {names} again"),
+            ),
+        };
+        ctx.events
+            .publish_normal(pool, "Update", reason, note)
+            .await;
+    }
+    writes.result
+}
+
+async fn set_deadlines(
+    api: &Api<Proxy>,
+    members: &[(Member, Option<Timestamp>)],
+) -> Result<(), Error> {
+    let mut writes = Writes::default();
+    for (member, deadline) in members {
+        let deadline = deadline.map(|time| time.to_string());
+        let change =
+            json!({"metadata": {"annotations": {names::ANNOTATION_SURPLUS_DEADLINE: deadline}}});
+        writes.add(member, merge(api, member, change).await);
+    }
+    writes.result
+}
+
+async fn delete_all(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    reason: DeletionReason,
+    members: &[Member],
+) -> Result<(), Error> {
+    // A member that goes only to save money must still be as the plan saw it. Otherwise it may have got a lease.
+    let (must_be_unchanged, reason) = match reason {
+        DeletionReason::TooMany => (true, "there are more members than replicas"),
+        DeletionReason::Idle => (true, "they are surplus and have no leases"),
+        DeletionReason::Overdue => (true, "they have been surplus for surplusTimeoutSeconds"),
+        DeletionReason::NoCapacity => (false, "their placement has no capacity"),
+        DeletionReason::Outdated => (false, "updated members replace them"),
+        DeletionReason::Unlisted => (false, "their lines were removed from the list"),
+    };
+    let mut writes = Writes::default();
+    for member in members {
+        let version = member.version.clone().filter(|_| must_be_unchanged);
+        writes.add(member, delete(ctx, pool, api, member, version).await);
+    }
+    if let Some(names) = writes.names() {
+        let note = format!("deleted {names}: {reason}");
+        ctx.events
+            .publish_normal(pool, "Delete", c::REASON_MEMBERS_DELETED, note)
             .await;
     }
     writes.result
@@ -365,13 +440,14 @@ async fn delete(
     pool: &ProxyPool,
     api: &Api<Proxy>,
     member: &Member,
+    resource_version: Option<String>,
 ) -> Result<(), Error> {
     let Member { name, uid, .. } = member;
     ctx.expectations
         .expect_delete(pool, uid, ctx.clock.elapsed());
     let same_object = Preconditions {
         uid: Some(uid.clone()),
-        resource_version: None,
+        resource_version,
     };
     let params = DeleteParams {
         preconditions: Some(same_object),

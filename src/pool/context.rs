@@ -1,7 +1,8 @@
 //! What all passes share: clients, and state that is only in memory.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::proxy::Proxy;
 use kube::Client;
 use kube::runtime::reflector::Store;
@@ -20,6 +21,8 @@ use crate::unreadable::UnreadableObjects;
 pub struct Context {
     pub(super) client: Client,
     pub(super) proxies: Store<Proxy>,
+    /// It is set if this process also runs the controller of AutoScalers.
+    pub(super) scalers: OnceLock<Store<AutoScaler>>,
     pub(super) unreadable: UnreadableObjects<Proxy>,
     pub(super) events: Events,
     pub(super) clock: Arc<dyn Clock>,
@@ -43,6 +46,7 @@ impl Context {
         Self {
             client,
             proxies,
+            scalers: OnceLock::new(),
             unreadable: UnreadableObjects::new(),
             events,
             clock,
@@ -64,6 +68,10 @@ impl Context {
     /// `unreadable` are the Proxies of which the cache has only a part.
     pub(crate) fn with_unreadable(self, unreadable: UnreadableObjects<Proxy>) -> Self {
         Self { unreadable, ..self }
+    }
+
+    pub(crate) fn set_scalers(&self, scalers: Store<AutoScaler>) {
+        self.scalers.get_or_init(|| scalers);
     }
 
     /// Forgets a pool that was deleted.

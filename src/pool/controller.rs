@@ -18,7 +18,7 @@ use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
 use super::plan::{self, Action};
 use super::state::PoolState;
-use super::{act, list_downloads, read, status};
+use super::{act, cooldown_growth, list_downloads, read, status};
 use crate::post_params;
 
 /// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
@@ -89,6 +89,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         elapsed,
     );
     observed.list = list;
+    let scalers = ctx.scalers.get();
+    observed.max_replicas_for_cooldowns =
+        scalers.and_then(|scalers| cooldown_growth::max_replicas(pool, &scalers.state()));
     unreadable.extend(ctx.unreadable.all());
     if let Some(problem) = unreadable_member(&unreadable, &observed.proxies) {
         write_status(

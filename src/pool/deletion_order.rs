@@ -17,10 +17,6 @@ pub(super) fn choose<'a>(
     count: usize,
     lease_counts: &LeaseCounts,
 ) -> Choice<'a> {
-    let leases = |member: &Member| match lease_counts {
-        LeaseCounts::Known(counts) => counts.get(&member.uid).copied().unwrap_or_default(),
-        LeaseCounts::NotRead | LeaseCounts::Awaited(_) | LeaseCounts::Unavailable => 0,
-    };
     let mut members: Vec<_> = candidates.collect();
     members.sort_by_cached_key(|member| {
         let Member {
@@ -32,7 +28,7 @@ pub(super) fn choose<'a>(
         } = *member;
         (
             *readiness,
-            leases(member),
+            lease_counts.of(member),
             outdated.is_none(),
             *created,
             name,

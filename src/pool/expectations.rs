@@ -29,6 +29,8 @@ pub(super) struct Expected {
     pub deleted: HashMap<String, Duration>,
     /// By the member's UID, with its new [`names::ANNOTATION_APPLIED_TEMPLATE`].
     pub patched: HashMap<String, (String, Duration)>,
+    /// By the member's UID, with whether it is surplus after the write.
+    pub surplus: HashMap<String, (bool, Duration)>,
 }
 
 impl Expectations {
@@ -60,12 +62,28 @@ impl Expectations {
         });
     }
 
+    /// Call this before the member is marked as surplus, or the mark is removed.
+    pub(super) fn expect_surplus(
+        &self,
+        pool: &ProxyPool,
+        uid: &str,
+        is_surplus: bool,
+        elapsed: Duration,
+    ) {
+        self.edit(pool, |expected| {
+            expected
+                .surplus
+                .insert(uid.to_owned(), (is_surplus, elapsed + TIMEOUT));
+        });
+    }
+
     /// Removes the expectations for a member, because the API server refused the write.
     pub(super) fn cancel(&self, pool: &ProxyPool, name_or_uid: &str) {
         self.edit(pool, |expected| {
             expected.created.remove(name_or_uid);
             expected.deleted.remove(name_or_uid);
             expected.patched.remove(name_or_uid);
+            expected.surplus.remove(name_or_uid);
         });
     }
 
@@ -84,15 +102,20 @@ impl Expectations {
             created,
             deleted,
             patched,
+            surplus,
         } = expected;
         created.retain(|_, expiry| *expiry > elapsed);
         patched.retain(|_, (_, expiry)| *expiry > elapsed);
+        surplus.retain(|_, (_, expiry)| *expiry > elapsed);
         for member in members {
             created.remove(&member.name_any());
             let uid = member.uid().unwrap_or_default();
             let applied = member.annotations().get(names::ANNOTATION_APPLIED_TEMPLATE);
             if patched.get(&uid).map(|(expected, _)| expected) == applied {
                 patched.remove(&uid);
+            }
+            if surplus.get(&uid).map(|(expected, _)| *expected) == Some(member.is_surplus()) {
+                surplus.remove(&uid);
             }
         }
         deleted.retain(|uid, expiry| {
@@ -111,8 +134,10 @@ impl Expectations {
             created,
             deleted,
             patched,
+            surplus,
         } = pools.get(&pool.uid()?)?;
         let patched = patched.values().map(|(_, expiry)| expiry);
+        let patched = patched.chain(surplus.values().map(|(_, expiry)| expiry));
         let first = created.values().chain(deleted.values()).chain(patched);
         let wait = first.min()?.saturating_sub(elapsed);
         Some(wait.max(Duration::from_millis(100)))

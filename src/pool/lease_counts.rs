@@ -9,23 +9,38 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 
-use crate::lease_api_client::LeaseApi;
+use super::member::Member;
+use crate::lease_api_client::{LeaseApi, LeaseView};
 
-/// The leases of members, for the choice of members to delete.
+/// The leases of members, for the choice of members to delete, and to find the surplus ones that are idle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LeaseCounts {
     /// They were not needed so far.
     NotRead,
     /// By the member's UID.
-    Known(BTreeMap<String, i32>),
+    Known(BTreeMap<String, LeaseView>),
+    /// The cluster has no lease API, so there are no leases.
+    NoLeaseApi,
     /// The lease API does not answer, and the choice waits for it. With the error.
     Awaited(String),
     /// The lease API has not answered for [`MAX_WAIT`], so the choice is made without it.
     Unavailable,
 }
 
+impl LeaseCounts {
+    /// The active leases of a member, or 0 if they are unknown.
+    pub(super) fn of(&self, member: &Member) -> i32 {
+        if let Self::Known(views) = self
+            && let Some(LeaseView::Endpoint { active, .. }) = views.get(&member.uid)
+        {
+            return *active;
+        }
+        0
+    }
+}
+
 /// How long a choice waits for the lease API. It is safe to choose without it: the chosen members
-/// still drain their leases before their instances are deleted.
+/// still wait for their leases before their instances are deleted.
 const MAX_WAIT: Duration = Duration::from_mins(2);
 
 /// The pause between two attempts.
@@ -59,7 +74,7 @@ impl LeaseCounter {
     pub(super) async fn count(&self, pool: &ProxyPool, clock: &dyn Clock) -> LeaseCounts {
         let namespace = pool.namespace().unwrap_or_default();
         let label = format!("{}={}", names::LABEL_POOL, pool.name_any());
-        let counts = self.api.count(&namespace, &label).await;
+        let counts = self.api.read_all(&namespace, &label).await;
         let mut outages = self.outages.lock();
         let pool = pool.uid().unwrap_or_default();
         evaluate(&mut outages, &pool, counts, clock.elapsed())
@@ -69,14 +84,14 @@ impl LeaseCounter {
 fn evaluate(
     outages: &mut HashMap<String, Outage>,
     pool: &str,
-    counts: Result<BTreeMap<String, i32>, String>,
+    counts: Result<Option<BTreeMap<String, LeaseView>>, String>,
     elapsed: Duration,
 ) -> LeaseCounts {
     outages.retain(|_, outage| elapsed.saturating_sub(outage.last_attempt) < SEPARATE_OUTAGES);
     match counts {
         Ok(counts) => {
             outages.remove(pool);
-            LeaseCounts::Known(counts)
+            counts.map_or(LeaseCounts::NoLeaseApi, LeaseCounts::Known)
         },
         Err(error) => {
             let outage = outages.entry(pool.to_owned()).or_insert(Outage {
@@ -89,7 +104,7 @@ fn evaluate(
             }
             tracing::warn!(
                 error,
-                "the lease API does not answer; choosing members without their leases"
+                "the lease API does not answer; the leases of members are unknown"
             );
             LeaseCounts::Unavailable
         },
@@ -121,7 +136,7 @@ mod tests {
         let mut count =
             |counts, second| evaluate(&mut outages, "p", counts, Duration::from_secs(second));
         count(Err("503".into()), 0);
-        count(Ok([].into()), 100);
+        count(Ok(Some([].into())), 100);
         let awaited = count(Err("503".into()), 130);
         assert_eq!(awaited, LeaseCounts::Awaited("503".into()));
     }

@@ -155,6 +155,9 @@ impl Cluster {
             },
             Action::Nothing
             | Action::Create(..)
+            | Action::MarkSurplus(_)
+            | Action::Reuse(_)
+            | Action::SetDeadlines(_)
             | Action::Patch(_)
             | Action::Adopt(_)
             | Action::CountLeases

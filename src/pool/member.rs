@@ -43,6 +43,8 @@ pub(super) enum Outdated {
 pub(super) struct Member {
     pub name: String,
     pub uid: String,
+    /// The resourceVersion of this state.
+    pub version: Option<String>,
     pub created: Timestamp,
     pub readiness: Readiness,
     /// It has been Ready for `minReadySeconds`.
@@ -95,6 +97,7 @@ impl Member {
         let waits = waits.into_iter().flatten();
         Self {
             name: proxy.name_any(),
+            version: proxy.resource_version(),
             created,
             readiness,
             available: until_available == Some(Duration::ZERO),

@@ -16,6 +16,7 @@ mod status;
 
 // Shared by the steps.
 mod context;
+mod cooldown_growth;
 mod deletion_order;
 mod error;
 mod last_applied;
@@ -24,6 +25,7 @@ mod member;
 mod membership;
 mod placement;
 mod rollout;
+mod surplus;
 mod template;
 
 // Members from a list of endpoints.
@@ -44,10 +46,13 @@ mod list_tests;
 #[cfg(test)]
 mod rollout_tests;
 #[cfg(test)]
+mod surplus_tests;
+#[cfg(test)]
 mod tests;
 
 pub use self::context::Context;
 pub use self::controller::{error_policy, reconcile};
+pub(crate) use self::cooldown_growth::pool_of_scaler;
 pub use self::error::Error;
 pub(crate) use self::member::pool_in_name;
 pub use self::membership::pool_of;

@@ -3,15 +3,17 @@
 //! Each arm of the `match` in [`plan`] is a row of the table in docs/architecture.md.
 
 use crawl_api::pool::PoolPlacement;
+use jiff::Timestamp;
 
 use super::deletion_order;
 use super::endpoint_list::ListedEndpoint;
 use super::lease_counts::LeaseCounts;
 use super::listed_members::ListState;
-use super::member::Member;
+use super::member::{Member, Readiness};
 use super::placement::PlacementState;
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
+use super::surplus::plan_surplus;
 
 /// The maximum number of members that one pass creates, changes or deletes. It leaves time to
 /// correct a typo in `replicas`.
@@ -35,6 +37,12 @@ pub(super) enum Action {
     Unlist(Vec<Member>),
     /// End the drain of members whose lines are in the list again.
     Relist(Vec<Member>),
+    /// Mark members as surplus, so that they get no new leases.
+    MarkSurplus(Vec<Member>),
+    /// Remove the marks of surplus members.
+    Reuse(Vec<Member>),
+    /// Tell the holders of leases on surplus members when these end, or that they do not end after all.
+    SetDeadlines(Vec<(Member, Option<Timestamp>)>),
     Delete(DeletionReason, Vec<Member>),
     /// Write template changes into members. Each has a patch.
     Patch(Vec<Member>),
@@ -46,8 +54,12 @@ pub(super) enum Action {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeletionReason {
-    /// There are more members than `replicas`.
+    /// There are more members than `replicas`, and these never had an address.
     TooMany,
+    /// They are surplus, and have no leases.
+    Idle,
+    /// They have been surplus for `surplusTimeoutSeconds`.
+    Overdue,
     /// Their placement has no capacity, and another one has.
     NoCapacity,
     /// Updated members replace them.
@@ -63,7 +75,7 @@ enum Balance {
     Missing(usize),
     /// No member is missing, or none may be created now.
     Even,
-    /// This number of members has to be deleted.
+    /// This number of members has to go.
     Excess(usize),
 }
 
@@ -75,10 +87,13 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if !state.ownerless.is_empty() {
         return Action::Adopt(first_batch(&state.ownerless)); // row: without an owner
     }
+    let rollout = Rollout::of(state);
+    if let Some(action) = plan_surplus(state, &rollout) {
+        return action;
+    }
     if let Some(list) = &state.list {
         return plan_list(state, list);
     }
-    let rollout = Rollout::of(state);
     let relocated = members_to_relocate(state);
     let patched = members_to_patch(state);
     match (
@@ -88,9 +103,7 @@ pub(super) fn plan(state: &PoolState) -> Action {
         rollout.step,
     ) {
         (Balance::Missing(count), _, _, _) => create(state, count), // row: too few
-        (Balance::Excess(count), _, _, _) => {
-            delete(state, DeletionReason::TooMany, count, |_| true)
-        }, // row: too many
+        (Balance::Excess(count), _, _, _) => choose(state, count, |_| true, shrink), // row: too many
         (Balance::Even, false, _, _) => Action::Delete(DeletionReason::NoCapacity, relocated), // row: no capacity where they are
         (Balance::Even, true, false, _) => Action::Patch(patched), // row: changed in place
         (Balance::Even, true, true, Step::Complete) => Action::Nothing, // row: as it should be
@@ -99,7 +112,8 @@ pub(super) fn plan(state: &PoolState) -> Action {
         (Balance::Even, true, true, Step::Create(count)) => create(state, count), // row: roll, surge
         (Balance::Even, true, true, Step::Delete(count)) => {
             let is_outdated = |member: &Member| member.outdated.is_some();
-            delete(state, DeletionReason::Outdated, count, is_outdated)
+            let delete = |members| Action::Delete(DeletionReason::Outdated, members);
+            choose(state, count, is_outdated, delete)
         }, // row: roll, retire
     }
 }
@@ -136,7 +150,7 @@ fn plan_list(state: &PoolState, list: &ListState) -> Action {
     }
 }
 
-fn first_batch<T: Clone>(all: &[T]) -> Vec<T> {
+pub(super) fn first_batch<T: Clone>(all: &[T]) -> Vec<T> {
     all.iter().take(BATCH).cloned().collect()
 }
 
@@ -144,12 +158,24 @@ fn create(state: &PoolState, count: usize) -> Action {
     Action::Create(count.min(BATCH), state.headroom.placement.clone())
 }
 
-/// Chooses members to delete. If the choice depends on leases, they are counted first.
-fn delete(
+/// Members that never had an address are deleted at once, before they get an instance. All others may have leases.
+fn shrink(members: Vec<Member>) -> Action {
+    let (unused, others): (Vec<_>, Vec<_>) = members
+        .into_iter()
+        .partition(|member| member.readiness == Readiness::NeverProvisioned);
+    if unused.is_empty() {
+        Action::MarkSurplus(others)
+    } else {
+        Action::Delete(DeletionReason::TooMany, unused)
+    }
+}
+
+/// Chooses the least useful members for an action. If the choice depends on leases, they are counted first.
+fn choose(
     state: &PoolState,
-    reason: DeletionReason,
     count: usize,
     is_candidate: impl Fn(&Member) -> bool,
+    action: impl FnOnce(Vec<Member>) -> Action,
 ) -> Action {
     let candidates = state.members.iter().filter(|member| is_candidate(member));
     let count = count.min(BATCH);
@@ -157,9 +183,8 @@ fn delete(
     match (choice.depends_on_leases, &state.lease_counts) {
         (true, LeaseCounts::NotRead) => Action::CountLeases,
         (true, LeaseCounts::Awaited(_)) => Action::AwaitLeases,
-        (true, LeaseCounts::Known(_) | LeaseCounts::Unavailable) | (false, _) => {
-            Action::Delete(reason, choice.members.into_iter().cloned().collect())
-        },
+        (true, LeaseCounts::Known(_) | LeaseCounts::NoLeaseApi | LeaseCounts::Unavailable)
+        | (false, _) => action(choice.members.into_iter().cloned().collect()),
     }
 }
 
@@ -207,7 +232,8 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
 }
 
 fn members_to_patch(state: &PoolState) -> Vec<Member> {
-    let members = state.members.iter();
+    let surplus = state.surplus.iter().map(|surplus| &surplus.member);
+    let members = state.members.iter().chain(surplus);
     let patched = members.filter(|member| member.patch.is_some());
     patched.take(BATCH).cloned().collect()
 }

@@ -34,6 +34,8 @@ pub(super) struct Observed {
     pub list: Option<Result<ListData, Unreadable>>,
     /// The names of all Proxies in the namespace. Only with a list.
     pub taken_names: HashSet<String>,
+    /// Up to how many replicas an AutoScaler raises the pool for cooldowns.
+    pub max_replicas_for_cooldowns: Option<usize>,
 }
 
 /// Reads the list of endpoints, if the pool has one. Call this before [`read`]: the cache then shows the
@@ -80,6 +82,7 @@ pub(super) fn read(
         proxies,
         list: None,
         taken_names,
+        max_replicas_for_cooldowns: None,
     }
 }
 

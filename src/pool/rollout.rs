@@ -59,7 +59,9 @@ impl Rollout {
             ..
         } = state;
         let instances = members.len() + expected + terminating;
-        let desired = (*replicas).min(instances.saturating_add(headroom.members));
+        let surplus = state.surplus.iter();
+        let reusable = surplus.filter(|it| it.member.outdated.is_none()).count();
+        let desired = (*replicas).min((instances + reusable).saturating_add(headroom.members));
         let (old, new): (Vec<_>, Vec<_>) =
             members.iter().partition(|member| member.outdated.is_some());
         // A rollout that deletes first ends only when the last deleted member is replaced.

@@ -13,6 +13,7 @@ use super::member::{Member, Outdated, Readiness};
 use super::plan::{Action, DeletionReason, plan};
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
+use super::tests::known_leases;
 
 /// The state of a simulated member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +84,8 @@ impl Simulation {
                 .iter()
                 .map(|model| self.member(model))
                 .collect(),
+            surplus: Vec::new(),
+            max_replicas_for_cooldowns: None,
             ownerless: Vec::new(),
             expected: 0,
             terminating: self.terminating.len(),
@@ -120,6 +123,7 @@ impl Simulation {
         Member {
             name: format!("m{id:04}"),
             uid: id.to_string(),
+            version: None,
             readiness: match health {
                 Health::Starting | Health::NoCapacity => Readiness::NeverProvisioned,
                 Health::Failing => Readiness::NotReady,
@@ -153,8 +157,12 @@ impl Simulation {
         let mut state = self.state();
         let mut action = plan(&state);
         if action == Action::CountLeases {
-            state.lease_counts = LeaseCounts::Known(self.leases());
+            state.lease_counts = known_leases(self.leases());
             action = plan(&state);
+        }
+        // Here leases end at once. surplus_tests.rs has members whose leases last.
+        if let Action::MarkSurplus(members) = action {
+            action = Action::Delete(DeletionReason::TooMany, members);
         }
         let rollout = Rollout::of(&state);
         self.delete_first = rollout.delete_first;
@@ -188,6 +196,9 @@ impl Simulation {
             | Action::CreateListed(_)
             | Action::WriteSecrets(_)
             | Action::TryPasswords(_)
+            | Action::MarkSurplus(_)
+            | Action::Reuse(_)
+            | Action::SetDeadlines(_)
             | Action::Unlist(_)
             | Action::Relist(_)) => {
                 panic!("{other:?}")
@@ -249,6 +260,9 @@ impl Simulation {
             | Action::CreateListed(_)
             | Action::WriteSecrets(_)
             | Action::TryPasswords(_)
+            | Action::MarkSurplus(_)
+            | Action::Reuse(_)
+            | Action::SetDeadlines(_)
             | Action::Unlist(_)
             | Action::Relist(_) => {},
         }

@@ -12,6 +12,7 @@ use super::listed_members::ListState;
 use super::member::Member;
 use super::placement::{self, PlacementState};
 use super::read::Observed;
+use super::surplus::SurplusMember;
 use super::template::Template;
 
 /// A pool and its members.
@@ -19,8 +20,13 @@ use super::template::Template;
 pub(super) struct PoolState {
     /// `spec.replicas`, or the number of endpoints in the list.
     pub replicas: usize,
-    /// The members that are not being deleted. Without those whose lines were removed from the list.
+    /// The members that are neither surplus nor being deleted. Without those whose lines were removed from the list.
     pub members: Vec<Member>,
+    /// Members that go when their leases have ended. They count for the limits, but not for a rollout, which they could
+    /// hold up for ever.
+    pub surplus: Vec<SurplusMember>,
+    /// Up to how many replicas an AutoScaler raises the pool for cooldowns.
+    pub max_replicas_for_cooldowns: Option<usize>,
     /// Members that the pool has to adopt, each with its resourceVersion.
     pub ownerless: Vec<(Member, Option<String>)>,
     /// Members that were created and that the cache does not show.
@@ -52,6 +58,7 @@ impl PoolState {
             newly_exhausted: _,
             list,
             taken_names,
+            max_replicas_for_cooldowns,
         } = observed;
         let template = Template::of(pool);
         let members: Vec<_> = proxies
@@ -71,6 +78,15 @@ impl PoolState {
             .iter()
             .filter(|(proxy, _)| proxy.pool().is_none())
             .map(|(proxy, member)| (member.clone(), proxy.metadata.resource_version.clone()))
+            .collect();
+        let (surplus, members): (Vec<_>, Vec<_>) =
+            members.into_iter().partition(|(proxy, member)| {
+                let written = expected.surplus.get(&member.uid);
+                written.map_or_else(|| proxy.is_surplus(), |(is_surplus, _)| *is_surplus)
+            });
+        let surplus: Vec<_> = surplus
+            .into_iter()
+            .map(|(proxy, member)| SurplusMember::new(pool, &proxy, member, now))
             .collect();
         let (list, members) = match list {
             Some(list) => {
@@ -97,7 +113,8 @@ impl PoolState {
             replicas,
             list,
             ownerless,
-            terminating: proxies.len() - members.len(),
+            terminating: proxies.len() - members.len() - surplus.len(),
+            max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
             expected,
             headroom: limits::compute_headroom(&limits, placements, &placed, expected),
             unpriced: match limits.price_per_hour {
@@ -111,7 +128,12 @@ impl PoolState {
                 .as_ref()
                 .is_some_and(|status| status.delete_first),
             lease_counts: LeaseCounts::NotRead,
-            next_change: members.iter().filter_map(|member| member.next_change).min(),
+            next_change: members
+                .iter()
+                .filter_map(|member| member.next_change)
+                .chain(surplus.iter().map(SurplusMember::next_check))
+                .min(),
+            surplus,
             members,
         }
     }

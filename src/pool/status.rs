@@ -7,14 +7,17 @@ use crawl_api::progress::Progress;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
+use super::cooldown_growth::grows_for_cooldowns;
 use super::error::Error;
 use super::lease_counts::LeaseCounts;
 use super::limits::LimitedBy;
 use super::listed_members::ListState;
 use super::member::{Member, Readiness};
+use super::plan::{Action, plan};
 use super::progress::compute_progress;
 use super::rollout::Rollout;
 use super::state::PoolState;
+use super::surplus::compute_shrinking;
 use crate::references;
 
 /// How many failing members a condition describes.
@@ -46,6 +49,11 @@ pub(super) fn compute_status(
         Some(condition) => set(condition),
         None => c::remove(&mut conditions, c::WITHHELD),
     }
+    if state.surplus.is_empty() {
+        c::remove(&mut conditions, c::SHRINKING);
+    } else if let Some(shrinking) = compute_shrinking(state) {
+        c::set(&mut conditions, shrinking, generation, now);
+    }
     let allowed = pool.spec.allowed_namespaces.as_ref();
     match allowed.and_then(references::allowed_namespaces_problem) {
         Some(problem) => {
@@ -66,8 +74,10 @@ pub(super) fn compute_status(
         delete_first: rollout.delete_first
             && rollout.failures.is_empty()
             && !rollout.is_blocked_by_limit(state),
-        surplus_replicas: None,
-        grows_for_cooldowns: false,
+        surplus_replicas: i32::try_from(state.surplus.len())
+            .ok()
+            .filter(|members| *members > 0),
+        grows_for_cooldowns: grows_for_cooldowns(state, &rollout),
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
         observed_generation: generation,
@@ -209,7 +219,9 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
 fn withheld(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
     let condition =
         |reason, message| Some(ConditionUpdate::new(c::WITHHELD, true, reason, message));
-    if let LeaseCounts::Awaited(error) = &state.lease_counts {
+    if let LeaseCounts::Awaited(error) = &state.lease_counts
+        && plan(state) == Action::AwaitLeases
+    {
         let message = format!(
             "members have to be deleted, but it is unknown which of them have leases: {error}"
         );
@@ -235,7 +247,7 @@ fn withheld(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
         format!(
             "{limit} allows fewer than the present {} members, so {} outdated ones could not be \
              replaced and stay. Lower replicas or raise the limit",
-            state.members.len(),
+            state.members.len() + state.surplus.len(),
             rollout.outdated
         )
     } else {

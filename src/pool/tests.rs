@@ -20,12 +20,24 @@ use super::plan::{Action, DeletionReason, plan};
 use super::read::read;
 use super::state::PoolState;
 use super::{Error, act, pool_of, status};
+use crate::lease_api_client::LeaseView;
 
-fn at(second: i64) -> Timestamp {
+/// The active leases of members that accept more, by their UIDs.
+pub(super) fn known_leases(leases: impl IntoIterator<Item = (String, i32)>) -> LeaseCounts {
+    let view = |active| LeaseView::Endpoint {
+        observed: "1".into(),
+        accepting: true,
+        active,
+    };
+    let views = leases.into_iter().map(|(uid, active)| (uid, view(active)));
+    LeaseCounts::Known(views.collect())
+}
+
+pub(super) fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
-fn pool(replicas: i32) -> ProxyPool {
+pub(super) fn pool(replicas: i32) -> ProxyPool {
     let labels = [("geo".to_owned(), "eu".to_owned())].into();
     let metadata = TemplateMetadata {
         labels,
@@ -47,7 +59,7 @@ fn pool(replicas: i32) -> ProxyPool {
     pool
 }
 
-fn member(name: &str, created: i64) -> Proxy {
+pub(super) fn member(name: &str, created: i64) -> Proxy {
     let mut proxy = act::build_member(&pool(1), None);
     proxy.metadata.name = Some(name.into());
     proxy.metadata.uid = Some(format!("uid-{name}"));
@@ -55,7 +67,7 @@ fn member(name: &str, created: i64) -> Proxy {
     proxy
 }
 
-fn provisioned(mut proxy: Proxy, phase: Phase) -> Proxy {
+pub(super) fn provisioned(mut proxy: Proxy, phase: Phase) -> Proxy {
     let mut status = ProxyStatus {
         phase,
         provider_id: Some("mock://a/1".into()),
@@ -78,7 +90,7 @@ fn state_of(
     state_at(pool, proxies, expectations, at(0), elapsed)
 }
 
-fn state_at(
+pub(super) fn state_at(
     pool: &ProxyPool,
     proxies: &[Proxy],
     expectations: &Expectations,
@@ -173,7 +185,7 @@ fn missing_members_are_created_and_a_complete_pool_stays_as_it_is() {
 }
 
 #[test]
-fn the_least_useful_members_are_deleted_first_and_then_the_oldest() {
+fn the_least_useful_members_go_first_and_then_the_oldest() {
     let proxies = [
         provisioned(member("ready-old", 1), Phase::Ready),
         provisioned(member("ready-new", 9), Phase::Ready),
@@ -181,26 +193,29 @@ fn the_least_useful_members_are_deleted_first_and_then_the_oldest() {
         provisioned(member("failed", 5), Phase::Failed),
         member("never", 1),
     ];
+    let none = Expectations::default();
+    let first = plan(&state_of(&pool(0), &proxies, &none, 0));
+    assert!(matches!(first, Action::Delete(DeletionReason::TooMany, _)));
+    assert_eq!(names(first), ["never"]);
+
+    let proxies = &proxies[..4];
     let order = |replicas, leases: &LeaseCounts| {
-        let mut state = state_of(&pool(replicas), &proxies, &Expectations::default(), 0);
+        let mut state = state_of(&pool(replicas), proxies, &none, 0);
         state.lease_counts = leases.clone();
         names(plan(&state))
     };
     let not_asked = LeaseCounts::NotRead;
-    assert_eq!(
-        order(0, &not_asked),
-        ["never", "failed", "unhealthy", "ready-old", "ready-new"]
-    );
-    assert_eq!(order(3, &not_asked), ["never", "failed"]);
+    let all = ["failed", "unhealthy", "ready-old", "ready-new"];
+    assert_eq!(order(0, &not_asked), all);
+    assert_eq!(order(3, &not_asked), ["failed"]);
 
     // The choice between the two ready members depends on leases.
-    let one = state_of(&pool(1), &proxies, &Expectations::default(), 0);
+    let one = state_of(&pool(1), proxies, &none, 0);
     assert_eq!(plan(&one), Action::CountLeases);
-    let known = LeaseCounts::Known([("uid-ready-old".to_owned(), 1)].into());
-    let idle = ["never", "failed", "unhealthy", "ready-new"];
-    assert_eq!(order(1, &known), idle);
-    let oldest = ["never", "failed", "unhealthy", "ready-old"];
-    assert_eq!(order(1, &LeaseCounts::Known([].into())), oldest);
+    let known = known_leases([("uid-ready-old".to_owned(), 1)]);
+    assert_eq!(order(1, &known), ["failed", "unhealthy", "ready-new"]);
+    let oldest = ["failed", "unhealthy", "ready-old"];
+    assert_eq!(order(1, &known_leases([])), oldest);
     assert_eq!(order(1, &LeaseCounts::Unavailable), oldest);
     let awaited = PoolState {
         lease_counts: LeaseCounts::Awaited("503".into()),
@@ -209,9 +224,9 @@ fn the_least_useful_members_are_deleted_first_and_then_the_oldest() {
     assert_eq!(plan(&awaited), Action::AwaitLeases);
 }
 
-/// The members that an action deletes.
+/// The members that an action deletes or marks as surplus.
 fn names(action: Action) -> Vec<String> {
-    let Action::Delete(_, members) = action else {
+    let (Action::Delete(_, members) | Action::MarkSurplus(members)) = action else {
         panic!("{action:?}");
     };
     members.into_iter().map(|member| member.name).collect()

@@ -65,19 +65,11 @@ pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Time
             let message = "the cluster has no lease API, so there are no leases to wait for";
             return Drain::Done(conditions::REASON_NO_LEASE_API, message.into());
         },
-        Some(LeaseView::Endpoint {
-            observed,
-            accepting: false,
-            active: 0,
-        }) if has_seen(observed, mark) => {
+        Some(view) if view.is_idle_since(mark) => {
             let message = "no lease is active, and no new one is granted";
             return Drain::Done(conditions::REASON_NO_LEASES, message.into());
         },
-        Some(LeaseView::Endpoint {
-            observed,
-            accepting: _,
-            active,
-        }) if has_seen(observed, mark) => {
+        Some(view @ LeaseView::Endpoint { active, .. }) if view.has_seen(mark) => {
             Drain::Waiting(format!("{active} leases have not ended yet"))
         },
         Some(LeaseView::Endpoint { .. } | LeaseView::NoEndpoint) | None => {
@@ -102,13 +94,6 @@ const DONE_REASONS: [&str; 3] = [
     conditions::REASON_DRAIN_TIMED_OUT,
     conditions::REASON_NO_LEASE_API,
 ];
-
-/// Whether the lease API has seen the resourceVersion `mark`. Since Kubernetes 1.35,
-/// resourceVersions are ordered numbers. If one is not a number, the drain ends at its deadline.
-fn has_seen(observed: &str, mark: &str) -> bool {
-    let number = |version: &str| version.parse::<u64>().ok();
-    matches!((number(observed), number(mark)), (Some(observed), Some(mark)) if observed >= mark)
-}
 
 fn deadline_passed(proxy: &Proxy, now: Timestamp) -> bool {
     let condition = proxy.condition(conditions::DRAINED);

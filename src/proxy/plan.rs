@@ -71,6 +71,7 @@ pub(super) fn plan(state: ProxyState) -> Action {
         drained,
     } = state;
     let create = || match missing_prerequisite {
+        Some(Prerequisite::Need) => Wait,
         Some(Prerequisite::Finalizer) => Action::AddFinalizer,
         Some(Prerequisite::GeneratedCredentials) => Action::GenerateCredentials,
         None => Action::Create,

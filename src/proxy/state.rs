@@ -27,6 +27,8 @@ pub(super) enum ProviderId {
 /// What has to exist before an instance is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Prerequisite {
+    /// Its pool needs it. A surplus member that loses its instance is deleted, and gets no other.
+    Need,
     Finalizer,
     GeneratedCredentials,
 }
@@ -62,7 +64,9 @@ impl ProxyState {
             },
             drift: compute_drift(proxy, observed),
             instance: observe_instance(proxy, observed, now),
-            missing_prerequisite: if !has_finalizer(proxy) {
+            missing_prerequisite: if proxy.is_surplus() {
+                Some(Prerequisite::Need)
+            } else if !has_finalizer(proxy) {
                 Some(Prerequisite::Finalizer)
             } else if observed.auth.must_be_generated() {
                 Some(Prerequisite::GeneratedCredentials)

@@ -580,6 +580,10 @@ impl Builder<'_> {
             .or_else(|| not_true(c::HEALTHY));
         let update = if let Some(cause) = cause {
             ConditionUpdate::new(c::READY, false, &cause.reason, cause.message.as_str())
+        } else if self.pass.proxy.is_surplus() {
+            let message =
+                "the proxy works; its pool has shrunk, and deletes it when its leases have ended";
+            ConditionUpdate::new(c::READY, true, c::REASON_SURPLUS, message)
         } else if self.pass.proxy.spec.cordoned {
             let message = "the proxy works; it gets no new leases until spec.cordoned is unset";
             ConditionUpdate::new(c::READY, true, c::REASON_CORDONED, message)
@@ -656,8 +660,9 @@ impl Builder<'_> {
 
     fn phase_by_health(&self) -> Phase {
         let healthy = c::find(&self.status.conditions, c::HEALTHY);
+        let is_closed = self.pass.proxy.spec.cordoned || self.pass.proxy.is_surplus();
         match healthy.map(|healthy| healthy.status.as_str()) {
-            Some("True" | "False") if self.pass.proxy.spec.cordoned => Phase::Cordoned,
+            Some("True" | "False") if is_closed => Phase::Cordoned,
             Some("True") => Phase::Ready,
             Some("False") => Phase::Unhealthy,
             Some(_) | None if self.pass.proxy.is_managed() => Phase::Provisioning,

@@ -1,0 +1,202 @@
+//! Decides what happens to the members that a pool no longer needs. Pure.
+//!
+//! A pool that shrinks marks members as *surplus* instead of deleting them, because a deletion cannot be taken back and
+//! ends leases after `drainTimeoutSeconds`. The mark is an annotation, so it outlasts a restart of the operator. A surplus
+//! member gets no new leases. The pool deletes it when it is idle, or uses it again if it grows first.
+
+use std::time::Duration;
+
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use jiff::{SignedDuration, Timestamp};
+use runtime_kit::plural::count;
+
+use super::lease_counts::LeaseCounts;
+use super::member::{Member, Outdated, Readiness};
+use super::plan::{Action, DeletionReason, first_batch};
+use super::rollout::{Rollout, Step};
+use super::state::PoolState;
+
+/// Holders learn of the deadline this long before it. An earlier notice would make them leave exits that they may keep.
+const NOTICE: SignedDuration = SignedDuration::from_mins(5);
+
+/// No event reports the end of a lease, so the pool asks the lease API: at first often, later rarely.
+const MIN_POLL: Duration = Duration::from_secs(1);
+const MAX_POLL: Duration = Duration::from_secs(15);
+
+/// How many members the condition names.
+const MAX_NAMES: usize = 3;
+
+/// A member that goes when its leases have ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SurplusMember {
+    pub member: Member,
+    /// For how long it has been surplus, or `None` while the cache does not show the mark.
+    age: Option<Duration>,
+    /// When its leases end, if the pool has `surplusTimeoutSeconds`.
+    deadline: Option<Timestamp>,
+    /// The deadline that the holders of its leases should know by now.
+    deadline_to_announce: Option<Timestamp>,
+    announced_deadline: Option<Timestamp>,
+    is_overdue: bool,
+    has_address: bool,
+    /// It would get leases if it were not surplus.
+    is_usable: bool,
+}
+
+impl SurplusMember {
+    pub(super) fn new(pool: &ProxyPool, proxy: &Proxy, member: Member, now: Timestamp) -> Self {
+        let since = proxy.surplus_since();
+        let timeout = pool.spec.surplus_timeout_seconds;
+        let timeout = timeout.map(|seconds| SignedDuration::from_secs(seconds.into()));
+        let deadline = since
+            .zip(timeout)
+            .and_then(|(since, timeout)| since.checked_add(timeout).ok());
+        Self {
+            age: since.map(|since| now.duration_since(since).try_into().unwrap_or_default()),
+            deadline,
+            deadline_to_announce: deadline.filter(|end| end.duration_since(now) <= NOTICE),
+            announced_deadline: proxy.surplus_deadline(),
+            is_overdue: deadline.is_some_and(|end| end <= now),
+            has_address: proxy.endpoint().is_some(),
+            is_usable: member.readiness == Readiness::Ready && !proxy.spec.cordoned,
+            member,
+        }
+    }
+
+    /// The time until the pool looks at its leases and its deadline again.
+    pub(super) fn next_check(&self) -> Duration {
+        (self.age.unwrap_or_default() / 4).clamp(MIN_POLL, MAX_POLL)
+    }
+
+    /// Whether it has no lease, and will get none. A count of 0 is not enough, because the lease API may not have seen
+    /// the mark yet.
+    fn is_idle(&self, leases: &LeaseCounts) -> bool {
+        let Member { uid, version, .. } = &self.member;
+        let is_confirmed = match leases {
+            LeaseCounts::Known(views) => {
+                let view = views.get(uid).zip(version.as_ref());
+                view.is_some_and(|(view, version)| view.is_idle_since(version))
+            },
+            LeaseCounts::NoLeaseApi => true,
+            LeaseCounts::NotRead | LeaseCounts::Awaited(_) | LeaseCounts::Unavailable => false,
+        };
+        self.age.is_some() && (is_confirmed || !self.has_address)
+    }
+}
+
+/// The next step for the surplus members, if there is one.
+pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Action> {
+    if state.surplus.is_empty() {
+        return None;
+    }
+    let reused = members_to_reuse(state, rollout);
+    if !reused.is_empty() {
+        return Some(Action::Reuse(first_batch(&reused))); // row: needed again
+    }
+    if state.lease_counts == LeaseCounts::NotRead {
+        return Some(Action::CountLeases);
+    }
+    let delete = |reason, applies: &dyn Fn(&SurplusMember) -> bool| {
+        let chosen = state.surplus.iter().filter(|surplus| applies(surplus));
+        let members: Vec<_> = chosen.map(|surplus| surplus.member.clone()).collect();
+        (!members.is_empty()).then(|| Action::Delete(reason, first_batch(&members)))
+    };
+    // A template that does not work must not cost any lease, so the other members are replaced first.
+    let mut members = state.members.iter();
+    let is_rolled_out = members.all(|member| member.outdated != Some(Outdated::Template));
+    let is_due = |surplus: &SurplusMember| {
+        let outdated = surplus.member.outdated;
+        outdated == Some(Outdated::Age) || (is_rolled_out && outdated == Some(Outdated::Template))
+    };
+    delete(DeletionReason::Idle, &|it| it.is_idle(&state.lease_counts)) // row: surplus, idle
+        .or_else(|| announce_deadlines(state)) // row: surplus, deadline near
+        .or_else(|| delete(DeletionReason::Overdue, &|it| it.is_overdue)) // row: surplus, overdue
+        .or_else(|| delete(DeletionReason::Outdated, &is_due)) // row: surplus, outdated
+}
+
+/// The surplus members that save the pool a new instance.
+fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
+    let mut candidates: Vec<_> = state.surplus.iter().collect();
+    if state.list.is_some() {
+        // The marks are from before the pool had a list, which alone decides about its members now.
+        return candidates.iter().map(|it| it.member.clone()).collect();
+    }
+    // Among equals, the one that is closest to its deadline comes first.
+    candidates.sort_by_key(|surplus| {
+        let Member { outdated, name, .. } = &surplus.member;
+        let age = std::cmp::Reverse(surplus.age);
+        (!surplus.is_usable, outdated.is_some(), age, name.clone())
+    });
+    let present = state.members.len() + state.expected;
+    let missing = state.replicas.saturating_sub(present);
+    let substitutes = match rollout.step {
+        Step::Create(surge) => surge,
+        Step::Complete | Step::Delete(_) | Step::Wait | Step::Halt => {
+            let members = state.members.iter();
+            members.filter(|member| member.failure.is_some()).count()
+        },
+    };
+    let mut reused = Vec::new();
+    for surplus in candidates {
+        let wanted = match surplus.member.outdated {
+            // A member that fails makes way for it: the pool then has too many, and the least useful one becomes surplus.
+            None if surplus.is_usable => missing.max(substitutes),
+            None => missing,
+            // Without a surge, a missing member is the room that a rollout has made for a new one.
+            Some(_) if rollout.surge > 0 => missing,
+            Some(_) => 0,
+        };
+        if reused.len() < wanted {
+            reused.push(surplus.member.clone());
+        }
+    }
+    reused
+}
+
+/// Also takes a deadline back if `surplusTimeoutSeconds` was raised or removed.
+fn announce_deadlines(state: &PoolState) -> Option<Action> {
+    let changed: Vec<_> = state
+        .surplus
+        .iter()
+        .filter(|surplus| surplus.announced_deadline != surplus.deadline_to_announce)
+        .map(|surplus| (surplus.member.clone(), surplus.deadline_to_announce))
+        .collect();
+    (!changed.is_empty()).then(|| Action::SetDeadlines(first_batch(&changed)))
+}
+
+/// The condition that says what the surplus members wait for, or `None` if their leases were not read in this pass.
+pub(super) fn compute_shrinking(state: &PoolState) -> Option<ConditionUpdate> {
+    let (reason, cause) = match &state.lease_counts {
+        LeaseCounts::NotRead | LeaseCounts::NoLeaseApi => return None,
+        LeaseCounts::Awaited(_) | LeaseCounts::Unavailable => (
+            c::REASON_LEASE_API_UNAVAILABLE,
+            "the lease API does not answer, so their leases are unknown".to_owned(),
+        ),
+        leases @ LeaseCounts::Known(_) => {
+            let busy = state.surplus.iter().filter(|it| !it.is_idle(leases));
+            let cause = describe_leases(busy.map(|it| &it.member).collect(), leases)?;
+            (c::REASON_WAITING_FOR_LEASES, cause)
+        },
+    };
+    let end = match state.surplus.iter().filter_map(|it| it.deadline).min() {
+        Some(deadline) => format!("surplusTimeoutSeconds ends the first leases at {deadline}"),
+        None => "No lease is revoked unless you set surplusTimeoutSeconds".to_owned(),
+    };
+    let message = format!("surplus members are deleted when they are idle: {cause}. {end}");
+    Some(ConditionUpdate::new(c::SHRINKING, true, reason, message))
+}
+
+fn describe_leases(mut busy: Vec<&Member>, leases: &LeaseCounts) -> Option<String> {
+    busy.sort_by_key(|member| &member.name);
+    let describe = |member: &&Member| match leases.of(member) {
+        0 => format!("the lease API has not confirmed that for {}", member.name),
+        active => format!("{} has {}", member.name, count(active, "lease")),
+    };
+    let mut parts: Vec<_> = busy.iter().take(MAX_NAMES).map(describe).collect();
+    if busy.len() > MAX_NAMES {
+        parts.push(format!("and {} more", busy.len() - MAX_NAMES));
+    }
+    (!parts.is_empty()).then(|| parts.join(", "))
+}

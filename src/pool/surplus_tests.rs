@@ -1,0 +1,444 @@
+//! A pool that shrinks while its members have leases: a test for each rule, and random events.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::endpoint::{Endpoint, Scheme};
+use crawl_api::names::{ANNOTATION_SURPLUS_DEADLINE, ANNOTATION_SURPLUS_SINCE};
+use crawl_api::pool::{PoolLimits, ProxyPool, ProxyPoolStatus};
+use crawl_api::progress::RECONCILING;
+use crawl_api::proxy::{Phase, Proxy};
+use kube::ResourceExt;
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::expectations::Expectations;
+use super::lease_counts::LeaseCounts;
+use super::plan::{Action, DeletionReason, plan};
+use super::state::PoolState;
+use super::tests::{at, member, pool, provisioned, state_at};
+use super::{act, cooldown_growth, status};
+use crate::lease_api_client::LeaseView;
+
+/// A pool, its members and a lease API. The operator keeps nothing between passes, as if it restarted after each.
+#[derive(Debug)]
+struct World {
+    pool: ProxyPool,
+    proxies: BTreeMap<String, Proxy>,
+    leases: BTreeMap<String, i32>,
+    /// The members as the lease API has seen them. It grants leases by these.
+    seen: BTreeMap<String, Proxy>,
+    api_lags: bool,
+    api_is_down: bool,
+    second: i64,
+    version: u64,
+    created: usize,
+    /// Why members were deleted that had leases, or could still get some.
+    revoked: Vec<DeletionReason>,
+}
+
+impl World {
+    /// The members m0, m1 and so on have these numbers of leases.
+    fn new(leases: &[i32]) -> Self {
+        let mut world = Self {
+            pool: pool(leases.len().try_into().unwrap()),
+            proxies: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            seen: BTreeMap::new(),
+            api_lags: false,
+            api_is_down: false,
+            second: 0,
+            version: 0,
+            created: 0,
+            revoked: Vec::new(),
+        };
+        world.settle();
+        let names = world.proxies.keys().cloned();
+        world.leases = names.zip(leases.iter().copied()).collect();
+        world
+    }
+
+    fn state(&self) -> PoolState {
+        let proxies: Vec<_> = self.proxies.values().cloned().collect();
+        let (none, now) = (Expectations::default(), at(self.second));
+        let mut state = state_at(&self.pool, &proxies, &none, now, 0);
+        if plan(&state) == Action::CountLeases {
+            state.lease_counts = self.read_leases();
+        }
+        state
+    }
+
+    fn read_leases(&self) -> LeaseCounts {
+        if self.api_is_down {
+            return LeaseCounts::Unavailable;
+        }
+        let view = |(name, proxy): (&String, &Proxy)| {
+            let view = LeaseView::Endpoint {
+                observed: proxy.resource_version().unwrap(),
+                accepting: proxy.accepts_leases().is_ok(),
+                active: self.leases.get(name).copied().unwrap_or(0),
+            };
+            (proxy.uid().unwrap(), view)
+        };
+        LeaseCounts::Known(self.seen.iter().map(view).collect())
+    }
+
+    fn status(&self) -> ProxyPoolStatus {
+        status::compute_status(&self.pool, &self.state(), None, at(self.second))
+    }
+
+    fn shrinking(&self) -> (String, String) {
+        let conditions = self.status().conditions;
+        let condition = c::find(&conditions, c::SHRINKING).unwrap();
+        (condition.reason.clone(), condition.message.clone())
+    }
+
+    fn scale(&mut self, replicas: i32) {
+        self.pool.spec.replicas = replicas;
+        self.settle();
+    }
+
+    fn wait(&mut self, seconds: i64) {
+        self.second += seconds;
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..200 {
+            if !self.api_lags {
+                self.seen = self.proxies.clone();
+            }
+            let action = plan(&self.state());
+            if action == Action::Nothing {
+                return;
+            }
+            self.apply(action);
+        }
+        panic!("the passes do not end: {self:?}");
+    }
+
+    fn apply(&mut self, action: Action) {
+        let now = at(self.second).to_string();
+        if let Action::Create(count, _) = action {
+            (0..count).for_each(|_| self.create());
+        } else if let Action::MarkSurplus(members) = action {
+            for member in members {
+                self.annotate(&member.name, ANNOTATION_SURPLUS_SINCE, Some(now.clone()));
+            }
+        } else if let Action::Reuse(members) = action {
+            for member in members {
+                self.annotate(&member.name, ANNOTATION_SURPLUS_SINCE, None);
+                self.annotate(&member.name, ANNOTATION_SURPLUS_DEADLINE, None);
+            }
+        } else if let Action::SetDeadlines(members) = action {
+            for (member, deadline) in members {
+                let deadline = deadline.map(|time| time.to_string());
+                self.annotate(&member.name, ANNOTATION_SURPLUS_DEADLINE, deadline);
+            }
+        } else if let Action::Delete(reason, members) = action {
+            for member in members {
+                self.proxies.remove(&member.name);
+                let has_leases = self.leases.remove(&member.name).unwrap_or(0) > 0;
+                if has_leases || self.grants(&member.name) {
+                    self.revoked.push(reason);
+                }
+            }
+        } else {
+            panic!("{action:?}");
+        }
+    }
+
+    fn grants(&self, name: &str) -> bool {
+        let seen = self.seen.get(name);
+        seen.is_some_and(|proxy| proxy.accepts_leases().is_ok())
+    }
+
+    fn create(&mut self) {
+        let name = format!("m{}", self.created);
+        self.created += 1;
+        let mut proxy = member(&name, self.second);
+        proxy.metadata.annotations = act::build_member(&self.pool, None).metadata.annotations;
+        let mut proxy = provisioned(proxy, Phase::Ready);
+        proxy.status.as_mut().unwrap().endpoint = Some(Endpoint {
+            scheme: Scheme::Http,
+            host: name.clone(),
+            port: 1,
+        });
+        self.proxies.insert(name.clone(), proxy);
+        self.set_healthy(&name, true);
+    }
+
+    fn change(&mut self, name: &str, change: impl FnOnce(&mut Proxy)) {
+        self.version += 1;
+        let proxy = self.proxies.get_mut(name).unwrap();
+        proxy.metadata.resource_version = Some(self.version.to_string());
+        change(proxy);
+    }
+
+    fn set_healthy(&mut self, name: &str, is_healthy: bool) {
+        self.change(name, |proxy| {
+            for type_ in [c::HEALTHY, c::READY] {
+                let update = ConditionUpdate::new(type_, is_healthy, "Probed", "");
+                let conditions = &mut proxy.status.as_mut().unwrap().conditions;
+                c::set(conditions, update, None, at(0));
+            }
+        });
+    }
+
+    fn annotate(&mut self, name: &str, key: &str, value: Option<String>) {
+        self.change(name, |proxy| {
+            proxy.annotations_mut().remove(key);
+            let annotation = value.map(|value| (key.to_owned(), value));
+            proxy.annotations_mut().extend(annotation);
+        });
+    }
+
+    /// The names of all members. Those of surplus ones are in brackets.
+    fn members(&self) -> String {
+        let show = |(name, proxy): (&String, &Proxy)| {
+            if proxy.is_surplus() {
+                format!("({name})")
+            } else {
+                name.clone()
+            }
+        };
+        let names: Vec<_> = self.proxies.iter().map(show).collect();
+        names.join(" ")
+    }
+}
+
+#[test]
+fn a_surplus_member_stays_for_as_long_as_it_has_leases() {
+    let mut world = World::new(&[2, 1, 0]);
+    world.scale(1);
+    world.wait(1_000_000);
+    assert_eq!(world.members(), "m0 (m1)");
+    let status = world.status();
+    assert_eq!((status.replicas, status.ready_replicas), (1, 1));
+    assert_eq!(status.surplus_replicas, Some(1));
+    // Otherwise Flux and `helm --wait` would wait for the lease too.
+    assert!(!c::is_true(&status.conditions, RECONCILING));
+    let (reason, message) = world.shrinking();
+    assert_eq!(reason, "WaitingForLeases");
+    assert!(message.contains("m1 has 1 lease."), "{message}");
+    assert_eq!(world.state().next_change, Some(Duration::from_secs(15)));
+
+    world.pool.status = Some(status);
+    world.leases.clear();
+    world.settle();
+    assert_eq!((world.members().as_str(), world.revoked.len()), ("m0", 0));
+    assert!(c::find(&world.status().conditions, c::SHRINKING).is_none());
+}
+
+#[test]
+fn a_pool_that_grows_again_uses_its_surplus_members_even_at_its_limit() {
+    let mut world = World::new(&[1, 1, 1]);
+    world.pool.spec.limits = Some(PoolLimits {
+        replicas: Some(3),
+        ..PoolLimits::default()
+    });
+    world.change("m0", |proxy| proxy.spec.cordoned = true);
+    world.scale(0);
+    assert_eq!(world.members(), "(m0) (m1) (m2)");
+    world.pool.spec.replicas = 2;
+    assert!(c::find(&world.status().conditions, c::WITHHELD).is_none());
+    world.settle();
+    assert_eq!(world.members(), "(m0) m1 m2", "the cordoned one is last");
+    world.pool.spec.limits = None;
+    world.scale(4);
+    assert_eq!(world.members(), "m0 m1 m2 m3");
+}
+
+#[test]
+fn a_lease_that_is_granted_before_the_lease_api_has_seen_the_mark_keeps_its_member() {
+    let mut world = World::new(&[0]);
+    world.api_lags = true;
+    world.scale(0);
+    assert!(world.grants("m0"));
+    assert!(world.shrinking().1.contains("has not confirmed"));
+    world.leases.insert("m0".into(), 1);
+    world.api_lags = false;
+    world.settle();
+    assert_eq!(world.members(), "(m0)");
+}
+
+#[test]
+fn without_an_answer_of_the_lease_api_surplus_members_stay_and_can_be_used_again() {
+    let mut world = World::new(&[0, 0]);
+    world.api_is_down = true;
+    world.scale(0);
+    world.wait(1_000_000);
+    assert_eq!(world.shrinking().0, "LeaseAPIUnavailable");
+    let mut state = world.state();
+    state.lease_counts = LeaseCounts::Awaited("503".into());
+    let status = status::compute_status(&world.pool, &state, None, at(0));
+    assert!(c::find(&status.conditions, c::WITHHELD).is_none());
+    state.lease_counts = LeaseCounts::NoLeaseApi;
+    assert!(matches!(plan(&state), Action::Delete(DeletionReason::Idle, all) if all.len() == 2));
+    world.scale(1);
+    assert_eq!(world.members(), "m0 (m1)");
+}
+
+#[test]
+fn a_deadline_is_announced_five_minutes_ahead_and_can_be_taken_back() {
+    let mut world = World::new(&[1]);
+    world.pool.spec.surplus_timeout_seconds = Some(3_600);
+    world.scale(0);
+    assert!(world.shrinking().1.contains("at 1970-01-01T01:00:00Z"));
+    let announced = |world: &World| world.proxies["m0"].surplus_deadline();
+    world.wait(3_299);
+    assert_eq!(announced(&world), None);
+    world.wait(1);
+    assert_eq!(announced(&world), Some(at(3_600)));
+    world.pool.spec.surplus_timeout_seconds = Some(7_200);
+    world.wait(300);
+    assert_eq!(announced(&world), None);
+    world.wait(3_599);
+    assert_eq!(world.members(), "(m0)");
+    world.wait(1);
+    assert_eq!(world.revoked, [DeletionReason::Overdue]);
+}
+
+#[test]
+fn a_surplus_member_takes_the_place_of_one_that_fails() {
+    let mut world = World::new(&[1, 2]);
+    world.scale(1);
+    world.set_healthy("m1", false);
+    world.settle();
+    assert_eq!(world.members(), "m0 (m1)");
+}
+
+#[test]
+fn a_surplus_member_that_has_lost_its_instance_goes_without_the_lease_api() {
+    let mut world = World::new(&[0]);
+    world.api_is_down = true;
+    world.scale(0);
+    world.change("m0", |proxy| proxy.status.as_mut().unwrap().endpoint = None);
+    world.settle();
+    assert_eq!(world.members(), "");
+}
+
+#[test]
+fn surplus_members_do_not_hold_up_a_rollout_and_are_drained_at_its_end() {
+    let mut world = World::new(&[1, 1, 2]);
+    world.scale(1);
+    world.pool.spec.template.spec.port = 3300;
+    world.apply(plan(&world.state()));
+    world.set_healthy("m3", false);
+    world.settle();
+    assert_eq!(world.members(), "(m0) (m1) m2 m3", "the rollout has halted");
+    world.scale(3);
+    assert_eq!(world.members(), "m0 (m1) m2 m3");
+    assert_eq!(world.revoked, []);
+    world.set_healthy("m3", true);
+    world.settle();
+    assert_eq!(world.members(), "m3 m4 m5");
+    assert_eq!(world.revoked, [DeletionReason::Outdated; 3]);
+}
+
+#[test]
+fn the_maximum_age_also_applies_to_surplus_members() {
+    let mut world = World::new(&[1]);
+    world.pool.spec.max_age_seconds = Some(600);
+    world.scale(0);
+    world.wait(600);
+    assert_eq!(world.revoked, [DeletionReason::Outdated]);
+}
+
+#[test]
+fn a_pass_over_an_outdated_cache_marks_no_second_member_and_deletes_no_reused_one() {
+    let mut world = World::new(&[0, 0]);
+    let plan_after = |world: &World, is_surplus| {
+        let expectations = Expectations::default();
+        expectations.expect_surplus(&world.pool, "uid-m0", is_surplus, Duration::ZERO);
+        let proxies: Vec<_> = world.proxies.values().cloned().collect();
+        let mut state = state_at(&world.pool, &proxies, &expectations, at(0), 1);
+        state.lease_counts = LeaseCounts::NoLeaseApi;
+        plan(&state)
+    };
+    world.pool.spec.replicas = 1;
+    assert_eq!(plan_after(&world, true), Action::Nothing);
+    world.annotate("m0", ANNOTATION_SURPLUS_SINCE, Some(at(0).to_string()));
+    world.pool.spec.replicas = 2;
+    assert_eq!(plan_after(&world, false), Action::Nothing);
+}
+
+#[test]
+fn a_pool_grows_for_cooldowns_only_while_an_autoscaler_can_add_members_for_them() {
+    let grows = |world: &World, change: Value| {
+        let mut scaler = json!({
+            "metadata": {"name": "eu", "namespace": "fleet"},
+            "spec": {
+                "targetRef": {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu"},
+                "minReplicas": 1,
+                "maxReplicas": 3,
+                "metrics": [{"name": "m", "type": "LeaseDemand", "poolRef": {"name": "eu"}, "countCooldown": true, "targetPerReplica": 1}],
+            },
+            "status": {"conditions": [{
+                "type": "Ready", "status": "True", "reason": "", "message": "", "lastTransitionTime": "1970-01-01T00:00:00Z",
+            }]},
+        });
+        let change = change.as_object().unwrap().clone();
+        scaler["spec"].as_object_mut().unwrap().extend(change);
+        let scalers = [Arc::new(serde_json::from_value(scaler).unwrap())];
+        let mut state = world.state();
+        state.max_replicas_for_cooldowns = cooldown_growth::max_replicas(&world.pool, &scalers);
+        status::compute_status(&world.pool, &state, None, at(0)).grows_for_cooldowns
+    };
+    let mut world = World::new(&[0, 0]);
+    assert!(grows(&world, json!({})));
+    for change in [
+        json!({"maxReplicas": 2}),
+        json!({"dryRun": true}),
+        json!({"paused": true}),
+        json!({"pausedDirection": "Up"}),
+        json!({"metrics": [{"name": "m", "type": "LeaseDemand", "poolRef": {"name": "eu"}, "targetPerReplica": 1}]}),
+        json!({"targetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "eu"}}),
+    ] {
+        assert!(!grows(&world, change.clone()), "{change}");
+    }
+    world.pool.spec.limits = Some(PoolLimits {
+        replicas: Some(2),
+        ..PoolLimits::default()
+    });
+    assert!(!grows(&world, json!({})));
+    world.set_healthy("m1", false);
+    let at_maximum = json!({"maxReplicas": 2});
+    assert!(grows(&world, at_maximum), "the last member is on its way");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// Each event is a kind and a number, which is the replicas or chooses a member.
+    #[test]
+    fn scaling_revokes_no_lease_buys_no_needless_member_and_leaves_no_idle_surplus(
+        events in prop::collection::vec((0..8, 0..5_u8), 1..40),
+    ) {
+        let mut world = World::new(&[1, 1, 1]);
+        for (kind, number) in events {
+            let (created, members) = (world.created, world.proxies.len());
+            let name = world.proxies.keys().cycle().nth(number.into()).cloned();
+            match (kind, name) {
+                (0 | 1, _) => world.pool.spec.replicas = number.into(),
+                (2, _) => world.api_lags = !world.api_lags,
+                (3, _) => world.api_is_down = !world.api_is_down,
+                (4 | 5, Some(name)) if world.grants(&name) => *world.leases.entry(name).or_default() += 1,
+                (6, Some(name)) => drop(world.leases.insert(name, 0)),
+                (7, Some(name)) => world.set_healthy(&name, number % 2 == 0),
+                _ => {},
+            }
+            world.wait(1_000);
+            let replicas = usize::try_from(world.pool.spec.replicas).unwrap();
+            prop_assert_eq!(&world.revoked, &[]);
+            prop_assert_eq!(world.state().members.len(), replicas);
+            prop_assert_eq!(world.created - created, replicas.saturating_sub(members));
+        }
+        (world.api_lags, world.api_is_down) = (false, false);
+        world.leases.clear();
+        world.settle();
+        prop_assert_eq!(world.state().surplus, []);
+    }
+}
