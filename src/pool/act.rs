@@ -494,7 +494,9 @@ pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) 
     } = pool.spec.template.clone();
     let mut spec = spec;
     if let Some(chosen) = placement {
-        spec.placement = Some(placement::merge(spec.placement.as_ref(), chosen));
+        let (provider, placement) = placement::merge(&spec, chosen);
+        spec.provider = provider;
+        spec.placement = Some(placement);
     }
     let pool_label = (names::LABEL_POOL.to_owned(), pool.name_any());
     let labels: BTreeMap<_, _> = labels.into_iter().chain([pool_label]).collect();

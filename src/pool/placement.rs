@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
-use crawl_api::proxy::{Placement, Proxy};
+use crawl_api::proxy::{Placement, Proxy, ProxySpec};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -47,28 +47,35 @@ pub(super) fn candidates(placements: &[PlacementState]) -> Vec<&PlacementState> 
     usable
 }
 
-/// Overrides the placement of a pool's template with one of the pool's placements.
-pub(super) fn merge(template: Option<&Placement>, chosen: &PoolPlacement) -> Placement {
+/// The provider and the placement of a member that the template creates in one of the pool's
+/// placements.
+pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<String>, Placement) {
     let PoolPlacement {
+        provider,
         zone,
         spot,
         paused: _,
         price_per_hour: _,
     } = chosen;
-    let template = template.cloned().unwrap_or_default();
-    Placement {
-        zone: zone.clone().or(template.zone),
+    let provider = provider.clone().or_else(|| template.provider.clone());
+    // The zones, machine types and images of one provider mean nothing at another.
+    let inherited = template.placement.clone();
+    let inherited = inherited.filter(|_| provider == template.provider);
+    let inherited = inherited.unwrap_or_default();
+    let placement = Placement {
+        zone: zone.clone().or(inherited.zone),
         spot: *spot,
-        ..template
-    }
+        ..inherited
+    };
+    (provider, placement)
 }
 
 /// Which of the pool's placements a member is in.
 pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
     let own = member.spec.placement.clone().unwrap_or_default();
     pool.spec.placements.iter().position(|placement| {
-        let merged = merge(pool.spec.template.spec.placement.as_ref(), placement);
-        (&merged.zone, merged.spot) == (&own.zone, own.spot)
+        let (provider, merged) = merge(&pool.spec.template.spec, placement);
+        provider == member.spec.provider && (&merged.zone, merged.spot) == (&own.zone, own.spot)
     })
 }
 
@@ -156,10 +163,11 @@ fn exhaustion(
 }
 
 fn describe(placement: &PoolPlacement) -> String {
-    let PoolPlacement { zone, spot, .. } = placement;
-    let kind = if *spot { "spot" } else { "on demand" };
-    match zone {
-        Some(zone) => format!("placement {zone} ({kind})"),
-        None => format!("the template's zone ({kind})"),
+    let kind = if placement.spot { "spot" } else { "on demand" };
+    match (&placement.provider, &placement.zone) {
+        (Some(provider), Some(zone)) => format!("placement {zone} of provider {provider} ({kind})"),
+        (Some(provider), None) => format!("provider {provider} ({kind})"),
+        (None, Some(zone)) => format!("placement {zone} ({kind})"),
+        (None, None) => format!("the template's zone ({kind})"),
     }
 }

@@ -390,8 +390,28 @@ fn a_member_without_the_label_gets_it_even_if_it_is_outdated() {
     assert_eq!(adopted.unwrap()["metadata"]["labels"], label);
 }
 
+#[test]
+fn a_member_at_another_provider_gets_nothing_of_the_placement_of_the_template() {
+    let mut spec = ProxySpec::managed("aws");
+    spec.placement.get_or_insert_default().machine_type = Some("t4g.nano".into());
+    let mut pool = ProxyPool::new("eu", ProxyPoolSpec::of(ProxyTemplate::of(spec)));
+    let at = |provider: &str| PoolPlacement {
+        provider: Some(provider.into()),
+        ..placement("a", false)
+    };
+    pool.spec.placements = vec![at("aws"), at("ocean")];
+    for (index, provider, machine_type) in [(0, "aws", Some("t4g.nano")), (1, "ocean", None)] {
+        let member = act::build_member(&pool, Some(&pool.spec.placements[index]));
+        assert_eq!(super::placement::index_of(&pool, &member), Some(index));
+        assert_eq!(member.spec.provider.as_deref(), Some(provider));
+        let placement = member.spec.placement.unwrap();
+        assert_eq!(placement.machine_type.as_deref(), machine_type);
+    }
+}
+
 fn placement(zone: &str, spot: bool) -> PoolPlacement {
     PoolPlacement {
+        provider: None,
         zone: Some(zone.into()),
         spot,
         paused: false,

@@ -124,6 +124,10 @@ pub enum LeasePolicy {
         .message("surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds")
         .reason(Reason::FieldValueForbidden)
         .field_path(".surplusTimeoutSeconds"),
+    validation = Rule::new("self.template.spec.mode != 'External' || !has(self.placements) || self.placements.all(p, !has(p.provider))")
+        .message("a placement cannot name a provider when mode is External: nothing is created")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".placements"),
     validation = Rule::new("self.template.spec.exit.mode != 'Session' || has(self.external) || (has(self.template.spec.auth) && has(self.template.spec.auth.secretRef))")
         .message("auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session")
         .reason(Reason::FieldValueRequired)
@@ -241,10 +245,18 @@ fn default_list_key() -> String {
     "proxies".into()
 }
 
-/// A place for members. It overrides `zone` and `spot` of the template's placement.
+/// A place for members. It overrides the template's provider, and `zone` and `spot` of its placement.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
 pub struct PoolPlacement {
+    /// The name of a provider in the operator's providers file. Default: that of the template. At another
+    /// provider, the template's placement does not apply, and members get that provider's defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 63),
+        regex(pattern = "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$")
+    )]
+    pub provider: Option<String>,
     /// The provider's zone or location. Default: that of the template.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
