@@ -406,6 +406,10 @@ async fn a_pool_with_a_list_refuses_what_the_list_decides() {
             "maxAgeSeconds, placements and limits are forbidden",
         ),
         (
+            listed(json!({}), json!({"surplusTimeoutSeconds": 600})),
+            "surplusTimeoutSeconds is forbidden with external.listFrom",
+        ),
+        (
             listed(json!({"exit": session}), json!({})),
             "maxLeases is required",
         ),

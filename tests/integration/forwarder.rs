@@ -5,6 +5,7 @@ mod failures;
 mod full_pool;
 mod pacing;
 mod rust_client;
+mod scaling;
 mod setup;
 mod spreading;
 

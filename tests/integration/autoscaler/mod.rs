@@ -10,6 +10,7 @@ mod pools;
 mod prometheus;
 mod queue;
 mod replicas;
+mod surplus;
 mod targets;
 mod wrong_values;
 

@@ -37,13 +37,20 @@ impl Fleet {
         Self::on(cluster_with_lease_apiserver().await, namespace, change).await
     }
 
-    /// The pool `eu` has three proxies with passwords. It takes 100 failed probes to make one unhealthy.
     pub(super) async fn on(
         cluster: &'static Cluster,
         namespace: &'static str,
         change: impl FnOnce(&mut ProxyPoolSpec),
     ) -> Self {
-        let env = Environment::on(cluster, namespace).await;
+        Self::in_environment(Environment::on(cluster, namespace).await, change).await
+    }
+
+    /// The pool `eu` has three proxies with passwords. It takes 100 failed probes to make one unhealthy.
+    pub(super) async fn in_environment(
+        env: Environment,
+        change: impl FnOnce(&mut ProxyPoolSpec),
+    ) -> Self {
+        let (cluster, namespace) = (env.cluster, env.namespace);
         env.allow_secrets();
         env.allow_secrets_for_leases();
         let operator = env.operator();

@@ -5,7 +5,7 @@ mod released_queries;
 use std::time::Duration;
 
 use crawl_api::proxy::ExitMode;
-use lease_apiserver::allocator::pool_info::PoolKey;
+use lease_apiserver::allocator::pool_info::{PoolInfo, PoolKey};
 use serde_json::{Value, json};
 
 use super::{Caller, Server};
@@ -227,6 +227,66 @@ async fn a_review_has_the_verdict_for_each_proxy_and_the_checks_of_a_create() {
     ] {
         assert_eq!(server.review(&spec).await.0, code, "{spec}");
     }
+}
+
+#[tokio::test]
+async fn a_served_session_ends_its_denials_for_the_site_whatever_their_names() {
+    let server = Server::start().await;
+    server.pool("eu");
+    let attempt = async |name: &str, session: &str, target: &str| {
+        let mut lease = wanted(name, target);
+        lease["spec"]["session"] = json!(session);
+        server.create(&CRAWLER, &lease).await.0
+    };
+    for (name, session, target) in [
+        ("first", "ann", "shop.example"),
+        ("second", "ann", "www.shop.example"),
+        ("other-site", "ann", "news.example"),
+        ("other-session", "bob", "shop.example"),
+    ] {
+        assert_eq!(attempt(name, session, target).await, 409);
+    }
+    assert_eq!(server.demand().await["denied"], 4);
+    server.pool_member("a", 1);
+    assert_eq!(attempt("third", "ann", "shop.example").await, 201);
+    assert_eq!(server.demand().await["denied"], 2);
+}
+
+#[tokio::test]
+async fn a_pool_that_grows_for_cooldowns_tells_clients_to_try_again_soon() {
+    let server = Server::start().await;
+    server.pool("eu");
+    let key = PoolKey {
+        namespace: "crawlers".into(),
+        name: "eu".into(),
+    };
+    let mut proxy = Server::proxy_info("a", 5);
+    (proxy.pool, proxy.exit_ip) = (Some(key.clone()), Some("203.0.113.7".into()));
+    server.context.allocator.observe_proxy(proxy);
+    let of_session = |name: &str, policy: &str| {
+        let mut lease = wanted(name, "shop.example");
+        lease["spec"]["session"] = json!("ann");
+        lease["spec"]["sessionPolicy"] = json!(policy);
+        lease
+    };
+    let banned = of_session("banned", "Preferred");
+    assert_eq!(server.create(&CRAWLER, &banned).await.0, 201);
+    let report = json!({"result": "Banned"});
+    assert_eq!(server.report(&CRAWLER, "banned", &report).await.0, 201);
+    let retry_after = async |policy| {
+        let (_, refused) = server.create(&CRAWLER, &of_session("next", policy)).await;
+        refused["details"]["retryAfterSeconds"].as_u64().unwrap()
+    };
+    let cooldown = retry_after("Preferred").await;
+    assert!(cooldown > 60, "{cooldown}");
+    let grows = PoolInfo {
+        grows_for_cooldowns: true,
+        ..PoolInfo::DEFAULT
+    };
+    server.context.allocator.observe_pool(&key, Some(grows));
+    assert_eq!(retry_after("Preferred").await, 5);
+    // No new proxy has the exit that this lease requires.
+    assert_eq!(retry_after("Required").await, cooldown);
 }
 
 #[tokio::test]

@@ -144,6 +144,9 @@ fn check_denial(
         (Level::Fail, Topic::NoLease)
     } else if reason.shortage() == Shortage::Cooldown {
         (Level::Warn, Topic::Cooldown)
+    } else if reason == Reason::Surplus {
+        // The pool was scaled to zero, like one without members.
+        (Level::Note, Topic::NoLease)
     } else {
         // Somebody has cordoned or drained the proxies.
         (Level::Warn, Topic::NoLease)
@@ -219,6 +222,7 @@ mod tests {
             (&[Reason::AboveFairShare], Level::Ok),
             (&[Reason::TargetNotAllowed], Level::Ok),
             (&[], Level::Note),
+            (&[Reason::Surplus], Level::Note),
             (&[Reason::Cordoned], Level::Warn),
             (&[Reason::InCooldown], Level::Warn),
             (&[Reason::Cordoned, Reason::Unhealthy], Level::Fail),

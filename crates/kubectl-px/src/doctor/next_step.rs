@@ -72,6 +72,10 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
     if deleting {
         return next("the operator deletes the instance, then the object", None);
     }
+    if proxy.is_surplus() {
+        let action = "its pool deletes it when its leases have ended, or uses it again if the pool grows first";
+        return next(action, proxy.surplus_deadline());
+    }
     if !proxy.has_status() {
         return next(NO_STATUS, None);
     }
@@ -122,7 +126,7 @@ impl NextStep {
     }
 
     fn is_nothing(&self) -> bool {
-        [PROXY_WORKS, POOL_WORKS].contains(&self.action.as_str())
+        [PROXY_WORKS, POOL_WORKS, POOL_SHRINKS].contains(&self.action.as_str())
     }
 }
 
@@ -202,10 +206,14 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     if is_false(c::READY) && pool.spec.replicas > 0 {
         return next(POOL_GROWS, None);
     }
+    if pool.condition(c::SHRINKING).is_some() {
+        return next(POOL_SHRINKS, None);
+    }
     next(POOL_WORKS, None)
 }
 
 const POOL_GROWS: &str = "the operator continues until all members are ready";
+const POOL_SHRINKS: &str = "the pool deletes its surplus members when their leases have ended";
 const POOL_WORKS: &str = "nothing";
 const PROXY_WORKS: &str = "nothing: the proxy works";
 const NO_STATUS: &str =

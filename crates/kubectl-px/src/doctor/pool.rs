@@ -137,7 +137,8 @@ impl PoolState {
 /// Returns `None` for members that can be leased.
 fn describe_problem(member: &Proxy) -> Option<String> {
     let ready = member.condition(c::READY);
-    if ready.is_some_and(|ready| ready.status == "True") && !member.spec.cordoned {
+    let is_closed = member.spec.cordoned || member.is_surplus();
+    if ready.is_some_and(|ready| ready.status == "True") && !is_closed {
         return None;
     }
     let name = member.name_any();
