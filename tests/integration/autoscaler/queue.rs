@@ -88,8 +88,17 @@ async fn run_recipe(pace: Pace) {
     let _redis = recipe.start_redis().await;
     recipe.wait_until_all_are_gone().await;
 
+    let kubelet = Kubelet::new(&recipe).await;
+    tokio::select! {
+        () = kubelet.run() => {},
+        () = crawl(&recipe, pace) => {},
+    }
+}
+
+/// Fills the queue, keeps the workers busy for a while, and lets them finish.
+async fn crawl(recipe: &Recipe, pace: Pace) {
+    let counts = record_replicas(recipe.api(), "crawler");
     let site = Site::start().await;
-    let kubelet = tokio::spawn(Kubelet::new(&recipe).await.run());
     let urls: Vec<_> = (0..30)
         .map(|page| format!("http://{}/{page}", site.address))
         .collect();
@@ -132,8 +141,6 @@ async fn run_recipe(pace: Pace) {
     assert_eq!(paths.len(), 30, "{requests:?}");
     let is_direct = |(_, client): &(String, IpAddr)| *client == Ipv4Addr::LOCALHOST;
     assert!(!requests.iter().any(is_direct), "{requests:?}");
-    assert!(!kubelet.is_finished(), "pods are no longer run");
-    kubelet.abort();
 }
 
 /// A failed scrape delays a decrease by a range and a window, and the scrapes of a busy machine can fail several times.

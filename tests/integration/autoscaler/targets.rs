@@ -208,7 +208,7 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
     wait_until_refused(&environment, "create secret generic probe", "quota").await;
     refuse(&environment, "apps", "deployments/scale");
     let scale = format!(
-        r#"patch deployment shop --subresource=scale --type=merge -p={}"#,
+        "patch deployment shop --subresource=scale --type=merge -p={}",
         json!({"spec": {"replicas": 3}})
     );
     wait_until_refused(&environment, &scale, "frozen").await;
