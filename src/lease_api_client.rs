@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use crawl_api::ban_replacement::MemberBan;
+use crawl_api::lease_demand::LeaseDemand;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::{ProxyEndpoint, ProxyEndpointStatus};
@@ -75,6 +77,16 @@ impl From<ProxyEndpointStatus> for LeaseView {
     }
 }
 
+/// What the lease API reports about the bans of a pool's members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum BanView {
+    Known(Vec<MemberBan>),
+    /// The lease API has not seen `replaceBanned` yet, is too old for it, or is not installed.
+    NotListed,
+    /// The lease API did not answer. With the error.
+    Unavailable(String),
+}
+
 /// A client of the lease API. It also works in a cluster that has none.
 #[derive(Clone)]
 pub struct LeaseApi {
@@ -109,6 +121,20 @@ impl LeaseApi {
         match timeout(READ_TIMEOUT, self.list_endpoints(namespace, label)).await {
             Ok(counts) => counts.map_err(|error| runtime_kit::chain(&error).to_string()),
             Err(_) => Err(timed_out()),
+        }
+    }
+
+    /// Reads the bans of a pool's members that were reported from its own namespace.
+    pub(crate) async fn read_bans(&self, namespace: &str, pool: &str) -> BanView {
+        let demands: Api<LeaseDemand> = Api::namespaced(self.client.clone(), namespace);
+        match timeout(READ_TIMEOUT, demands.get(pool)).await {
+            Ok(Ok(demand)) => {
+                let bans = demand.status.and_then(|status| status.bans);
+                bans.map_or(BanView::NotListed, BanView::Known)
+            },
+            Ok(Err(error)) if error.class() == ErrorClass::NotFound => BanView::NotListed,
+            Ok(Err(error)) => BanView::Unavailable(runtime_kit::chain(&error).to_string()),
+            Err(_) => BanView::Unavailable(timed_out()),
         }
     }
 

@@ -18,7 +18,7 @@ use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
 use super::plan::{self, Action};
 use super::state::PoolState;
-use super::{act, cooldown_growth, list_downloads, read, status};
+use super::{act, banned, cooldown_growth, list_downloads, read, status};
 use crate::post_params;
 
 /// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
@@ -27,6 +27,10 @@ const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 /// The pause after a pass that could not read the list of endpoints.
 const LIST_RETRY: Duration = Duration::from_secs(20);
+
+/// How often a pool with `replaceBanned` asks the lease API for bans. No event reports the end of a lease or a session that
+/// keeps a banned member.
+const BAN_POLL: Duration = Duration::from_secs(5);
 
 /// How often the list is read if the operator may not watch Secrets.
 const LIST_RESYNC: Duration = Duration::from_mins(5);
@@ -78,6 +82,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
     let Poll::Ready(list) = Box::pin(read::read_list(ctx, pool)).await else {
         return Ok(Next::requeue(list_downloads::POLL));
     };
+    let bans = Box::pin(read::read_bans(ctx, pool)).await;
     // Before and after the members are read, because the watch can change them in between.
     let mut unreadable = ctx.unreadable.all();
     let mut observed = read::read(
@@ -120,6 +125,10 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         let uid = pool.uid().unwrap_or_default();
         ctx.downloads.record(&uid, history, list.needs_download);
     }
+    let bans = bans.and_then(|bans| banned::plan_bans(pool, &state.members, &bans, now));
+    if let Some(bans) = &bans {
+        bans.mark(&mut state.members);
+    }
     let mut action = plan::plan(&state);
     if action == Action::CountLeases {
         state.lease_counts = ctx.leases.count(pool, &*ctx.clock).await;
@@ -138,7 +147,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
     let failure = Box::pin(act::act(ctx, pool, action)).await.err();
 
     let shown = failure.as_ref().filter(|error| !error.is_outdated_cache());
-    write_status(ctx, pool, status::compute_status(pool, &state, shown, now)).await?;
+    let mut status = status::compute_status(pool, &state, shown, now);
+    banned::set_status(&mut status, bans, now);
+    write_status(ctx, pool, status).await?;
     if let Some(failure) = failure {
         return Err(failure);
     }
@@ -152,6 +163,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         matches!(state.lease_counts, LeaseCounts::Awaited(_)).then_some(lease_counts::RETRY),
         state.next_change,
         list_retry,
+        pool.spec.replace_banned.as_ref().map(|_| BAN_POLL),
         ctx.downloads
             .take_next_check(&pool.uid().unwrap_or_default()),
     ];

@@ -36,6 +36,10 @@ pub(super) enum Outdated {
     Template,
     /// It is older than `maxAgeSeconds`.
     Age,
+    /// A site has banned its address.
+    Banned,
+    /// The same, and its replacement has begun. But it may be needed again, so it must not be deleted now.
+    BannedButKept,
 }
 
 /// A member that is not being deleted.

@@ -15,6 +15,7 @@ mod state;
 mod status;
 
 // Shared by the steps.
+mod banned;
 mod context;
 mod cooldown_growth;
 mod deletion_order;

@@ -9,7 +9,7 @@ use super::deletion_order;
 use super::endpoint_list::ListedEndpoint;
 use super::lease_counts::LeaseCounts;
 use super::listed_members::ListState;
-use super::member::{Member, Readiness};
+use super::member::{Member, Outdated, Readiness};
 use super::placement::PlacementState;
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
@@ -111,7 +111,11 @@ pub(super) fn plan(state: &PoolState) -> Action {
         (Balance::Even, true, true, Step::Wait) => Action::Nothing, // row: roll, waiting
         (Balance::Even, true, true, Step::Create(count)) => create(state, count), // row: roll, surge
         (Balance::Even, true, true, Step::Delete(count)) => {
-            let is_outdated = |member: &Member| member.outdated.is_some();
+            let is_outdated = |member: &Member| {
+                member
+                    .outdated
+                    .is_some_and(|why| why != Outdated::BannedButKept)
+            };
             let delete = |members| Action::Delete(DeletionReason::Outdated, members);
             choose(state, count, is_outdated, delete)
         }, // row: roll, retire

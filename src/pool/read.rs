@@ -10,13 +10,14 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use jiff::Timestamp;
 use kube::ResourceExt;
-use kube::runtime::reflector::Store;
+use kube::runtime::reflector::{ObjectRef, Store};
 
 use super::context::Context;
 use super::expectations::{Expectations, Expected};
 use super::list_secrets::{self, ListData, Unreadable};
 use super::membership;
 use super::placement::{ExhaustedPlacements, PlacementState};
+use crate::lease_api_client::BanView;
 use crate::references;
 
 /// What a pass has read.
@@ -57,6 +58,23 @@ pub(super) async fn read_list(
     }
     let list = list_secrets::read(ctx, pool, secret).await.transpose();
     list.map_or(Poll::Pending, |list| Poll::Ready(Some(list)))
+}
+
+/// Reads the bans of the members, if the pool replaces banned ones. Those of paused members are left out, because a paused
+/// Proxy cannot be deleted.
+pub(super) async fn read_bans(ctx: &Context, pool: &ProxyPool) -> Option<BanView> {
+    pool.spec.replace_banned.as_ref()?;
+    let namespace = pool.namespace().unwrap_or_default();
+    let mut view = ctx.lease_api.read_bans(&namespace, &pool.name_any()).await;
+    if let BanView::Known(bans) = &mut view {
+        bans.retain(|ban| {
+            let member = ctx
+                .proxies
+                .get(&ObjectRef::new(&ban.member).within(&namespace));
+            member.is_some_and(|member| !member.spec.paused)
+        });
+    }
+    Some(view)
 }
 
 /// Reads a pool's members. `elapsed` is monotonic time.

@@ -7,6 +7,7 @@
 //! `status.deleteFirst` remembers that until the rollout ends, because trying again for each member would cost a
 //! refused create and a wait.
 
+use crawl_api::pool::ProxyPool;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::limits::LimitedBy;
@@ -176,6 +177,18 @@ impl Rollout {
         let spare = available.saturating_sub(self.min_available);
         not_ready + ready.min(room - not_ready).min(spare)
     }
+}
+
+/// How many members the pool's strategy replaces at a time.
+pub(super) fn width(pool: &ProxyPool) -> usize {
+    let replicas = usize::try_from(pool.spec.replicas).unwrap_or_default();
+    let surge = resolve(&pool.spec.strategy.max_surge, replicas, Rounding::Up);
+    let unavailable = resolve(
+        &pool.spec.strategy.max_unavailable,
+        replicas,
+        Rounding::Down,
+    );
+    (surge + unavailable).max(1)
 }
 
 /// Whether the pool cannot have an additional member: the provider refused one in this rollout, or

@@ -78,6 +78,7 @@ pub(super) fn compute_status(
             .ok()
             .filter(|members| *members > 0),
         grows_for_cooldowns: grows_for_cooldowns(state, &rollout),
+        ban_replacement: None,
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
         observed_generation: generation,

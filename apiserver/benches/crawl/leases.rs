@@ -184,6 +184,7 @@ impl Policy for Leases {
                 lease_namespace: namespace,
                 used_until: now,
                 retry_after: Duration::ZERO,
+                banned_proxy: None,
             });
             if let Some((_, pending)) = counted {
                 pending.finish();

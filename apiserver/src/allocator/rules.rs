@@ -127,6 +127,8 @@ pub(crate) struct ProxyFacts<'a> {
     pub(crate) id: ProxyId,
     pub(crate) info: &'a ProxyInfo,
     pub(crate) exit: &'a str,
+    /// Another exit whose cooldowns cover the proxy: the /64 of its address, or the reverse.
+    pub(crate) alias: Option<&'a str>,
     pub(crate) usage: &'a ProxyUsage,
     pub(crate) pool: &'a PoolInfo,
     /// [`Turn::missing_slots`] in the pool of this proxy, for a lease that names no pool.
@@ -209,7 +211,8 @@ impl ProxyFacts<'_> {
             proxy: &self.info.namespace,
             lease: lease_namespace,
         };
-        self.cooldowns.end(self.exit, target, parties)
+        let end = |exit| self.cooldowns.end(exit, target, parties);
+        end(self.exit).max(self.alias.and_then(end))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The fields of a `ProxyPool` that leases need. Only these are decoded, so that an unreadable template stops no lease.
 
+use crawl_api::ban_replacement::ReplaceBanned;
 use crawl_api::pool::{
     AllowedNamespaces, LeasePolicy, ProxyPool, ProxyPoolSpec, ProxyPoolStatus, ProxyTemplate,
     TemplateMetadata,
@@ -24,6 +25,8 @@ struct SpecFields {
     #[serde(default)]
     lease_policy: LeasePolicy,
     max_leases_per_target: Option<i32>,
+    replace_banned: Option<ReplaceBanned>,
+    ipv6_prefix_length: Option<u8>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -50,6 +53,8 @@ impl PoolFields {
             spec: ProxyPoolSpec {
                 allowed_namespaces: spec.allowed_namespaces,
                 lease_policy: spec.lease_policy,
+                replace_banned: spec.replace_banned,
+                ipv6_prefix_length: spec.ipv6_prefix_length,
                 max_leases_per_target: spec
                     .max_leases_per_target
                     .unwrap_or(defaults.max_leases_per_target),

@@ -62,6 +62,7 @@ impl LeaseDemands {
         demand.metadata.labels.clone_from(&pool.metadata.labels);
         demand.status = Some(LeaseDemandStatus {
             as_of: Some(api_time(ctx.now)),
+            bans: (pool.spec.replace_banned.as_ref()).map(|_| self.allocator.member_bans(key)),
             ..status(&self.allocator.demand(key), &pool)
         });
         Some(demand)
@@ -104,5 +105,6 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
         fit_no_proxy: unless_zero(demand.fit_no_proxy),
         at_site_limit: unless_zero(demand.at_site_limit),
         for_scaling: Some(for_scaling),
+        bans: None,
     }
 }

@@ -39,6 +39,9 @@ pub const LIST_VALID: &str = "ListValid";
 /// Of a pool. Present and False only while a part of `allowedNamespaces` can match no namespace.
 pub const ALLOWED_NAMESPACES_VALID: &str = "AllowedNamespacesValid";
 
+/// Of a pool with `replaceBanned`: True while it replaces the members that get banned, and False if it has stopped for a site.
+pub const BAN_REPLACEMENT: &str = "BanReplacement";
+
 /// A reference in the spec is not a valid name, so it can never be found. The message has the field.
 pub const REASON_INVALID_REFERENCE: &str = "InvalidReference";
 /// The instance runs and has an address.
@@ -234,6 +237,18 @@ pub const REASON_WAITING_FOR_LEASES: &str = "WaitingForLeases";
 pub const REASON_MEMBERS_SURPLUS: &str = "MembersSurplus";
 /// Event: the pool needs surplus members again, and they get new leases.
 pub const REASON_MEMBERS_REUSED: &str = "MembersReused";
+
+/// No member has a ban that calls for its replacement.
+pub const REASON_NO_BANNED_MEMBERS: &str = "NoBannedMembers";
+/// Members are being replaced because a site has banned their addresses.
+pub const REASON_REPLACING_BANNED: &str = "ReplacingBanned";
+/// Banned members stay, because a session or another site needs them, or because the site is blocked.
+pub const REASON_BANNED_MEMBERS_KEPT: &str = "BannedMembersKept";
+/// A site refuses new addresses at once. Its bans cause no replacements until somebody runs `kubectl px resume`.
+pub const REASON_NEW_ADDRESSES_REFUSED: &str = "NewAddressesRefused";
+/// New members get addresses that a site has already banned. Its bans cause no replacements until somebody runs
+/// `kubectl px resume`.
+pub const REASON_BANNED_ADDRESSES_REISSUED: &str = "BannedAddressesReissued";
 
 /// The pool's limits.replicas is reached.
 pub const REASON_REPLICA_LIMIT: &str = "ReplicaLimit";

@@ -2,14 +2,32 @@
 //!
 //! lease-apiserver serves it. Most are made by the server when lease holders report bans.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ban_replacement::OwnerBan;
 use crate::target;
+
+/// The length of the IPv6 prefix that can count as one exit.
+pub const PREFIX_LENGTH: u8 = 64;
+
+/// The /64 of an IPv6 address, such as `2001:db8::/64`. Returns `None` for any other text, and for IPv4 addresses in IPv6
+/// notation.
+pub fn prefix_of(exit_ip: &str) -> Option<String> {
+    let address: Ipv6Addr = exit_ip.parse().ok()?;
+    let network = Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << (128 - PREFIX_LENGTH)));
+    let is_ipv4 = address.to_ipv4_mapped().is_some();
+    (!is_ipv4).then(|| format!("{network}/{PREFIX_LENGTH}"))
+}
+
+/// The values of [`ProxyCooldownSpec::exit`] that cover an exit IP: the address itself, and its /64.
+pub fn exits_covering(exit_ip: &str) -> impl Iterator<Item = String> + use<> {
+    std::iter::once(exit_ip.to_owned()).chain(prefix_of(exit_ip))
+}
 
 /// An exit that rests for a site.
 #[derive(CustomResource, Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -50,6 +68,13 @@ use crate::target;
         description = "RateLimited, Banned or Requested"
     ),
     printcolumn(
+        name = "Prefix",
+        json_path = ".spec.prefixLength",
+        type_ = "integer",
+        priority = 1,
+        description = "64 if the cooldown covers the whole /64 of the address"
+    ),
+    printcolumn(
         name = "Level",
         json_path = ".status.level",
         type_ = "integer",
@@ -76,6 +101,9 @@ pub struct ProxyCooldownSpec {
     #[serde(default, rename = "exitIP", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub exit_ip: Option<String>,
+    /// With 64, the cooldown covers every address in the /64 of exitIP, which must be an IPv6 address. Default: only exitIP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix_length: Option<u8>,
     /// UID of the proxy whose exit rests, for proxies whose exit IP is unknown.
     #[serde(default, rename = "proxyUID", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
@@ -94,6 +122,7 @@ impl ProxyCooldownSpec {
     pub fn new(until: Time) -> Self {
         Self {
             exit_ip: None,
+            prefix_length: None,
             proxy_uid: None,
             target: None,
             until,
@@ -122,9 +151,19 @@ pub struct ProxyCooldownStatus {
     /// Registrable domain of `spec.target`, for which the exit rests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// Set if a lease of this object's namespace has reported a ban. Only such a ban can make a pool replace a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_ban: Option<OwnerBan>,
 }
 
 impl ProxyCooldownSpec {
+    /// The addresses that the cooldown covers: an exit IP, or a /64 as [`prefix_of`] writes it. `None` if it names a proxy.
+    pub fn exit(&self) -> Option<String> {
+        let exit_ip = self.canonical_exit_ip()?;
+        let prefix = self.prefix_length.and_then(|_| prefix_of(&exit_ip));
+        Some(prefix.unwrap_or(exit_ip))
+    }
+
     /// The registrable domain of the target; `None` for all sites. An invalid target is returned as it is.
     pub fn domain(&self) -> Option<String> {
         let text = self.target.as_ref()?;
@@ -149,4 +188,33 @@ pub enum CooldownReason {
     RateLimited,
     /// The site refused the exit.
     Banned,
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn only_ipv6_addresses_have_a_prefix() {
+        let prefix = prefix_of("2001:DB8:0:1:ffff:2:3:4");
+        assert_eq!(prefix.as_deref(), Some("2001:db8:0:1::/64"));
+        for other in ["203.0.113.7", "::ffff:203.0.113.7", "2001:db8::/64", "uid"] {
+            assert_eq!(prefix_of(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn a_cooldown_covers_other_addresses_only_with_a_prefix_length() {
+        let mut spec = ProxyCooldownSpec::new(Time(Timestamp::UNIX_EPOCH));
+        spec.exit_ip = Some("2001:db8:0:0::7".into());
+        let covered = |spec: &ProxyCooldownSpec| {
+            ["2001:db8::7", "2001:db8::8", "2001:db8:0:1::7"]
+                .map(|address| exits_covering(address).any(|exit| Some(exit) == spec.exit()))
+        };
+        assert_eq!(covered(&spec), [true, false, false]);
+        spec.prefix_length = Some(PREFIX_LENGTH);
+        assert_eq!(covered(&spec), [true, true, false]);
+    }
 }

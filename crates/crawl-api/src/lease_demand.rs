@@ -9,6 +9,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ban_replacement::MemberBan;
+
 /// The pool that a `LeaseDemand` describes. Both have the same name and namespace.
 #[derive(
     CustomResource, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema,
@@ -133,6 +135,9 @@ pub struct LeaseDemandStatus {
     /// The numbers from which an autoscaler should compute the size of the pool. Servers before version 0.3.0 do not send them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_scaling: Option<ScalingDemand>,
+    /// The bans of members that were reported from the pool's own namespace. Missing unless the pool has `replaceBanned`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bans: Option<Vec<MemberBan>>,
 }
 
 /// The leases without a proxy that a larger pool would help. A lease counts in the same way whether it waits or was denied,

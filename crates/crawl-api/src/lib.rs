@@ -16,6 +16,7 @@
 
 pub mod admin_api;
 pub mod autoscale;
+pub mod ban_replacement;
 pub mod conditions;
 #[cfg(test)]
 mod constructor_tests;

@@ -9,6 +9,7 @@ use kube::{CustomResource, KubeSchema, Resource};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ban_replacement::{BanReplacementStatus, ReplaceBanned};
 use crate::progress::NOT_OBSERVED;
 use crate::proxy::{Proxy, ProxySpec};
 use crate::{conditions, names};
@@ -128,6 +129,13 @@ pub enum LeasePolicy {
         .message("a placement cannot name a provider when mode is External: nothing is created")
         .reason(Reason::FieldValueForbidden)
         .field_path(".placements"),
+    validation = Rule::new("!has(self.replaceBanned) || self.template.spec.mode != 'External'")
+        .message("replaceBanned needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".replaceBanned"),
+    validation = Rule::new("!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]")
+        .message("ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128, which counts each address")
+        .field_path(".ipv6PrefixLength"),
     validation = Rule::new("self.template.spec.exit.mode != 'Session' || has(self.external) || (has(self.template.spec.auth) && has(self.template.spec.auth.secretRef))")
         .message("auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session")
         .reason(Reason::FieldValueRequired)
@@ -158,6 +166,14 @@ pub struct ProxyPoolSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 31_536_000))]
     pub surplus_timeout_seconds: Option<u32>,
+    /// Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that
+    /// were reported from the pool's own namespace count. Default: banned members stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replace_banned: Option<ReplaceBanned>,
+    /// With 64, all IPv6 addresses of one /64 count as one exit for cooldowns, `maxLeasesPerTarget` and the pace. Default:
+    /// 128, so each address is an exit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6_prefix_length: Option<u8>,
     /// Other namespaces that may lease from this pool. Its own namespace always may.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_namespaces: Option<AllowedNamespaces>,
@@ -420,6 +436,10 @@ pub struct ProxyPoolStatus {
     /// a surge.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete_first: bool,
+    /// With `replaceBanned`: which members are being replaced, and whether earlier replacements have helped. The condition
+    /// BanReplacement explains it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ban_replacement: Option<BanReplacementStatus>,
     /// Ready, Progressing, and Withheld while something prevents new members or replacements. Shrinking while
     /// there are surplus members, and ListValid with `external.listFrom`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -449,6 +469,8 @@ impl ProxyPoolSpec {
             external: None,
             strategy: PoolStrategy::default(),
             max_age_seconds: None,
+            replace_banned: None,
+            ipv6_prefix_length: None,
             surplus_timeout_seconds: None,
             allowed_namespaces: None,
             lease_policy: LeasePolicy::default(),

@@ -4,7 +4,7 @@ use std::net::Ipv6Addr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownSpec};
+use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownSpec, exits_covering};
 use crawl_api::lease::LEASE_GROUP;
 use crawl_api::proxy::Proxy;
 use crawl_api::{site, target};
@@ -67,9 +67,9 @@ impl Cool {
                 proxy_uid: exit_ip.is_none().then(|| proxy.uid()).flatten(),
                 exit_ip,
                 target: self.target.clone(),
-                until: Time(until),
+                ..ProxyCooldownSpec::new(Time(until))
             };
-            // The server chooses the name.
+            // The server chooses the name, and covers the whole /64 if the pool counts that as one exit.
             let cooldown = ProxyCooldown::new("", spec);
             let params = PostParams::default();
             let created = session
@@ -127,8 +127,9 @@ fn qualified_name(cooldown: &ProxyCooldown) -> String {
 
 fn concerns(cooldown: &ProxyCooldown, proxy: &Proxy) -> bool {
     let spec = &cooldown.spec;
-    match &spec.canonical_exit_ip() {
-        Some(exit_ip) => proxy.exit_ip() == Some(exit_ip),
+    let mut covering = proxy.exit_ip().into_iter().flat_map(exits_covering);
+    match spec.exit() {
+        Some(exit) => covering.any(|other| other == exit),
         None => spec.proxy_uid.is_some() && spec.proxy_uid == proxy.uid(),
     }
 }
@@ -160,9 +161,8 @@ mod tests {
     fn a_cooldown_is_found_by_any_host_of_its_site() {
         let spec = ProxyCooldownSpec {
             exit_ip: Some("203.0.113.7".into()),
-            proxy_uid: None,
             target: Some("www.example.com".into()),
-            until: Time(SystemClock::new().now()),
+            ..ProxyCooldownSpec::new(Time(SystemClock::new().now()))
         };
         let mut cooldown = ProxyCooldown::new("a", spec);
         for target in [

@@ -38,6 +38,14 @@ pub struct RefusalReport {
     pub used_until: Duration,
     /// How long the site wants to get no requests.
     pub retry_after: Duration,
+    /// The uid of the proxy, if the refusal is a ban that another address could avoid.
+    pub banned_proxy: Option<Arc<str>>,
+}
+
+impl RefusalReport {
+    pub(super) fn shared_history(&self) -> HistoryKey {
+        history(&self.exit, &self.target, &self.proxy_namespace, true)
+    }
 }
 
 impl State {
@@ -57,7 +65,7 @@ impl State {
         } = report;
         self.end_cooldowns(now);
         let histories = [
-            history(exit, target, &report.proxy_namespace, true),
+            report.shared_history(),
             history(exit, target, lease_namespace, false),
         ];
         let is_repeated = histories.iter().any(|key| {
@@ -71,8 +79,11 @@ impl State {
         let cooldowns = self.proxies.cooldowns();
         let has_too_many =
             cooldowns.reported_targets(exit, lease_namespace) >= MAX_REPORTED_TARGETS;
-        if has_too_many || (is_repeated && !extends_rest) {
+        if has_too_many {
             return None;
+        }
+        if is_repeated && !extends_rest {
+            return self.confirm_foreign_ban(report, random);
         }
         self.count_restored_cooldowns();
         let pools = self.limited_pools(report);
@@ -102,14 +113,17 @@ impl State {
         let earlier_cause = earlier
             .filter(|_| is_repeated)
             .and_then(|earlier| earlier.cause);
+        let ends_at = earlier.map_or(rest_end, |earlier| earlier.ends_at.max(rest_end));
+        let owner_ban = earlier.and_then(|earlier| earlier.owner_ban.clone());
         let cooldown = Cooldown {
-            ends_at: earlier.map_or(rest_end, |earlier| earlier.ends_at.max(rest_end)),
+            ends_at,
             key,
             exit: Arc::clone(exit),
             target: Arc::clone(target),
             shared,
             cause: earlier_cause.or(Some((*refusal, level))),
             reporter: Some(Arc::clone(lease_namespace)),
+            owner_ban: self.count_owner_ban(report, owner_ban, is_repeated, random),
         };
         self.start_cooldown(cooldown.clone());
         Some(cooldown)

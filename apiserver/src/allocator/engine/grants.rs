@@ -132,6 +132,7 @@ impl State {
         let token = proxy.next_token(self.token_floor);
         self.proxies
             .add_lease(id, lease.target.as_ref(), &lease.key.namespace);
+        self.count_visit(id, lease.target.as_ref(), &lease.key.namespace);
         let session = lease.session.clone();
         let has_limit = lease.target.as_ref().is_some_and(|it| self.sites.has(it));
         let limited = has_limit.then(|| Arc::clone(&lease.key.uid));

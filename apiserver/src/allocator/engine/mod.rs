@@ -7,6 +7,7 @@ pub(super) mod explain;
 pub(super) mod grants;
 mod leases;
 mod moved_cooldowns;
+mod owner_bans;
 pub(super) mod proxies;
 pub mod proxy_snapshot;
 pub(super) mod resync;

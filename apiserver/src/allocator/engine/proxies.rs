@@ -107,7 +107,9 @@ impl State {
     }
 
     pub(crate) fn observe_pool(&mut self, key: &PoolKey, info: Option<PoolInfo>) {
-        self.proxies.set_pool(key, info);
+        for id in self.proxies.set_pool(key, info) {
+            self.rejoin_sites(id);
+        }
     }
 
     pub(crate) fn take_changed_endpoints(&mut self) -> Vec<(Arc<str>, bool)> {

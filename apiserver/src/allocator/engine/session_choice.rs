@@ -38,7 +38,8 @@ impl SessionExit {
     fn of(proxy: &TrackedProxy) -> Option<Self> {
         let info = proxy.info()?;
         Some(Self {
-            exit: Arc::clone(proxy.exit()),
+            // A session keeps its very address, even in a pool that counts a /64 as one exit.
+            exit: Arc::clone(proxy.address()),
             proxy_uid: Arc::clone(proxy.uid()),
             country: info.country().map(Into::into),
             is_gateway: info.is_gateway(),

@@ -57,6 +57,16 @@ impl State {
         }
     }
 
+    /// A proxy counts for another exit, so its leases share their pace with other leases than before.
+    pub(super) fn rejoin_sites(&mut self, id: ProxyId) {
+        for (uid, _) in self.leases.on_proxy(id, None) {
+            if let Some(domain) = self.leases.get(uid).and_then(|it| it.target.as_ref()) {
+                self.sites.leave(domain, uid, self.now);
+            }
+        }
+        self.join_restored_leases(id);
+    }
+
     pub(crate) fn pace(&mut self, uid: &str) -> Option<Pace> {
         let lease = self.leases.get(uid).filter(|lease| lease.keeps_pace)?;
         self.sites.pace(lease.target.as_ref()?, uid, self.now)

@@ -5,14 +5,19 @@ use std::time::Duration;
 
 use aggregated_api::registry::CommitHook;
 use aggregated_api::store::{Op, Revision};
+use crawl_api::ban_replacement::MemberBan;
+use crawl_api::cooldown::prefix_of;
 
 use super::Allocator;
 use super::pending_write::store_op;
 use super::shared_state::SharedState;
 pub use crate::allocator::engine::bans::RefusalReport;
 use crate::allocator::limits::ban_record::{BanKey, BanRecord};
-use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey, Parties, REPLACEMENT_TIME};
+use crate::allocator::limits::cooldowns::{
+    Cooldown, CooldownKey, Parties, REPLACEMENT_PREFIX, REPLACEMENT_TIME,
+};
 use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::ProxyInfo;
 
 /// A cooldown whose object is being written. If it is dropped without [`Self::finish`], a controller reads the object
@@ -103,11 +108,44 @@ impl Allocator {
             .update(|state| state.count_success(exit, target, lease_namespace, now));
     }
 
+    /// A holder has seen that a site accepts the proxy, so a later ban is no refusal of a new address.
+    pub(crate) fn report_acceptance(&self, proxy_uid: &str, target: &Arc<str>, namespace: &str) {
+        self.0
+            .update(|state| state.count_acceptance(proxy_uid, target, namespace));
+    }
+
+    /// The bans of a pool's members that were reported from its own namespace.
+    pub(crate) fn member_bans(&self, pool: &PoolKey) -> Vec<MemberBan> {
+        self.0.update(|state| state.member_bans(pool))
+    }
+
+    /// The exit for which a report about this address of a proxy counts: its /64 if the proxy's pool says so.
+    pub(crate) fn counted_exit(&self, proxy_uid: &str, address: &Arc<str>) -> Arc<str> {
+        let prefix = prefix_of(address).filter(|_| {
+            let state = self.0.read();
+            let proxy = state.proxies().by_uid(proxy_uid);
+            let pool = proxy.and_then(|proxy| state.proxies().pool(proxy.info()?.pool.as_ref()?));
+            pool.is_some_and(PoolInfo::counts_prefixes)
+        });
+        prefix.map_or_else(|| Arc::clone(address), Arc::from)
+    }
+
+    /// Whether a proxy of this namespace has the address, and its pool counts the whole /64 as one exit.
+    pub(crate) fn counts_prefix_of(&self, address: &str, namespace: &str) -> bool {
+        let state = self.0.read();
+        let proxies = state.proxies();
+        let infos = proxies.infos_with_exit(address);
+        infos
+            .filter(|info| *info.namespace == *namespace)
+            .filter_map(|info| proxies.pool(info.pool.as_ref()?))
+            .any(|pool| pool.counts_prefixes() && prefix_of(address).is_some())
+    }
+
     /// Leases of this namespace do not get an exit for some seconds, so that a lease that gives it up gets another one.
     pub fn avoid_exit(&self, lease: &LeaseKey, exit: &Arc<str>, target: &Arc<str>) {
         let key = CooldownKey {
             namespace: Arc::clone(&lease.namespace),
-            name: format!("replaced/{}", lease.uid).into(),
+            name: format!("{REPLACEMENT_PREFIX}{}", lease.uid).into(),
         };
         // It has no object.
         self.restore_cooldown(Cooldown {
@@ -118,6 +156,7 @@ impl Allocator {
             shared: false,
             cause: None,
             reporter: None,
+            owner_ban: None,
         });
     }
 
@@ -129,9 +168,10 @@ impl Allocator {
         };
         let state = self.0.read();
         let proxies = state.proxies();
-        proxies
-            .by_uid(&proxy.uid)
-            .is_some_and(|proxy| proxies.cooldowns().has_any(proxy.exit(), parties))
+        proxies.by_uid(&proxy.uid).is_some_and(|proxy| {
+            let mut exits = proxy.covering_exits();
+            exits.any(|exit| proxies.cooldowns().has_any(exit, parties))
+        })
     }
 
     /// When an exit can be leased for a target again; `None` if it does not rest.

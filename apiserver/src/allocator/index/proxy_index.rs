@@ -20,7 +20,7 @@ use super::record_state::FailedWrites;
 use super::record_write::Effect;
 use super::tracked_proxy::{GroupId, TrackedProxy};
 use super::wait_queue::QueueKey;
-use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldowns};
+use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, Cooldowns};
 use crate::allocator::limits::fair_share::LeasedExits;
 use crate::allocator::limits::pacing::Pacing;
 use crate::allocator::limits::target_capacity::ExitIndex;
@@ -70,6 +70,8 @@ pub(crate) struct ProxyIndex {
 struct ExitLimits {
     pools: HashMap<PoolKey, PoolInfo>,
     exits: ExitIndex,
+    /// The proxies by [`TrackedProxy::alias`], without their leases.
+    aliases: ExitIndex,
     cooldowns: Cooldowns,
 }
 
@@ -80,12 +82,31 @@ impl ExitLimits {
             id,
             info: proxy.info()?,
             exit: &proxy.exit,
+            alias: proxy.alias.as_deref(),
             usage: &proxy.usage,
             pool: pool.unwrap_or(&PoolInfo::DEFAULT),
             missing_slots: 0,
             exits: &self.exits,
             cooldowns: &self.cooldowns,
         })
+    }
+
+    /// The proxies that have this address, or an address in this /64.
+    fn proxies_within(&self, exit: &str) -> impl Iterator<Item = ProxyId> {
+        self.exits.proxies(exit).chain(self.aliases.proxies(exit))
+    }
+
+    /// The number of cooldowns that cover a proxy and that `is_counted`, by target.
+    fn count_cooldowns(
+        &self,
+        proxy: &TrackedProxy,
+        is_counted: impl Fn(&Cooldown) -> bool,
+    ) -> Counts {
+        let mut counts = Counts::default();
+        for exit in proxy.covering_exits() {
+            counts.add_all(&self.cooldowns.of_exit(exit, &is_counted));
+        }
+        counts
     }
 
     fn may_serve(&self, class: &LeaseClass, id: ProxyId, proxy: &TrackedProxy) -> bool {
@@ -158,10 +179,18 @@ impl ProxyIndex {
         self.leased_exits
             .change_all(proxy.pool(), &proxy.exit, &proxy.usage, Counts::subtract);
         let earlier_exit = Arc::clone(&proxy.exit);
+        let (aliases, no_leases) = (&mut self.limits.aliases, NestedCounts::default());
+        if let Some(alias) = &proxy.alias {
+            aliases.remove_proxy(alias, id, &no_leases);
+        }
         proxy.info = info;
-        proxy.update_exit();
-        proxy.cooldowns = self.limits.cooldowns.of_exit(&proxy.exit, |_| true);
-        proxy.resting = self.limits.cooldowns.of_exit(&proxy.exit, |cooldown| {
+        let pool = proxy.pool().and_then(|pool| self.limits.pools.get(pool));
+        proxy.update_exit(pool.is_some_and(PoolInfo::counts_prefixes));
+        if let Some(alias) = &proxy.alias {
+            aliases.add_proxy(alias, id, &no_leases);
+        }
+        proxy.cooldowns = self.limits.count_cooldowns(&proxy, |_| true);
+        proxy.resting = self.limits.count_cooldowns(&proxy, |cooldown| {
             cooldown.is_shared_in(proxy.namespace_and_name().0)
         });
         proxy.sessions = self.sessions_of_exit(&proxy.exit);
@@ -206,14 +235,25 @@ impl ProxyIndex {
         groups
     }
 
-    /// Sets the latest state of a pool; `None` if the object was deleted.
-    pub(crate) fn set_pool(&mut self, key: &PoolKey, info: Option<PoolInfo>) {
+    /// Sets the latest state of a pool; `None` if the object was deleted. Returns the members that now count for another
+    /// exit.
+    pub(crate) fn set_pool(&mut self, key: &PoolKey, info: Option<PoolInfo>) -> Vec<ProxyId> {
         let before = match info {
             Some(info) => self.limits.pools.insert(key.clone(), info),
             None => self.limits.pools.remove(key),
         };
         if before == info {
-            return;
+            return Vec::new();
+        }
+        let counts_prefixes = |pool: Option<PoolInfo>| pool.is_some_and(|it| it.counts_prefixes());
+        let mut moved = Vec::new();
+        if counts_prefixes(before) != counts_prefixes(info) {
+            moved = self.candidates(&Candidates::Pool(key.clone()));
+            moved.retain(|id| self.get(*id).is_some_and(|proxy| proxy.alias.is_some()));
+        }
+        for id in &moved {
+            let info = self.get(*id).and_then(|proxy| proxy.info.clone());
+            self.set_info(*id, info);
         }
         let id = self.group_id(&Candidates::Pool(key.clone()));
         if let Some(group) = self.groups.get_mut(&id) {
@@ -225,6 +265,7 @@ impl ProxyIndex {
             }
         }
         self.capacity_freed = true;
+        moved
     }
 
     pub(crate) fn pool(&self, key: &PoolKey) -> Option<&PoolInfo> {
@@ -316,12 +357,14 @@ impl ProxyIndex {
         self.inspected += proxies;
     }
 
+    /// The proxies that a cooldown for this exit covers.
     pub(crate) fn infos_with_exit(&self, exit: &str) -> impl Iterator<Item = &ProxyInfo> {
-        self.proxies_with_exit(exit)
+        self.limits
+            .proxies_within(exit)
             .filter_map(|id| self.get(id)?.info())
     }
 
-    /// All proxies with an exit IP.
+    /// All proxies whose leases count for an exit.
     pub(crate) fn proxies_with_exit(&self, exit: &str) -> impl Iterator<Item = ProxyId> {
         self.limits.exits.proxies(exit)
     }

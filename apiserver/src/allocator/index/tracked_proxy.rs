@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crawl_api::cooldown::prefix_of;
 use jiff::Timestamp;
 
 use super::record_state::RecordState;
 use super::record_write::{Effect, RecordWrite};
 use crate::allocator::limits::cooldowns::ALL_TARGETS;
 use crate::allocator::limits::proxy_usage::ProxyUsage;
+use crate::allocator::limits::visits::Visits;
 use crate::allocator::model::counts::Counts;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record;
@@ -38,7 +40,12 @@ pub(crate) struct TrackedProxy {
     last_success: Option<Timestamp>,
     pub(super) groups: Vec<GroupId>,
     /// As [`exit_id`] returns it.
+    address: Arc<str>,
+    /// The exit for which its leases count: its address, or its /64 if its pool says so.
     pub(super) exit: Arc<str>,
+    /// For an IPv6 address: the one of address and /64 that is not `exit`. Cooldowns for it cover the proxy too.
+    pub(super) alias: Option<Arc<str>>,
+    visits: Visits,
     /// Number of cooldowns of the exit, by target.
     pub(super) cooldowns: Counts,
     /// Those that concern everybody. See [`Self::rested_targets`].
@@ -53,7 +60,10 @@ pub(crate) struct TrackedProxy {
 impl TrackedProxy {
     pub(super) fn new(uid: Arc<str>) -> Self {
         Self {
+            address: exit_id(None, &uid),
             exit: exit_id(None, &uid),
+            alias: None,
+            visits: Visits::default(),
             cooldowns: Counts::default(),
             resting: Counts::default(),
             sessions: Counts::default(),
@@ -91,6 +101,15 @@ impl TrackedProxy {
 
     pub(crate) fn exit(&self) -> &Arc<str> {
         &self.exit
+    }
+
+    pub(crate) fn address(&self) -> &Arc<str> {
+        &self.address
+    }
+
+    /// The exits whose cooldowns cover it.
+    pub(crate) fn covering_exits(&self) -> impl Iterator<Item = &Arc<str>> {
+        std::iter::once(&self.exit).chain(&self.alias)
     }
 
     pub(crate) fn usage(&self) -> &ProxyUsage {
@@ -166,9 +185,17 @@ impl TrackedProxy {
         all
     }
 
-    pub(super) fn update_exit(&mut self) {
+    pub(super) fn update_exit(&mut self, counts_prefix: bool) {
         let exit_ip = self.info.as_ref().and_then(|info| info.exit_ip.as_deref());
-        self.exit = exit_id(exit_ip, &self.uid);
+        let address = exit_id(exit_ip, &self.uid);
+        if address != self.address {
+            self.visits = Visits::default();
+        }
+        self.address = Arc::clone(&address);
+        (self.exit, self.alias) = match prefix_of(&address).map(Arc::from) {
+            Some(prefix) if counts_prefix => (prefix, Some(address)),
+            prefix => (address, prefix),
+        };
     }
 
     /// Sequence number of the last release for a target, or of any release without one; 0 if there is none.
@@ -196,6 +223,10 @@ impl TrackedProxy {
 impl TrackedProxy {
     pub(crate) fn set_disposition(&mut self, disposition: LeaseDisposition) {
         self.disposition = disposition;
+    }
+
+    pub(crate) fn visits_mut(&mut self) -> &mut Visits {
+        &mut self.visits
     }
 
     pub(crate) fn set_endpoint_polled(&mut self, is_polled: bool) {

@@ -5,6 +5,7 @@
 //! lease could still use the exit when the last rest had ended.
 
 use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ pub(crate) struct BanHistory {
 pub(crate) struct BanLevels {
     rate_limits: u32,
     bans: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner_bans: Option<NonZeroU32>,
 }
 
 /// What is known of one exit and target.
@@ -56,6 +59,8 @@ pub(crate) struct BanLevels {
 struct Refusals {
     rate_limits: Streak,
     bans: Streak,
+    /// The level that `bans` would have without the reports of other namespaces than that of the proxy.
+    owner_bans: u32,
     forgotten_at: Duration,
 }
 
@@ -131,6 +136,18 @@ impl BanHistory {
         (level, rest_end)
     }
 
+    /// Counts a ban that the namespace of the proxy has reported, after [`Self::add`] has counted it for everybody. Returns
+    /// how long the exit would rest if no other namespace had ever reported a ban.
+    pub(crate) fn add_owner_ban(&mut self, key: &HistoryKey, random: f64) -> Duration {
+        let mut level = 1;
+        if let Some(refusals) = self.exits.get_mut(key) {
+            refusals.owner_bans += 1;
+            level = refusals.owner_bans;
+            self.changed.insert(key.clone());
+        }
+        BanKind::Banned.rest(level, random)
+    }
+
     /// Extends a rest without counting another refusal. Returns its level.
     pub(crate) fn extend(&mut self, key: HistoryKey, refusal: BanKind, rest_end: Duration) -> u32 {
         let level = self.get(&key).streak(refusal).level.max(1);
@@ -179,6 +196,7 @@ impl BanHistory {
         let mut refusals = self.remove(&key).unwrap_or_default();
         refusals.rate_limits.level = levels.rate_limits;
         refusals.bans.level = levels.bans;
+        refusals.owner_bans = levels.owner_bans.map_or(0, NonZeroU32::get);
         refusals.forgotten_at = forgotten_at;
         self.insert(key, refusals);
     }
@@ -189,6 +207,7 @@ impl BanHistory {
         let levels = BanLevels {
             rate_limits: refusals.rate_limits.level,
             bans: refusals.bans.level,
+            owner_bans: NonZeroU32::new(refusals.owner_bans),
         };
         Some((levels, refusals.forgotten_at))
     }
@@ -217,6 +236,7 @@ impl BanHistory {
                 is_undone |= streak.level > 0;
                 streak.level = streak.level.saturating_sub(1);
             }
+            refusals.owner_bans = refusals.owner_bans.saturating_sub(1);
         }
         if is_undone {
             self.changed.insert(key.clone());

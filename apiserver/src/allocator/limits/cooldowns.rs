@@ -16,6 +16,8 @@ use crate::allocator::model::counts::{Counts, NestedCounts};
 pub const ALL_TARGETS: &str = "";
 /// How long the leases of a namespace avoid an exit that one of them has given up.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
+/// How the name of such a cooldown begins. It has no object, and no object can have this name.
+pub(crate) const REPLACEMENT_PREFIX: &str = "replaced/";
 
 /// Namespace and name of a `ProxyCooldown`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -27,7 +29,8 @@ pub struct CooldownKey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cooldown {
     pub key: CooldownKey,
-    /// The exit IP, or the uid of a proxy without a known one, as [`exit_id`] returns it.
+    /// The exit IP, or the uid of a proxy without a known one, as [`exit_id`] returns it. It can also be a /64, and then
+    /// covers all its addresses.
     ///
     /// [`exit_id`]: crate::allocator::model::proxy_info::exit_id
     pub exit: Arc<str>,
@@ -42,6 +45,17 @@ pub struct Cooldown {
     pub cause: Option<(BanKind, u32)>,
     /// Namespace of the lease whose holder reported it.
     pub reporter: Option<Arc<str>>,
+    pub owner_ban: Option<OwnerBan>,
+}
+
+/// The part of a cooldown that is due to a ban reported from the namespace of the proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnerBan {
+    /// Monotonic time at which the cooldown would end without rate limits and the reports of other namespaces.
+    pub ends_at: Duration,
+    /// The proxy for which the ban was reported.
+    pub proxy_uid: Arc<str>,
+    pub refused_at_once: bool,
 }
 
 /// The namespaces of a proxy and of a lease that may get it.
@@ -80,6 +94,11 @@ impl Cooldown {
     fn concerns(&self, parties: Parties<'_>) -> bool {
         let namespace = &*self.key.namespace;
         namespace == parties.proxy || (!self.shared && namespace == parties.lease)
+    }
+
+    /// Whether a user has created it.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.cause.is_none() && !self.key.name.starts_with(REPLACEMENT_PREFIX)
     }
 
     /// Whether it is a reported ban for everybody who leases the proxies of this namespace.
@@ -157,20 +176,18 @@ impl Cooldowns {
 
     /// Whether an exit is in cooldown for any target.
     pub(crate) fn has_any(&self, exit: &str, parties: Parties<'_>) -> bool {
+        self.all_of(exit).any(|cooldown| cooldown.concerns(parties))
+    }
+
+    pub(crate) fn all_of(&self, exit: &str) -> impl Iterator<Item = &Cooldown> + use<'_> {
         let targets = self.by_exit.get(exit).into_iter().flat_map(HashMap::values);
-        targets.flatten().any(|cooldown| cooldown.concerns(parties))
+        targets.flatten()
     }
 
     /// Number of cooldowns of an exit that `is_counted`, by target.
     pub(crate) fn of_exit(&self, exit: &str, is_counted: impl Fn(&Cooldown) -> bool) -> Counts {
         let mut counts = Counts::default();
-        for cooldown in self
-            .by_exit
-            .get(exit)
-            .into_iter()
-            .flat_map(HashMap::values)
-            .flatten()
-        {
+        for cooldown in self.all_of(exit) {
             if is_counted(cooldown) {
                 counts.add(&cooldown.target, 1);
             }
@@ -220,6 +237,7 @@ mod tests {
             shared,
             cause: None,
             reporter: None,
+            owner_ban: None,
         }
     }
 

@@ -11,3 +11,4 @@ pub(super) mod report_limit;
 pub mod sessions;
 pub mod sites;
 pub(super) mod target_capacity;
+pub(super) mod visits;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crawl_api::cooldown::PREFIX_LENGTH;
 use crawl_api::pool::{LeasePolicy, ProxyPool};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ pub struct PoolInfo {
     pub max_leases_per_target: usize,
     /// Whether other namespaces may lease from it.
     pub is_shared: bool,
+    pub replaces_banned: bool,
+    pub ipv6_prefix_length: Option<u8>,
     /// Whether an AutoScaler adds proxies for leases that find the exits in cooldown.
     pub grows_for_cooldowns: bool,
 }
@@ -39,14 +42,23 @@ impl PoolInfo {
         lease_policy: LeasePolicy::LeastLoaded,
         max_leases_per_target: 1,
         is_shared: false,
+        replaces_banned: false,
+        ipv6_prefix_length: None,
         grows_for_cooldowns: false,
     };
+
+    /// Whether all IPv6 addresses of a /64 count as one exit.
+    pub(crate) fn counts_prefixes(&self) -> bool {
+        self.ipv6_prefix_length == Some(PREFIX_LENGTH)
+    }
 
     pub fn of(pool: &ProxyPool) -> Self {
         Self {
             lease_policy: pool.spec.lease_policy,
             max_leases_per_target: usize::try_from(pool.spec.max_leases_per_target).unwrap_or(1),
             is_shared: pool.allows_other_namespaces(),
+            replaces_banned: pool.spec.replace_banned.is_some(),
+            ipv6_prefix_length: pool.spec.ipv6_prefix_length,
             grows_for_cooldowns: pool
                 .status
                 .as_ref()

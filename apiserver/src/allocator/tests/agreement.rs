@@ -218,6 +218,7 @@ impl Run {
             shared,
             cause: None,
             reporter: None,
+            owner_ban: None,
         });
     }
 

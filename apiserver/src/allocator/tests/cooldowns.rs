@@ -25,6 +25,7 @@ fn ban(exit: &str, target: &str, lease_namespace: &str, simulation: &Simulation)
         lease_namespace: lease_namespace.into(),
         used_until: simulation.now(),
         retry_after: Duration::ZERO,
+        banned_proxy: None,
     }
 }
 

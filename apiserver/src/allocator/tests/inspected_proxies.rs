@@ -28,6 +28,7 @@ fn rest(simulation: &Simulation, exit: &Arc<str>, target: &str) {
         shared: true,
         cause: None,
         reporter: None,
+        owner_ban: None,
     });
 }
 

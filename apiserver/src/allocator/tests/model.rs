@@ -401,6 +401,7 @@ fn run(steps: Vec<Step>) {
                     lease_namespace: NAMESPACES[namespace].into(),
                     used_until: simulation.now(),
                     retry_after: Duration::ZERO,
+                    banned_proxy: None,
                 });
                 rest_ends.extend(cooldown.map(|cooldown| cooldown.ends_at));
             },

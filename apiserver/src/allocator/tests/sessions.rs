@@ -405,6 +405,7 @@ fn a_session_that_waits_leaves_its_exit_for_a_long_cooldown_and_only_for_that_si
         lease_namespace: "crawlers".into(),
         used_until: simulation.now(),
         retry_after: Duration::ZERO,
+        banned_proxy: None,
     });
     assert_eq!(&*visit(&mut simulation, &for_shop).proxy.name, "b");
     assert_eq!(&*visit(&mut simulation, &for_all).proxy.name, "a");

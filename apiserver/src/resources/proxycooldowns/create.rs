@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CreatePlan, CreateStrategy, RequestCtx, TxnExtras};
 use async_trait::async_trait;
-use crawl_api::cooldown::{ProxyCooldown, ProxyCooldownStatus};
+use crawl_api::cooldown::{
+    PREFIX_LENGTH, ProxyCooldown, ProxyCooldownSpec, ProxyCooldownStatus, prefix_of,
+};
 
 use super::{CooldownStrategy, fields};
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
@@ -19,7 +21,7 @@ const MAX_COOLDOWNS_OF_EXIT: usize = 100;
 #[async_trait]
 impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
     /// An object without a name gets one from its exit IP and target. It cannot come from git, so it also gets these two in
-    /// their canonical form.
+    /// their canonical form, and covers the whole /64 if a pool counts that as one exit.
     fn prepare(&self, ctx: &RequestCtx, cooldown: &mut ProxyCooldown) -> Result<(), ApiError> {
         cooldown.status = Some(ProxyCooldownStatus::default());
         fields::prepare(cooldown);
@@ -27,6 +29,9 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
         if name.as_deref().unwrap_or_default().is_empty() {
             cooldown.spec.exit_ip = cooldown.spec.canonical_exit_ip();
             cooldown.spec.target = cooldown.spec.domain();
+            if self.covers_part_of_exit(&cooldown.spec, &ctx.namespace) {
+                cooldown.spec.prefix_length = Some(PREFIX_LENGTH);
+            }
             let exit = fields::exit(&cooldown.spec);
             let target = cooldown.spec.target.as_deref().unwrap_or(ALL_TARGETS);
             let key = CooldownKey::for_exit(&ctx.namespace.as_str().into(), &exit, target, false);
@@ -55,6 +60,14 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
                 let detail = "exitIP and proxyUID exclude each other";
                 errors.push(FieldError::forbidden("spec.proxyUID", detail));
             },
+        }
+        let is_ipv6 = spec.exit_ip.as_deref().and_then(prefix_of).is_some();
+        if let Some(length) = spec
+            .prefix_length
+            .filter(|it| *it != PREFIX_LENGTH || !is_ipv6)
+        {
+            let detail = "must be 64, with an IPv6 address in spec.exitIP: leave it out for a single address";
+            errors.push(FieldError::invalid("spec.prefixLength", &length, detail));
         }
         if let Some(target) = &spec.target
             && let Err(error) = target_domain::registrable(target)
@@ -86,6 +99,9 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
         {
             ctx.warn("no proxy has the UID in spec.proxyUID, so this cooldown has no effect: use the metadata.uid of the Proxy");
         }
+        if self.covers_part_of_exit(&object.spec, &ctx.namespace) {
+            ctx.warn("this cooldown covers one address, but its pool counts the whole /64 as one exit: set spec.prefixLength to 64 to cover all of it");
+        }
         if ctx.dry_run {
             return Ok(CreatePlan::write(object));
         }
@@ -99,6 +115,14 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
 }
 
 impl CooldownStrategy {
+    /// Whether the cooldown is for a single address whose pool counts a /64 as one exit.
+    fn covers_part_of_exit(&self, spec: &ProxyCooldownSpec, namespace: &str) -> bool {
+        let address = spec
+            .canonical_exit_ip()
+            .filter(|_| spec.prefix_length.is_none());
+        address.is_some_and(|address| self.allocator.counts_prefix_of(&address, namespace))
+    }
+
     /// All cooldowns are in memory, and those of an exit are looked at whenever one of its proxies is leased.
     fn check_limits(&self, cooldown: &Cooldown) -> Result<(), ApiError> {
         let CooldownKey { namespace, name } = &cooldown.key;

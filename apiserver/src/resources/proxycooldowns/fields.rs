@@ -4,15 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aggregated_api::error::FieldError;
+use crawl_api::ban_replacement;
 use crawl_api::conditions::api_time;
-use crawl_api::cooldown::{CooldownReason, ProxyCooldown, ProxyCooldownSpec, ProxyCooldownStatus};
+use crawl_api::cooldown::{
+    CooldownReason, PREFIX_LENGTH, ProxyCooldown, ProxyCooldownSpec, ProxyCooldownStatus,
+};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use runtime_kit::clock::Clock;
 
 use crate::allocator::ban_history::BanKind;
-use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey};
+use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, OwnerBan};
 use crate::allocator::proxy_info::{UNKNOWN_EXIT, exit_id};
 
 /// Namespace and name. A missing one is empty, but stored objects have both.
@@ -52,12 +55,15 @@ pub(crate) fn is_kept_after_end(cooldown: &ProxyCooldown) -> bool {
 /// The exit of a cooldown, as the allocator identifies it.
 pub(super) fn exit(spec: &ProxyCooldownSpec) -> Arc<str> {
     let proxy_uid = spec.proxy_uid.as_deref().unwrap_or_default();
-    exit_id(spec.canonical_exit_ip().as_deref(), proxy_uid)
+    exit_id(spec.exit().as_deref(), proxy_uid)
 }
 
 /// Converts an object for the allocator.
 pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
-    let left = Duration::try_from(object.spec.until.0.duration_since(clock.now()));
+    let monotonic = |time: &Time| {
+        let left = Duration::try_from(time.0.duration_since(clock.now()));
+        clock.elapsed() + left.unwrap_or_default()
+    };
     let status = object.status.clone().unwrap_or_default();
     let refusal = match status.reason {
         CooldownReason::Requested => None,
@@ -74,10 +80,15 @@ pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
             .as_deref()
             .unwrap_or(ALL_TARGETS)
             .into(),
-        ends_at: clock.elapsed() + left.unwrap_or_default(),
+        ends_at: monotonic(&object.spec.until),
         shared: status.shared,
         cause: refusal.zip(level),
         reporter: status.reporter_namespace.map(Into::into),
+        owner_ban: status.owner_ban.map(|ban| OwnerBan {
+            ends_at: monotonic(&ban.until),
+            proxy_uid: ban.proxy_uid.into(),
+            refused_at_once: ban.refused_at_once,
+        }),
     }
 }
 
@@ -85,8 +96,12 @@ pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
 pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
     let proxy_uid = cooldown.exit.strip_prefix(UNKNOWN_EXIT);
     let target = Some(&*cooldown.target).filter(|target| *target != ALL_TARGETS);
+    let network = cooldown.exit.strip_suffix(&format!("/{PREFIX_LENGTH}"));
     let spec = ProxyCooldownSpec {
-        exit_ip: proxy_uid.is_none().then(|| cooldown.exit.to_string()),
+        exit_ip: proxy_uid
+            .is_none()
+            .then(|| network.unwrap_or(&cooldown.exit).to_owned()),
+        prefix_length: network.map(|_| PREFIX_LENGTH),
         proxy_uid: proxy_uid.map(Into::into),
         target: target.map(Into::into),
         until: wall_time(cooldown.ends_at, clock),
@@ -105,6 +120,12 @@ pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
             .and_then(|(_, level)| i32::try_from(level).ok()),
         reporter_namespace: cooldown.reporter.as_ref().map(ToString::to_string),
         target: target.map(Into::into),
+        owner_ban: cooldown.owner_ban.as_ref().map(|ban| {
+            let until = wall_time(ban.ends_at, clock);
+            let mut shown = ban_replacement::OwnerBan::new(ban.proxy_uid.to_string(), until);
+            shown.refused_at_once = ban.refused_at_once;
+            shown
+        }),
     });
     object
 }

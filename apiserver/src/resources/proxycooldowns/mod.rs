@@ -36,7 +36,18 @@ pub fn resource(
         .delete(strategy)
 }
 
-/// Writes a cooldown that was reported, unless the stored one ends later.
+/// Combines a stored cooldown with a reported one. Their writes can overtake each other, so the later end and the owner's
+/// ban are kept.
+fn merge(stored: &ProxyCooldown, new: &ProxyCooldown) -> ProxyCooldown {
+    let owner_ban = |cooldown: &ProxyCooldown| cooldown.status.as_ref()?.owner_ban.clone();
+    let is_later = stored.spec.until.0 > new.spec.until.0;
+    let mut merged = if is_later { stored } else { new }.clone();
+    merged.metadata = stored.metadata.clone();
+    merged.status.get_or_insert_default().owner_ban = owner_ban(new).or_else(|| owner_ban(stored));
+    merged
+}
+
+/// Writes a cooldown that was reported.
 pub async fn write(
     cooldowns: &Collection<ProxyCooldown>,
     new: &ProxyCooldown,
@@ -46,12 +57,11 @@ pub async fn write(
     let name = metadata.name.as_deref().unwrap_or_default();
     loop {
         let written = match cooldowns.get_latest(namespace, name).await? {
-            Some(stored) if stored.spec.until.0 > new.spec.until.0 => return Ok(()),
             Some(stored) => {
-                let replacement = ProxyCooldown {
-                    metadata: stored.metadata,
-                    ..new.clone()
-                };
+                let replacement = merge(&stored, new);
+                if replacement == stored {
+                    return Ok(());
+                }
                 cooldowns.replace(replacement, TxnExtras::default()).await?
             },
             None => cooldowns.create(new.clone(), TxnExtras::default()).await?,

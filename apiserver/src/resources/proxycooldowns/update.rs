@@ -44,6 +44,7 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
         // Without `..`, so that a new field does not compile before it is compared here.
         let ProxyCooldownSpec {
             exit_ip,
+            prefix_length,
             proxy_uid,
             target,
             until,
@@ -67,6 +68,13 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
             .filter(|(_, _, is_same)| !is_same)
             .map(|(field, new, _)| FieldError::invalid(field, new, detail))
             .collect();
+        if *prefix_length != old.spec.prefix_length {
+            errors.push(FieldError::invalid(
+                "spec.prefixLength",
+                prefix_length,
+                detail,
+            ));
+        }
         if *until != old.spec.until {
             errors.extend(fields::validate_until(until, ctx.now));
         }

@@ -140,6 +140,18 @@ fn invalid(lease: &str, error: FieldError) -> ApiError {
     ApiError::invalid(LEASE_GROUP, Report::KIND, lease, &[error])
 }
 
+/// Whether a report of `OK` means that the holder has seen a good page. A rotation is reported as `OK` too, and the forwarder
+/// counts a 403 as a success for the pace.
+fn shows_acceptance(spec: &LeaseReportSpec) -> bool {
+    spec.pace.is_none() && spec.then != Some(AfterReport::Replace)
+}
+
+/// Whether the response was a rate limit, whatever the report calls it. `Banned` is the default of the forwarder's `/report`.
+fn looks_like_rate_limit(spec: &LeaseReportSpec) -> bool {
+    spec.http_status == Some(429)
+        || (spec.http_status == Some(503) && spec.retry_after_seconds.is_some())
+}
+
 /// Returns the registrable domain of `spec.target`.
 fn validate(spec: &LeaseReportSpec, lease: &str) -> Result<Option<Arc<str>>, ApiError> {
     if let Some(binding) = &spec.binding
@@ -205,11 +217,18 @@ impl LeaseStrategy {
         if refusal == Some(BanKind::Banned) && !ctx.dry_run && self.is_gateway(binding) {
             self.replace_session_exit(binding);
         }
+        let exit = self
+            .allocator
+            .counted_exit(&binding.proxy_uid, &binding.exit);
         let Some(refusal) = refusal.filter(|_| !ctx.dry_run && !self.is_gateway(binding)) else {
             if spec.result == ReportResult::Ok && pace::has_response(spec) && !ctx.dry_run {
                 let namespace = &binding.lease.namespace;
                 self.allocator
-                    .report_target_success(&binding.exit, &target, namespace);
+                    .report_target_success(&exit, &target, namespace);
+                if shows_acceptance(spec) {
+                    self.allocator
+                        .report_acceptance(&binding.proxy_uid, &target, namespace);
+                }
             }
             return Ok(LeaseReportStatus {
                 counted: true,
@@ -219,12 +238,13 @@ impl LeaseStrategy {
         };
         let report = RefusalReport {
             refusal,
-            exit: Arc::clone(&binding.exit),
+            exit,
             target,
             proxy_namespace: Arc::clone(&binding.proxy_namespace),
             lease_namespace: Arc::clone(&binding.lease.namespace),
             used_until: binding.ended_at.unwrap_or(now),
             retry_after: Duration::from_secs(spec.retry_after_seconds.unwrap_or(0).into()),
+            banned_proxy: (!looks_like_rate_limit(spec)).then(|| Arc::clone(&binding.proxy_uid)),
         };
         let counted = self.store_refusal(ctx, &report).await?;
         let rest_end = self.allocator.rest_end(&report);
@@ -300,8 +320,11 @@ impl LeaseStrategy {
             let is_gateway = self.is_gateway(&binding);
             // First, so that no waiting lease of the session gets the same exit as its new one.
             if !is_gateway {
+                let exit = self
+                    .allocator
+                    .counted_exit(&binding.proxy_uid, &binding.exit);
                 self.allocator
-                    .avoid_exit(&binding.lease, &binding.exit, &binding.target);
+                    .avoid_exit(&binding.lease, &exit, &binding.target);
             }
             // After a rate limit, the session returns to its exit when that has rested. At a gateway, no exit rests.
             if is_gateway || report.report.result != ReportResult::RateLimited {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::cooldown::{CooldownReason, ProxyCooldown};
+use crawl_api::cooldown::{CooldownReason, ProxyCooldown, exits_covering};
 use futures::StreamExt;
 use jiff::Timestamp;
 use kube::runtime::watcher;
@@ -40,7 +40,7 @@ impl Cooldown {
     }
 }
 
-/// The cooldowns of a namespace, by exit IP or uid of the proxy, and by name.
+/// The cooldowns of a namespace, by exit IP, /64 or uid of the proxy, and by name.
 #[derive(Default)]
 pub(super) struct NamespaceCooldowns(HashMap<String, HashMap<String, Cooldown>>);
 
@@ -51,7 +51,7 @@ impl NamespaceCooldowns {
         };
         let name = cooldown.name_any();
         let (spec, status) = (cooldown.spec, cooldown.status.unwrap_or_default());
-        let (site, exit_ip) = (spec.domain(), spec.canonical_exit_ip());
+        let (site, exit_ip) = (spec.domain(), spec.exit());
         let exit = exit_ip.or(spec.proxy_uid).unwrap_or_default();
         let rests = self.0.entry(exit.clone()).or_default();
         if exists {
@@ -119,13 +119,17 @@ impl Cooldowns {
     /// The cooldowns that keep our leases from this exit.
     pub(super) fn of(&self, grant: &Grant, now: Timestamp) -> Vec<Cooldown> {
         let exit = grant.exit_ip.as_ref().unwrap_or(&grant.proxy.uid);
+        let exits: Vec<_> = exits_covering(exit).collect();
         let mut found = Vec::new();
         for (namespace, rests) in &*self.known.borrow() {
             let applies = |rest: &&Cooldown| {
                 *namespace == grant.proxy.namespace
                     || (*namespace == self.namespace && !rest.is_shared)
             };
-            let rests = rests.0.get(exit).into_iter().flat_map(HashMap::values);
+            let rests = exits
+                .iter()
+                .filter_map(|exit| rests.0.get(exit))
+                .flat_map(HashMap::values);
             found.extend(
                 rests
                     .filter(applies)

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crawl_api::conditions as c;
-use crawl_api::cooldown::{CooldownReason, ProxyCooldown};
+use crawl_api::cooldown::{CooldownReason, ProxyCooldown, exits_covering};
 use crawl_api::names::LABEL_POOL;
 use crawl_api::proxy::{Phase, Proxy};
 use crawl_api::proxy_metrics::RequestTotals;
@@ -138,9 +138,9 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
     let rows = rows.into_iter().map(|((namespace, name), mut row)| {
         (row.namespace, row.name) = (namespace, name);
         row.state = row.compute_state();
-        let exits = [row.exit_ip.as_deref(), Some(row.uid.as_str())];
-        let found = exits.map(|exit| cooldowns.get(exit?));
-        for cooldown in found.into_iter().flatten().flatten() {
+        let addresses = row.exit_ip.as_deref().map(exits_covering);
+        let exits = addresses.into_iter().flatten().chain([row.uid.clone()]);
+        for cooldown in exits.filter_map(|exit| cooldowns.get(&exit)).flatten() {
             row.add_cooldown(cooldown, snapshot.now);
         }
         row
@@ -148,12 +148,12 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
     rows.collect()
 }
 
-/// By exit IP, or by the UID of the proxy.
+/// By exit IP or /64, or by the UID of the proxy.
 fn cooldowns_by_exit(snapshot: &Snapshot) -> HashMap<String, Vec<&ProxyCooldown>> {
     let mut by_exit: HashMap<_, Vec<_>> = HashMap::new();
     for cooldown in &snapshot.cooldowns.objects {
         let spec = &cooldown.spec;
-        let exit = spec.canonical_exit_ip().or_else(|| spec.proxy_uid.clone());
+        let exit = spec.exit().or_else(|| spec.proxy_uid.clone());
         if let Some(exit) = exit.filter(|_| spec.until.0 > snapshot.now) {
             by_exit.entry(exit).or_default().push(cooldown);
         }

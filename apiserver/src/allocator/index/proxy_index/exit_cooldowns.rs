@@ -31,7 +31,7 @@ impl ProxyIndex {
     }
 
     fn count_cooldown(&mut self, cooldown: &Cooldown, change: Change) {
-        for id in self.limits.exits.proxies(&cooldown.exit) {
+        for id in self.limits.proxies_within(&cooldown.exit) {
             let Some(proxy) = self.proxies.get_mut(&id) else {
                 continue;
             };

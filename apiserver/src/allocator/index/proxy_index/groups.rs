@@ -51,8 +51,7 @@ impl ProxyIndex {
         for group_id in groups {
             for id in self
                 .limits
-                .exits
-                .proxies(exit)
+                .proxies_within(exit)
                 .filter(|id| changed != Some(*id))
             {
                 let Some(proxy) = self.proxies.get(&id) else {

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use crawl_api::cooldown::exits_covering;
+
 use super::ProxyIndex;
 use crate::allocator::index::candidate_group::CandidateGroup;
+use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::limits::sessions::SessionExit;
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::counts::Change;
-use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo, UNKNOWN_EXIT};
+use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo, UNKNOWN_EXIT, exit_id};
 use crate::allocator::rules::LeaseFacts;
 
 /// How many free proxies are searched for one in the same country.
@@ -43,8 +46,7 @@ impl ProxyIndex {
         });
         let mut proxies: Vec<_> = self
             .limits
-            .exits
-            .proxies(&exit.exit)
+            .proxies_within(&exit.exit)
             .chain(same_proxy)
             .collect();
         proxies.sort_unstable();
@@ -82,8 +84,21 @@ impl ProxyIndex {
         found.map(|(id, _)| id)
     }
 
-    /// Changes the number of sessions that remember an exit for a target.
-    pub(crate) fn count_session(&mut self, exit: &Arc<str>, target: &Arc<str>, change: Change) {
+    /// Whether a session remembers the address of a proxy, or has used the proxy while its address was unknown.
+    pub(crate) fn has_sessions(&self, proxy: &TrackedProxy) -> bool {
+        let is_remembered = |exit: &str| self.session_targets.get(exit).is_some();
+        is_remembered(proxy.address()) || is_remembered(&exit_id(None, proxy.uid()))
+    }
+
+    /// Changes the number of sessions that remember an address for a target. They also count for its /64, so that other
+    /// sessions avoid it in pools for which that is one exit.
+    pub(crate) fn count_session(&mut self, address: &str, target: &Arc<str>, change: Change) {
+        for exit in exits_covering(address) {
+            self.count_session_of_exit(&exit.into(), target, change);
+        }
+    }
+
+    fn count_session_of_exit(&mut self, exit: &Arc<str>, target: &Arc<str>, change: Change) {
         self.session_targets
             .change(exit, |targets| change(targets, target, 1));
         for id in self.limits.exits.proxies(exit) {

@@ -111,6 +111,14 @@ impl Sites {
         scopes.map(|(_, scope)| scope.limits)
     }
 
+    /// Whether a namespace has blocked any site.
+    pub(crate) fn blocks_any(&self, namespace: &str) -> bool {
+        self.by_domain.values().any(|site| {
+            let mut scopes = site.scopes_of(namespace, namespace);
+            scopes.any(|(_, scope)| scope.limits.blocked)
+        })
+    }
+
     /// The uids of the leases that have a proxy although their site is blocked.
     pub(crate) fn blocked_leases(&self) -> impl Iterator<Item = &Arc<str>> {
         self.by_domain.values().flat_map(|site| {

@@ -38,6 +38,7 @@ impl Driver {
                 lease_namespace: Arc::clone(&key.namespace),
                 used_until: self.model.now,
                 retry_after: Duration::ZERO,
+                banned_proxy: None,
             })
         });
         self.model
@@ -118,6 +119,7 @@ impl Driver {
             shared: false,
             cause: None,
             reporter: None,
+            owner_ban: None,
         };
         let key = &cooldown.key;
         if self.model.cooldowns.contains_key(key) {

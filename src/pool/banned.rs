@@ -1,0 +1,309 @@
+//! Decides which members are replaced because a site has banned their addresses, and when that has to stop. Pure.
+//!
+//! A chosen member counts as outdated, so an ordinary rollout replaces it within the pool's strategy and limits. The choice
+//! takes effect only once the pool's status has it. A restart therefore cannot forget a replacement that did not help.
+
+use crawl_api::ban_replacement::{BanReplacementStatus, BanningSite, KeptFor, MemberBan};
+use crawl_api::conditions::{self as c, ConditionUpdate, api_time};
+use crawl_api::names;
+use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+
+use super::member::{Member, Outdated, Readiness};
+use super::rollout;
+use crate::lease_api_client::BanView;
+
+/// A site's bans cause no more replacements once this many new members were of no use for it.
+const MAX_USELESS: usize = 3;
+/// How long a site is remembered after its last replacement, unless replacing has stopped for it.
+const MEMORY: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Beyond this number of sites that are not stopped, those with the oldest replacements are forgotten.
+const MAX_SITES: usize = 100;
+/// How many members or sites the condition names.
+const MAX_NAMES: usize = 3;
+
+/// What one pass has decided about banned members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct BanPlan {
+    pub status: BanReplacementStatus,
+    pub condition: ConditionUpdate,
+    /// The members whose replacement the stored status has, each with the state that it is in now.
+    outdated: Vec<(String, Outdated)>,
+}
+
+impl BanPlan {
+    /// Makes the chosen members outdated, unless they have to go anyway.
+    pub(super) fn mark(&self, members: &mut [Member]) {
+        for member in members {
+            let chosen = self.outdated.iter().find(|(name, _)| *name == member.name);
+            member.outdated = member.outdated.or_else(|| Some(chosen?.1));
+        }
+    }
+}
+
+/// Writes a plan into the pool's status. `None` stands for a pool without `replaceBanned`.
+pub(super) fn set_status(status: &mut ProxyPoolStatus, plan: Option<BanPlan>, now: Timestamp) {
+    let Some(plan) = plan else {
+        status.ban_replacement = None;
+        return c::remove(&mut status.conditions, c::BAN_REPLACEMENT);
+    };
+    status.ban_replacement = Some(plan.status);
+    let generation = status.observed_generation;
+    c::set(&mut status.conditions, plan.condition, generation, now);
+}
+
+/// Returns `None` for a pool without `replaceBanned`.
+pub(super) fn plan_bans(
+    pool: &ProxyPool,
+    members: &[Member],
+    view: &BanView,
+    now: Timestamp,
+) -> Option<BanPlan> {
+    let threshold = pool.spec.replace_banned.as_ref()?.min_cooldown_seconds;
+    let stored = pool.status.as_ref();
+    let stored = stored.and_then(|status| status.ban_replacement.clone());
+    let mut status = stored.unwrap_or_default();
+    let begun = status.members.clone();
+    forget_sites(&mut status, pool, now);
+    let unknown = |reason, message: String| {
+        let condition = ConditionUpdate::new(c::BAN_REPLACEMENT, None, reason, message);
+        (condition, Vec::new())
+    };
+    let (condition, replaceable) = match view {
+        BanView::Known(bans) => {
+            let bans = with_members(bans, members);
+            count_useless_members(&mut status.sites, &bans);
+            let due = due_bans(&status, bans, threshold);
+            let replaceable = choose(&mut status, &due, rollout::width(pool));
+            record_sites(&mut status, &due, &begun, members, now);
+            (describe(&status, &due), replaceable)
+        },
+        BanView::NotListed => unknown(
+            c::REASON_PENDING,
+            "the lease API does not list the bans of this pool yet; that needs lease-apiserver 0.3.0 or later".into(),
+        ),
+        BanView::Unavailable(error) => unknown(
+            c::REASON_LEASE_API_UNAVAILABLE,
+            format!("no banned member is deleted while the bans cannot be read: {error}"),
+        ),
+    };
+    let outdated = begun.into_iter().map(|name| {
+        let state = if replaceable.contains(&name) {
+            Outdated::Banned
+        } else {
+            Outdated::BannedButKept
+        };
+        (name, state)
+    });
+    Some(BanPlan {
+        condition: describe_stop(pool, &status.sites).unwrap_or(condition),
+        outdated: outdated.collect(),
+        status,
+    })
+}
+
+/// A ban, and the member that has it.
+type Ban<'a> = (&'a MemberBan, &'a Member);
+
+fn with_members<'a>(bans: &'a [MemberBan], members: &'a [Member]) -> Vec<Ban<'a>> {
+    let member_of = |ban: &MemberBan| members.iter().find(|member| member.name == ban.member);
+    let bans = bans.iter().filter_map(|ban| Some((ban, member_of(ban)?)));
+    bans.collect()
+}
+
+fn is_stopped(site: &BanningSite) -> bool {
+    site.refused.len() + site.reissued.len() >= MAX_USELESS
+}
+
+/// Forgets all sites after `kubectl px resume`, and otherwise those whose last replacement was long ago.
+fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timestamp) {
+    // Each value resumes once. If times were compared, one in the future would switch the stop off.
+    let resume = pool.annotations().get(names::ANNOTATION_RESUME);
+    let resume = resume.filter(|time| time.parse::<Timestamp>().is_ok());
+    if resume.is_some() && resume != status.observed_resume.as_ref() {
+        status.observed_resume = resume.cloned();
+        status.sites.clear();
+    }
+    let mut room = MAX_SITES;
+    let sites = &mut status.sites;
+    sites.sort_by_key(|site| std::cmp::Reverse(site.last_replacement_time.0));
+    sites.retain(|site| {
+        let is_kept = room > 0 && now.duration_since(site.last_replacement_time.0) < MEMORY;
+        room -= usize::from(is_kept && !is_stopped(site));
+        is_kept || is_stopped(site)
+    });
+}
+
+/// Notes the new members that a site has refused at once, or whose addresses it had already banned.
+fn count_useless_members(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
+    for (ban, member) in bans {
+        let site = sites.iter_mut().find(|site| site.site == ban.site);
+        let Some(site) = site.filter(|site| member.created > site.new_after.0) else {
+            continue;
+        };
+        let is_counted = site.refused.contains(&ban.member) || site.reissued.contains(&ban.member);
+        if is_counted || is_stopped(site) {
+            continue;
+        }
+        if ban.inherited {
+            site.reissued.push(ban.member.clone());
+        } else if ban.refused_at_once {
+            site.refused.push(ban.member.clone());
+        }
+    }
+}
+
+/// The bans that call for a replacement, unless their member has to be kept. A replacement that has begun goes on although
+/// the rest of the cooldown falls below the threshold.
+fn due_bans<'a>(
+    status: &BanReplacementStatus,
+    mut bans: Vec<Ban<'a>>,
+    threshold: u32,
+) -> Vec<Ban<'a>> {
+    bans.retain(|(ban, member)| {
+        let mut sites = status.sites.iter();
+        let may_begin = ban.seconds_left > threshold
+            && member.readiness == Readiness::Ready
+            && member.outdated.is_none();
+        (may_begin || status.members.contains(&member.name))
+            && !sites.any(|site| site.site == ban.site && is_stopped(site))
+    });
+    bans
+}
+
+/// Updates the members that are being replaced, and returns those that may be deleted. No more are chosen than the rollout
+/// replaces at a time, so that the first new addresses are tried before further machines are bought.
+fn choose(status: &mut BanReplacementStatus, due: &[Ban<'_>], width: usize) -> Vec<String> {
+    let begun = std::mem::take(&mut status.members);
+    let names = |applies: fn(Option<KeptFor>) -> bool| {
+        let bans = due.iter().filter(|(ban, _)| applies(ban.kept_for));
+        let mut names: Vec<_> = bans.map(|(ban, _)| ban.member.clone()).collect();
+        names.sort_by_key(|name| (!begun.contains(name), name.clone()));
+        names.dedup();
+        names
+    };
+    let mut replaceable = names(|kept_for| kept_for.is_none());
+    replaceable.truncate(width);
+    // A member that is needed again waits beside its successor, until that can take the place of another banned member.
+    // Giving the successor up would buy a machine each time that a lease comes and goes.
+    let mut waiting =
+        names(|kept_for| matches!(kept_for, Some(KeptFor::Session | KeptFor::OtherSite)));
+    waiting.retain(|name| begun.contains(name));
+    let successors = begun
+        .iter()
+        .filter(|name| due.iter().any(|(ban, _)| ban.member == **name));
+    waiting.truncate(successors.count().saturating_sub(replaceable.len()));
+    status.members = [replaceable.clone(), waiting].concat();
+    status.members.sort();
+    replaceable
+}
+
+/// Notes the sites whose bans have caused the replacements that begin now.
+fn record_sites(
+    status: &mut BanReplacementStatus,
+    due: &[Ban<'_>],
+    begun: &[String],
+    members: &[Member],
+    now: Timestamp,
+) {
+    // The members' own times need no agreement between the clocks of the operator and of Kubernetes.
+    let newest = members.iter().map(|member| member.created).max();
+    let (newest, now) = (api_time(newest.unwrap_or(now)), api_time(now));
+    for (ban, member) in due {
+        let begins = status.members.contains(&member.name) && !begun.contains(&member.name);
+        if !begins || ban.kept_for.is_some() {
+            continue;
+        }
+        let Some(site) = status.sites.iter_mut().find(|site| site.site == ban.site) else {
+            let site = BanningSite::new(ban.site.clone(), newest.clone(), now.clone());
+            status.sites.insert(0, site);
+            continue;
+        };
+        site.last_replacement_time = now.clone();
+        // A new member that worked before its ban makes up for one that did not.
+        if member.created > site.new_after.0 && !ban.inherited && !ban.refused_at_once {
+            site.refused.pop().or_else(|| site.reissued.pop());
+        }
+    }
+}
+
+fn describe(status: &BanReplacementStatus, due: &[Ban<'_>]) -> ConditionUpdate {
+    let (mut replaced, mut kept) = (Vec::new(), Vec::new());
+    for (ban, _) in due {
+        let banned = format!(
+            "{} is banned by {}",
+            ban.member,
+            name_of(ban.site.as_deref())
+        );
+        let cause = match ban.kept_for {
+            None if status.members.contains(&ban.member) => {
+                replaced.push(format!("{banned} and is being replaced"));
+                continue;
+            },
+            None => "it waits for its turn",
+            Some(KeptFor::Session) => "a session needs its address",
+            Some(KeptFor::OtherSite) => "it has a lease for another site, or without a site",
+            Some(KeptFor::SiteBlocked) => {
+                "this namespace has blocked that site, or keeps the member away from it"
+            },
+            Some(_) => "lease-apiserver says that it has to stay",
+        };
+        kept.push(format!("{banned}, but {cause}"));
+    }
+    let (reason, message) = match (replaced.is_empty(), kept.is_empty()) {
+        (false, _) => (c::REASON_REPLACING_BANNED, list(&[replaced, kept].concat())),
+        (true, false) => (c::REASON_BANNED_MEMBERS_KEPT, list(&kept)),
+        (true, true) => (
+            c::REASON_NO_BANNED_MEMBERS,
+            "no member has a ban from this namespace that will last longer than minCooldownSeconds"
+                .to_owned(),
+        ),
+    };
+    ConditionUpdate::new(c::BAN_REPLACEMENT, true, reason, message)
+}
+
+/// The condition if replacing has stopped for a site.
+fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<ConditionUpdate> {
+    let stopped: Vec<_> = sites.iter().filter(|site| is_stopped(site)).collect();
+    let is_refused = |site: &BanningSite| site.refused.len() > site.reissued.len();
+    let reason = if is_refused(stopped.first()?) {
+        c::REASON_NEW_ADDRESSES_REFUSED
+    } else {
+        c::REASON_BANNED_ADDRESSES_REISSUED
+    };
+    let causes = stopped.iter().map(|site| {
+        let name = name_of(site.site.as_deref());
+        if is_refused(site) {
+            let count = site.refused.len();
+            format!("{name} has refused {count} new addresses at once, so it probably blocks the provider's whole network")
+        } else {
+            let count = site.reissued.len();
+            format!("the provider has given {count} new members an exit that {name} had already banned")
+        }
+    });
+    let message = format!(
+        "{}. These bans cause no more replacements. Try another provider or zone, and then run: kubectl px resume {}/{}",
+        list(&causes.collect::<Vec<_>>()),
+        pool.namespace().unwrap_or_default(),
+        pool.name_any()
+    );
+    Some(ConditionUpdate::new(
+        c::BAN_REPLACEMENT,
+        false,
+        reason,
+        message,
+    ))
+}
+
+fn name_of(site: Option<&str>) -> &str {
+    site.unwrap_or("an unnamed site")
+}
+
+fn list(parts: &[String]) -> String {
+    let mut shown: Vec<_> = parts.iter().take(MAX_NAMES).cloned().collect();
+    if parts.len() > MAX_NAMES {
+        shown.push(format!("and {} more", parts.len() - MAX_NAMES));
+    }
+    shown.join("; ")
+}
