@@ -43,6 +43,8 @@ mod expectations;
 mod lease_counts;
 
 #[cfg(test)]
+mod banned_tests;
+#[cfg(test)]
 mod list_tests;
 #[cfg(test)]
 mod rollout_tests;

@@ -410,6 +410,14 @@ async fn a_pool_with_a_list_refuses_what_the_list_decides() {
             "surplusTimeoutSeconds is forbidden with external.listFrom",
         ),
         (
+            listed(json!({}), json!({"replaceBanned": {}})),
+            "replaceBanned needs machines that the operator creates",
+        ),
+        (
+            listed(json!({}), json!({"ipv6PrefixLength": 48})),
+            "ipv6PrefixLength must be 64",
+        ),
+        (
             listed(json!({"exit": session}), json!({})),
             "maxLeases is required",
         ),
@@ -571,6 +579,7 @@ async fn the_operators_role_is_sufficient_and_does_not_include_all_secrets() {
         ("update", ours, "proxypools", "status"),
         ("get", leases, "proxyendpoints", ""),
         ("list", leases, "proxyendpoints", ""),
+        ("get", leases, "leasedemands", ""),
     ] {
         assert!(
             is_allowed(verb, group, resource, subresource).await,

@@ -3,6 +3,7 @@
 mod bans;
 mod failures;
 mod full_pool;
+mod new_addresses;
 mod pacing;
 mod rust_client;
 mod scaling;

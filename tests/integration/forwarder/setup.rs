@@ -26,7 +26,8 @@ use crate::support::{
 pub(super) struct Fleet {
     pub(super) env: Environment,
     pub(super) kubeconfig: PathBuf,
-    _operator: Operator,
+    /// It is `None` while a test has stopped it.
+    pub(super) operator: Option<Operator>,
 }
 
 impl Fleet {
@@ -98,7 +99,7 @@ impl Fleet {
                 .await
                 .unwrap(),
             env,
-            _operator: operator,
+            operator: Some(operator),
         }
     }
 

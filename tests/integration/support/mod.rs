@@ -1,5 +1,6 @@
 //! Shared control planes, and helpers that create objects and wait for conditions.
 
+mod bans;
 pub(crate) mod crawler;
 mod environment;
 #[path = "../../../benches/common/external_metrics.rs"]
@@ -39,6 +40,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
+pub(crate) use self::bans::ban_member;
 pub(crate) use self::environment::{Environment, Operator, echo};
 pub(crate) use self::objects::{
     deleted, pool_spec, provider_id, proxy, ready, reason, replaced, uid_label, zone_and_id,
@@ -204,10 +206,7 @@ where
     clippy::disallowed_methods,
     reason = "the test writes these objects itself"
 )]
-pub(crate) fn record_replicas(
-    deployments: Api<Deployment>,
-    name: &str,
-) -> Arc<Mutex<Vec<u32>>> {
+pub(crate) fn record_replicas(deployments: Api<Deployment>, name: &str) -> Arc<Mutex<Vec<u32>>> {
     let name = name.to_owned();
     let counts = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&counts);

@@ -10,6 +10,7 @@ mod foreign_bans;
 mod full_store;
 mod lease_api;
 mod lease_credentials;
+mod owner_bans;
 mod quotas;
 mod restored_cluster;
 mod sessions;

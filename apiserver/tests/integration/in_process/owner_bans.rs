@@ -1,0 +1,388 @@
+//! Which bans the demand of a pool lists for their replacement, and how a pool counts an IPv6 /64 as one exit.
+
+use std::time::Duration;
+
+use crawl_api::pool::ProxyPool;
+use lease_apiserver::allocator::pool_info::PoolInfo;
+use lease_apiserver::allocator::testing;
+use serde_json::{Value, json};
+
+use super::{Caller, Server};
+use crate::lease;
+
+const CRAWLER: Caller = Caller::named("crawler");
+const OWNER: &str = "fleet";
+const TENANT: &str = "crawlers";
+const SHOP: &str = "shop.example";
+const ADDRESS: &str = "203.0.113.7";
+const DAY: u32 = 86_400;
+
+fn path(namespace: &str, rest: &str) -> String {
+    format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/{rest}")
+}
+
+/// The pool `fleet/eu`, which the tenant may use too.
+struct Pool(Server);
+
+impl Pool {
+    /// Its members are named by their position.
+    fn on(server: Server, spec: Value, addresses: &[&str]) -> Self {
+        let pool = Self(server);
+        pool.set_spec(spec);
+        for (number, address) in addresses.iter().enumerate() {
+            pool.add_member(&number.to_string(), address);
+        }
+        pool
+    }
+
+    async fn replacing() -> Self {
+        Self::on(
+            Server::start().await,
+            json!({"replaceBanned": {}}),
+            &[ADDRESS],
+        )
+    }
+
+    fn set_spec(&self, mut spec: Value) {
+        spec["template"] = json!({"spec": {"provider": "local"}});
+        spec["allowedNamespaces"] = json!({"names": [TENANT]});
+        let mut pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
+        pool.metadata.namespace = Some(OWNER.into());
+        let context = &self.0.context;
+        let info = Some(PoolInfo::of(&pool));
+        context.allocator.observe_pool(&testing::pool(), info);
+        context.cluster.insert_pool(testing::pool(), pool);
+    }
+
+    fn add_member(&self, name: &str, address: &str) {
+        let mut proxy = testing::proxy(name, 9);
+        proxy.exit_ip = Some(address.into());
+        self.0.context.allocator.observe_proxy(proxy);
+    }
+
+    async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Value> {
+        let sent = self
+            .0
+            .call(&CRAWLER, method, path, "application/json", body);
+        let (code, body) = sent.await;
+        if code < 300 { Ok(body) } else { Err(body) }
+    }
+
+    async fn post(&self, namespace: &str, rest: &str, body: Value) -> Result<Value, Value> {
+        self.send("POST", &path(namespace, rest), Some(&body)).await
+    }
+
+    async fn delete(&self, namespace: &str, rest: &str) {
+        let path = path(namespace, rest);
+        self.send("DELETE", &path, None).await.unwrap();
+    }
+
+    /// Returns the exit IP, or `None` if the lease is denied.
+    async fn lease(&self, namespace: &str, name: &str, mut spec: Value) -> Option<String> {
+        spec["poolRef"] = json!({"namespace": OWNER, "name": "eu"});
+        spec["ttlSeconds"] = json!(3600);
+        match self
+            .post(namespace, "proxyleases", lease(name, &spec))
+            .await
+        {
+            Ok(made) => Some(made["status"]["exitIP"].as_str().unwrap().to_owned()),
+            Err(status) => {
+                assert_eq!(status["code"], 409, "{status}");
+                None
+            },
+        }
+    }
+
+    async fn lease_shop(&self, namespace: &str, name: &str) -> Option<String> {
+        self.lease(namespace, name, json!({"target": SHOP})).await
+    }
+
+    async fn report(&self, namespace: &str, name: &str, spec: Value) {
+        let rest = format!("proxyleases/{name}/report");
+        let body = json!({"spec": spec});
+        self.post(namespace, &rest, body).await.unwrap();
+    }
+
+    async fn ban(&self, namespace: &str) {
+        self.lease_shop(namespace, "ban").await.unwrap();
+        self.report(namespace, "ban", json!({"result": "Banned"}))
+            .await;
+        self.delete(namespace, "proxyleases/ban").await;
+    }
+
+    async fn bans(&self) -> Vec<Value> {
+        let demand = self.0.read(&path(OWNER, "leasedemands/eu")).await.unwrap();
+        demand["status"]["bans"].as_array().unwrap().clone()
+    }
+
+    async fn only_ban(&self) -> Value {
+        let [ban] = self.bans().await.try_into().unwrap();
+        ban
+    }
+
+    async fn assert_first_ban(&self) {
+        let left = self.only_ban().await["secondsLeft"].as_u64().unwrap();
+        assert!((590..=1201).contains(&left), "{left}");
+    }
+
+    async fn cooldowns(&self) -> Vec<Value> {
+        let list = self.0.read(&path(OWNER, "proxycooldowns")).await.unwrap();
+        list["items"].as_array().unwrap().clone()
+    }
+
+    async fn wait_for_end_of_cooldowns(&self) {
+        self.0.clock.advance(Duration::from_hours(3));
+        let ended = async || self.cooldowns().await.is_empty().then_some(());
+        self.0.until("the end of the cooldowns", ended).await;
+    }
+
+    /// Which members a lease for the shop could get.
+    async fn usable(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        while let Some(address) = self
+            .lease_shop(OWNER, &format!("l{}", addresses.len()))
+            .await
+        {
+            addresses.push(address);
+        }
+        for number in 0..addresses.len() {
+            self.delete(OWNER, &format!("proxyleases/l{number}")).await;
+        }
+        addresses.sort();
+        addresses
+    }
+}
+
+#[tokio::test]
+async fn a_ban_of_the_owner_outlasts_a_restart_and_passes_to_the_next_proxy_with_the_address() {
+    let pool = Pool::replacing().await;
+    pool.ban(OWNER).await;
+    let spec = json!({"replaceBanned": {}});
+    let pool = Pool::on(pool.0.restarted(Duration::ZERO).await, spec, &[ADDRESS]);
+    pool.assert_first_ban().await;
+    pool.add_member("new", ADDRESS);
+    let [old, new] = pool.bans().await.try_into().unwrap();
+    assert_eq!(
+        (&old["site"], &old["refusedAtOnce"]),
+        (&json!(SHOP), &json!(true))
+    );
+    assert_eq!(
+        (&old["inherited"], &new["inherited"]),
+        (&Value::Null, &json!(true))
+    );
+}
+
+#[tokio::test]
+async fn another_namespace_can_neither_report_nor_prolong_nor_hide_a_ban() {
+    let pool = Pool::replacing().await;
+    // Each of these doubles the next cooldown.
+    for _ in 0..3 {
+        pool.ban(TENANT).await;
+        assert!(pool.bans().await.is_empty());
+        pool.wait_for_end_of_cooldowns().await;
+    }
+    pool.lease(TENANT, "other", json!({})).await.unwrap();
+    pool.ban(OWNER).await;
+    pool.assert_first_ban().await;
+    let prolonged = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": DAY});
+    pool.report(TENANT, "other", prolonged).await;
+    assert_eq!(
+        pool.cooldowns().await[0]["status"]["reporterNamespace"],
+        TENANT
+    );
+    pool.assert_first_ban().await;
+    pool.0.clock.advance(Duration::from_mins(21));
+    assert!(pool.bans().await.is_empty());
+    assert_eq!(pool.cooldowns().await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_ban_of_the_owner_counts_although_a_tenant_has_reported_it_first() {
+    let pool = Pool::replacing().await;
+    pool.lease_shop(OWNER, "own").await.unwrap();
+    pool.lease(TENANT, "other", json!({})).await.unwrap();
+    let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": DAY});
+    pool.report(TENANT, "other", long).await;
+    pool.report(OWNER, "own", json!({"result": "Banned"})).await;
+    pool.assert_first_ban().await;
+    assert!(pool.cooldowns().await[0]["status"]["ownerBan"].is_object());
+}
+
+#[tokio::test]
+async fn bans_of_the_owner_in_a_row_double_the_time() {
+    let pool = Pool::replacing().await;
+    for _ in 0..2 {
+        pool.ban(OWNER).await;
+        pool.wait_for_end_of_cooldowns().await;
+    }
+    pool.ban(OWNER).await;
+    assert!(pool.only_ban().await["secondsLeft"].as_u64().unwrap() >= 2400);
+}
+
+#[tokio::test]
+async fn a_rate_limit_is_no_ban_and_prolongs_none() {
+    let pool = Pool::replacing().await;
+    pool.lease_shop(OWNER, "own").await.unwrap();
+    for limit in [
+        json!({"result": "RateLimited", "retryAfterSeconds": 3600}),
+        json!({"result": "Banned", "httpStatus": 429}),
+        json!({"result": "Banned", "httpStatus": 503, "retryAfterSeconds": 7200}),
+    ] {
+        pool.report(OWNER, "own", limit).await;
+        assert!(pool.bans().await.is_empty());
+    }
+    pool.report(OWNER, "own", json!({"result": "Banned", "httpStatus": 403}))
+        .await;
+    let limit = json!({"result": "RateLimited", "retryAfterSeconds": DAY});
+    pool.report(OWNER, "own", limit).await;
+    pool.assert_first_ban().await;
+}
+
+#[tokio::test]
+async fn sessions_and_leases_for_other_sites_keep_a_member() {
+    let pool = Pool::replacing().await;
+    let session = json!({"target": SHOP, "session": "account-7"});
+    pool.lease(OWNER, "own", session).await.unwrap();
+    pool.report(OWNER, "own", json!({"result": "Banned"})).await;
+    assert_eq!(pool.only_ban().await["keptFor"], "Session");
+    let leaves = json!({"result": "Banned", "then": "Replace"});
+    pool.report(OWNER, "own", leaves).await;
+    assert_eq!(pool.only_ban().await["keptFor"], Value::Null);
+    for spec in [json!({"target": "news.example"}), json!({})] {
+        pool.lease(TENANT, "other", spec).await.unwrap();
+        assert_eq!(pool.only_ban().await["keptFor"], "OtherSite");
+        pool.delete(TENANT, "proxyleases/other").await;
+        assert_eq!(pool.only_ban().await["keptFor"], Value::Null);
+    }
+}
+
+#[tokio::test]
+async fn a_block_or_a_cooldown_of_the_owner_keeps_a_member() {
+    let block = json!({"metadata": {"name": SHOP}, "spec": {"blocked": true}});
+    let until = "2999-01-01T00:00:00Z";
+    let cool = json!({"spec": {"exitIP": ADDRESS, "target": SHOP, "until": until}});
+    for (resource, object) in [("proxysites", block), ("proxycooldowns", cool)] {
+        for spec in [json!({"target": SHOP}), json!({})] {
+            let pool = Pool::replacing().await;
+            pool.lease(OWNER, "own", spec).await.unwrap();
+            pool.report(OWNER, "own", json!({"result": "Banned"})).await;
+            assert_eq!(pool.only_ban().await["keptFor"], Value::Null);
+            pool.post(OWNER, resource, object.clone()).await.unwrap();
+            let kept = async || (pool.only_ban().await["keptFor"] == "SiteBlocked").then_some(());
+            pool.0.until("the block", kept).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_a_success_of_the_owner_or_a_longer_use_shows_that_an_address_has_worked() {
+    for (namespace, minutes, at_once) in [(TENANT, 0, true), (OWNER, 0, false), (TENANT, 6, false)]
+    {
+        let pool = Pool::replacing().await;
+        // The member is idle at first.
+        pool.0.clock.advance(Duration::from_hours(5));
+        pool.lease_shop(OWNER, "own").await.unwrap();
+        pool.lease(namespace, "other", json!({})).await.unwrap();
+        pool.report(namespace, "other", json!({"result": "OK", "target": SHOP}))
+            .await;
+        pool.0.clock.advance(Duration::from_mins(minutes));
+        pool.report(OWNER, "own", json!({"result": "Banned"})).await;
+        assert_eq!(pool.only_ban().await["refusedAtOnce"] == true, at_once);
+    }
+}
+
+const SAME_NETWORK: [&str; 2] = ["2001:db8::1", "2001:db8::2"];
+const OTHER_NETWORK: &str = "2001:db8:0:1::1";
+
+fn by_network() -> Value {
+    json!({"ipv6PrefixLength": 64})
+}
+
+#[tokio::test]
+async fn the_limit_of_leases_for_a_site_follows_the_prefix_length() {
+    let addresses = [SAME_NETWORK[0], SAME_NETWORK[1], OTHER_NETWORK, ADDRESS];
+    let pool = Pool::on(Server::start().await, json!({}), &addresses);
+    for (spec, exits) in [(by_network(), 3), (json!({"ipv6PrefixLength": 128}), 4)] {
+        pool.set_spec(spec);
+        assert_eq!(pool.usable().await.len(), exits);
+    }
+}
+
+#[tokio::test]
+async fn a_cooldown_keeps_its_meaning_when_the_prefix_length_changes() {
+    let pool = Pool::on(Server::start().await, json!({}), &SAME_NETWORK[..1]);
+    pool.ban(OWNER).await;
+    let pool = Pool::on(
+        pool.0.restarted(Duration::ZERO).await,
+        by_network(),
+        &SAME_NETWORK,
+    );
+    assert_eq!(pool.usable().await, [SAME_NETWORK[1]]);
+    pool.wait_for_end_of_cooldowns().await;
+
+    pool.ban(OWNER).await;
+    let [cooldown] = pool.cooldowns().await.try_into().unwrap();
+    assert_eq!(cooldown["spec"]["exitIP"], "2001:db8::");
+    assert_eq!(cooldown["spec"]["prefixLength"], 64);
+    assert!(pool.usable().await.is_empty());
+    let pool = Pool::on(
+        pool.0.restarted(Duration::ZERO).await,
+        json!({}),
+        &SAME_NETWORK,
+    );
+    pool.add_member("other", OTHER_NETWORK);
+    assert_eq!(pool.usable().await, [OTHER_NETWORK]);
+    pool.wait_for_end_of_cooldowns().await;
+    assert_eq!(pool.usable().await.len(), 3);
+}
+
+#[tokio::test]
+async fn a_session_keeps_its_address_and_others_avoid_its_network() {
+    let spec = json!({"ipv6PrefixLength": 64, "maxLeasesPerTarget": 9});
+    let pool = Pool::on(Server::start().await, spec, &SAME_NETWORK);
+    let visit = async |session: &str| {
+        let spec = json!({"target": SHOP, "session": session});
+        let address = pool.lease(OWNER, "own", spec).await.unwrap();
+        pool.delete(OWNER, "proxyleases/own").await;
+        address
+    };
+    let first = visit("a").await;
+    pool.add_member("other", OTHER_NETWORK);
+    assert_eq!(visit("b").await, OTHER_NETWORK);
+    for _ in 0..3 {
+        assert_eq!(visit("a").await, first);
+    }
+}
+
+#[tokio::test]
+async fn a_rate_limit_pauses_the_whole_network() {
+    let pool = Pool::on(Server::start().await, json!({}), &SAME_NETWORK);
+    let paced = json!({"target": SHOP, "keepsPace": true});
+    let first = pool.lease(OWNER, "a", paced.clone()).await.unwrap();
+    assert_ne!(pool.lease(OWNER, "b", paced).await.unwrap(), first);
+    let pace = json!({"successes": 10, "milliseconds": 1000});
+    let pauses_other = async || {
+        let limited = json!({"result": "RateLimited", "retryAfterSeconds": 30, "pace": pace});
+        pool.report(OWNER, "a", limited).await;
+        let renewal = pool.post(OWNER, "proxyleases/b/renew", json!({})).await;
+        let pause = &renewal.unwrap()["status"]["pace"]["pauseMilliseconds"];
+        pause.as_u64().unwrap_or(0) > 20_000
+    };
+    assert!(!pauses_other().await);
+    pool.set_spec(by_network());
+    assert!(pauses_other().await);
+}
+
+#[tokio::test]
+async fn a_prefix_length_needs_an_ipv6_address_and_is_64() {
+    let pool = Pool::on(Server::start().await, json!({}), &[]);
+    for (address, length) in [(ADDRESS, 64), (OTHER_NETWORK, 48)] {
+        let spec =
+            json!({"exitIP": address, "prefixLength": length, "until": "2999-01-01T00:00:00Z"});
+        let refused = pool
+            .post(OWNER, "proxycooldowns", json!({"spec": spec}))
+            .await;
+        let message = refused.unwrap_err()["message"].to_string();
+        assert!(message.contains("spec.prefixLength"), "{message}");
+    }
+}

@@ -1,0 +1,301 @@
+//! A pool whose members get banned. The operator keeps nothing between passes, as if it restarted after each.
+
+use std::collections::BTreeMap;
+
+use crawl_api::ban_replacement::{KeptFor, MemberBan, ReplaceBanned};
+use crawl_api::conditions as c;
+use crawl_api::names::{ANNOTATION_RESUME, ANNOTATION_SURPLUS_SINCE};
+use crawl_api::pool::{PoolLimits, ProxyPool};
+use crawl_api::proxy::{Phase, Proxy};
+use kube::ResourceExt;
+
+use super::expectations::Expectations;
+use super::lease_counts::LeaseCounts;
+use super::plan::{Action, plan};
+use super::tests::{at, member, pool, provisioned, state_at};
+use super::{banned, status};
+use crate::lease_api_client::BanView;
+
+const SHOP: &str = "shop.example";
+
+struct World {
+    pool: ProxyPool,
+    /// The members are named m0, m1 and so on.
+    proxies: BTreeMap<String, Proxy>,
+    bans: Vec<MemberBan>,
+    api_is_down: bool,
+    second: i64,
+    created: usize,
+    /// The most members that existed at one time.
+    peak: usize,
+}
+
+impl World {
+    fn new(replicas: i32) -> Self {
+        let mut pool = pool(replicas);
+        pool.spec.replace_banned = Some(ReplaceBanned::default());
+        let mut world = Self {
+            pool,
+            proxies: BTreeMap::new(),
+            bans: Vec::new(),
+            api_is_down: false,
+            second: 0,
+            created: 0,
+            peak: 0,
+        };
+        world.settle();
+        world
+    }
+
+    /// A first ban, which lasts ten minutes.
+    fn ban(&mut self, member: &str, site: &str) -> &mut MemberBan {
+        let mut ban = MemberBan::default();
+        (ban.member, ban.site, ban.seconds_left) = (member.into(), Some(site.into()), 600);
+        self.bans.push(ban);
+        self.bans.last_mut().unwrap()
+    }
+
+    /// Bans the newest member, and lets the pool react.
+    fn ban_newest(&mut self, change: fn(&mut MemberBan)) {
+        change(self.ban(&format!("m{}", self.created - 1), SHOP));
+        self.settle();
+    }
+
+    /// Returns whether anything has changed.
+    fn pass(&mut self) -> bool {
+        self.second += 1;
+        let (proxies, now): (Vec<_>, _) =
+            (self.proxies.values().cloned().collect(), at(self.second));
+        let mut state = state_at(&self.pool, &proxies, &Expectations::default(), now, 0);
+        state.lease_counts = LeaseCounts::NoLeaseApi;
+        let view = if self.api_is_down {
+            BanView::Unavailable("503".into())
+        } else {
+            BanView::Known(self.bans.clone())
+        };
+        let bans = banned::plan_bans(&self.pool, &state.members, &view, now);
+        if let Some(bans) = &bans {
+            bans.mark(&mut state.members);
+        }
+        let has_acted = self.apply(plan(&state));
+        let mut status = status::compute_status(&self.pool, &state, None, now);
+        banned::set_status(&mut status, bans, now);
+        self.pool.status.replace(status) != self.pool.status || has_acted
+    }
+
+    fn apply(&mut self, action: Action) -> bool {
+        let before = self.proxies.clone();
+        if let Action::Create(count, _) = action {
+            for _ in 0..count {
+                let name = format!("m{}", self.created);
+                let proxy = provisioned(member(&name, self.second), Phase::Ready);
+                self.proxies.insert(name, proxy);
+                self.created += 1;
+            }
+        } else if let Action::Delete(_, members) = action {
+            for member in members {
+                self.proxies.remove(&member.name);
+            }
+        } else if let Action::MarkSurplus(members) = action {
+            for member in members {
+                let annotations = self
+                    .proxies
+                    .get_mut(&member.name)
+                    .unwrap()
+                    .annotations_mut();
+                annotations.insert(ANNOTATION_SURPLUS_SINCE.into(), at(self.second).to_string());
+            }
+        } else {
+            assert_eq!(action, Action::Nothing);
+        }
+        self.peak = self.peak.max(self.proxies.len());
+        self.proxies != before
+    }
+
+    fn settle(&mut self) {
+        assert!((0..200).any(|_| !self.pass()), "the passes do not end");
+    }
+
+    /// Runs passes until a member is created.
+    fn begin_replacement(&mut self) {
+        let before = self.created;
+        assert!((0..9).any(|_| self.pass() && self.created > before));
+    }
+
+    fn names(&self) -> Vec<&str> {
+        self.proxies.keys().map(String::as_str).collect()
+    }
+
+    #[track_caller]
+    fn assert_says(&self, reason: &str, text: &str) {
+        let condition = self.pool.condition(c::BAN_REPLACEMENT).unwrap();
+        assert_eq!(condition.reason, reason, "{condition:?}");
+        assert!(condition.message.contains(text), "{condition:?}");
+    }
+
+    fn resume(&mut self, time: &str) {
+        let annotations = self.pool.annotations_mut();
+        annotations.insert(ANNOTATION_RESUME.into(), time.into());
+        self.settle();
+    }
+}
+
+#[test]
+fn a_banned_member_goes_after_its_successor_has_come() {
+    let mut world = World::new(2);
+    world.ban("m0", SHOP);
+    world.pass();
+    assert_eq!(world.names(), ["m0", "m1"], "the choice is stored first");
+    world.assert_says(c::REASON_REPLACING_BANNED, "m0 is banned by shop.example");
+    world.begin_replacement();
+    assert_eq!(world.names(), ["m0", "m1", "m2"]);
+    world.bans[0].seconds_left = 5;
+    world.settle();
+    assert_eq!(world.names(), ["m1", "m2"]);
+    world.assert_says(c::REASON_NO_BANNED_MEMBERS, "");
+}
+
+#[test]
+fn nothing_is_replaced_for_a_short_cooldown_or_without_the_field() {
+    let mut world = World::new(1);
+    world.ban_newest(|ban| ban.seconds_left = 300);
+    world.pool.spec.replace_banned = None;
+    world.ban_newest(|_| {});
+    assert_eq!(world.created, 1);
+    assert_eq!(world.pool.condition(c::BAN_REPLACEMENT), None);
+    assert_eq!(world.pool.status.unwrap().ban_replacement, None);
+}
+
+#[test]
+fn a_member_stays_while_it_is_needed_or_its_site_is_blocked() {
+    for (kept_for, text) in [
+        (KeptFor::Session, "a session needs"),
+        (KeptFor::OtherSite, "another site"),
+        (KeptFor::SiteBlocked, "blocked"),
+    ] {
+        let mut world = World::new(1);
+        world.ban("m0", SHOP).kept_for = Some(kept_for);
+        world.settle();
+        assert_eq!(world.created, 1);
+        world.assert_says(c::REASON_BANNED_MEMBERS_KEPT, text);
+        world.bans[0].kept_for = None;
+        world.settle();
+        assert_eq!(world.names(), ["m1"]);
+    }
+}
+
+#[test]
+fn a_member_that_is_needed_again_waits_and_its_successor_is_bought_once() {
+    let mut world = World::new(2);
+    world.ban("m0", SHOP);
+    world.begin_replacement();
+    world.bans[0].kept_for = Some(KeptFor::Session);
+    world.settle();
+    assert_eq!(world.names(), ["m0", "m1", "m2"]);
+    world.ban("m1", SHOP);
+    world.settle();
+    assert_eq!(world.names(), ["m0", "m2"], "m2 takes the place of m1");
+    assert_eq!(world.created, 3);
+}
+
+#[test]
+fn no_banned_member_is_deleted_during_an_outage_or_after_a_block() {
+    let mut world = World::new(1);
+    world.ban("m0", SHOP);
+    world.begin_replacement();
+    world.api_is_down = true;
+    world.settle();
+    assert_eq!(world.names(), ["m0", "m1"]);
+    world.assert_says(c::REASON_LEASE_API_UNAVAILABLE, "503");
+    world.api_is_down = false;
+    world.bans[0].kept_for = Some(KeptFor::SiteBlocked);
+    world.pass();
+    assert_eq!(world.names(), ["m0", "m1"]);
+    world.settle();
+    assert_eq!((world.proxies.len(), world.created), (1, 2));
+}
+
+#[test]
+fn replacements_keep_the_strategy_and_the_limits() {
+    for (limit, peak) in [(None, 10), (Some(8), 8)] {
+        let mut world = World::new(8);
+        world.pool.spec.limits = Some(PoolLimits {
+            replicas: limit,
+            ..PoolLimits::default()
+        });
+        for number in 0..8 {
+            world.ban(&format!("m{number}"), SHOP);
+        }
+        world.settle();
+        assert_eq!(
+            (world.proxies.len(), world.created, world.peak),
+            (8, 16, peak)
+        );
+    }
+}
+
+#[test]
+fn it_stops_for_a_site_that_refuses_three_new_addresses_until_somebody_resumes() {
+    let mut world = World::new(1);
+    // A time in the future must not switch the stop off.
+    world.resume("2999-01-01T00:00:00Z");
+    for _ in 0..4 {
+        world.ban_newest(|ban| ban.refused_at_once = true);
+    }
+    assert_eq!(world.names(), ["m3"]);
+    world.second += 365 * 86_400;
+    world.resume("soon");
+    world.assert_says(
+        c::REASON_NEW_ADDRESSES_REFUSED,
+        "shop.example has refused 3 new",
+    );
+    world.assert_says(
+        c::REASON_NEW_ADDRESSES_REFUSED,
+        "kubectl px resume fleet/eu",
+    );
+
+    world.ban("m3", "news.example");
+    world.settle();
+    assert_eq!(world.names(), ["m4"], "other sites are not affected");
+    world.ban_newest(|_| {});
+    assert_eq!(world.names(), ["m4"]);
+    world.resume("1970-01-01T00:00:00Z");
+    assert_eq!(world.names(), ["m5"]);
+    world.assert_says(c::REASON_NO_BANNED_MEMBERS, "");
+}
+
+#[test]
+fn it_stops_if_the_provider_keeps_handing_out_banned_addresses() {
+    let mut world = World::new(1);
+    world.ban_newest(|_| {});
+    for _ in 0..3 {
+        world.ban_newest(|ban| ban.inherited = true);
+    }
+    assert_eq!(world.names(), ["m3"]);
+    world.assert_says(c::REASON_BANNED_ADDRESSES_REISSUED, "3 new members");
+}
+
+#[test]
+fn it_goes_on_while_every_second_address_works() {
+    let mut world = World::new(1);
+    for _ in 0..10 {
+        world.ban_newest(|ban| ban.refused_at_once = true);
+        world.ban_newest(|_| {});
+    }
+    assert_eq!(world.names(), ["m20"]);
+}
+
+#[test]
+fn a_large_pool_on_a_blocked_network_buys_few_machines() {
+    let mut world = World::new(40);
+    for _ in 0..100 {
+        world.bans.clear();
+        for name in world.proxies.clone().keys() {
+            world.ban(name, SHOP).refused_at_once = true;
+        }
+        world.pass();
+    }
+    world.assert_says(c::REASON_NEW_ADDRESSES_REFUSED, "");
+    assert!(world.created <= 50, "{} exceeds one surge", world.created);
+    assert_eq!(world.proxies.len(), 40);
+}

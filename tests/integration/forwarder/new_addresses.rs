@@ -1,0 +1,219 @@
+//! Pools that replace banned members, and pools that count an IPv6 /64 as one exit.
+
+use std::net::SocketAddr;
+
+use crawl_api::ban_replacement::ReplaceBanned;
+use crawl_api::conditions as c;
+use crawl_api::lease::ProxyLease;
+use crawl_api::proxy_endpoint::ProxyEndpoint;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
+use mock_cloud::faults::Fault;
+use serde_json::json;
+
+use super::setup::{Fleet, Forwarder, site};
+use crate::support::{ban_member, create, deleted, wait_for, wait_until};
+
+async fn start_replacing(namespace: &'static str, replicas: i32) -> Fleet {
+    Fleet::start(namespace, |pool| {
+        (pool.replicas, pool.replace_banned) = (replicas, Some(ReplaceBanned::default()));
+    })
+    .await
+}
+
+impl Fleet {
+    /// The reason and the message of the condition BanReplacement.
+    async fn ban_replacement(&self) -> (String, String) {
+        let pool = self.env.pools().get("eu").await.unwrap();
+        let condition = pool.condition(c::BAN_REPLACEMENT).cloned();
+        condition.map_or_else(Default::default, |it| (it.reason, it.message))
+    }
+
+    async fn wait_for_reason(&self, reason: &str) -> String {
+        wait_for(reason, async || {
+            let (found, message) = self.ban_replacement().await;
+            (found == reason).then_some(message)
+        })
+        .await
+    }
+
+    async fn wait_until_gone(&self, member: &str) {
+        wait_until(&self.env.proxies(), member, "its deletion", deleted).await;
+    }
+
+    /// Opens a tunnel and reports a ban. Returns the name of the member.
+    async fn ban_through(&self, forwarder: &Forwarder, user: &str, shop: SocketAddr) -> String {
+        let tunnel = wait_for("an exit", async || {
+            forwarder.try_open(user, shop).await.ok()
+        })
+        .await;
+        let member = self.proxy_with(&tunnel.exit).await.name_any();
+        let report = format!("/report?port={}", tunnel.local_port());
+        forwarder.post(user, &report).await.unwrap();
+        member
+    }
+
+    /// Waits until the member is gone or replacing has stopped, and returns whether it is gone.
+    async fn is_replaced(&self, member: &str) -> bool {
+        wait_for("the replacement or the stop", async || {
+            let pool = self.env.pools().get("eu").await.unwrap();
+            if pool.condition(c::BAN_REPLACEMENT)?.status == "False" {
+                return Some(false);
+            }
+            let proxy = self.env.proxies().get_opt(member).await.unwrap();
+            proxy.is_none().then_some(true)
+        })
+        .await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_after_resume() {
+    let mut fleet = start_replacing("replace-banned", 1).await;
+    let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
+    let mut banned = Vec::new();
+    for _ in 0..6 {
+        banned.push(fleet.ban_through(&forwarder, "-", shop).await);
+        if !fleet.is_replaced(banned.last().unwrap()).await {
+            break;
+        }
+    }
+    let message = fleet.wait_for_reason(c::REASON_NEW_ADDRESSES_REFUSED).await;
+    assert!(
+        message.contains("kubectl px resume replace-banned/eu"),
+        "{message}"
+    );
+    assert!(banned.len() >= 4, "{banned:?}");
+
+    // The new operator has finished a pass when it has seen the next generation.
+    fleet.operator = None;
+    fleet.kubectl(&[
+        "patch",
+        "proxypool",
+        "eu",
+        "--type=merge",
+        "-p",
+        r#"{"spec":{"maxLeasesPerTarget":2}}"#,
+    ]);
+    fleet.operator = Some(fleet.env.operator());
+    let pool = wait_until(&fleet.env.pools(), "eu", "a pass", |pool| {
+        let observed = pool?.status.as_ref()?.observed_generation;
+        (observed == pool?.metadata.generation).then_some(pool?.clone())
+    })
+    .await;
+    assert_eq!(pool.condition(c::BAN_REPLACEMENT).unwrap().message, message);
+    assert!(
+        pool.status
+            .unwrap()
+            .ban_replacement
+            .unwrap()
+            .members
+            .is_empty()
+    );
+
+    fleet.px(&["resume", "replace-banned/eu"]).await;
+    fleet.wait_until_gone(banned.last().unwrap()).await;
+    fleet.wait_for_reason(c::REASON_NO_BANNED_MEMBERS).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_reports_a_ban_does_not_keep_its_member() {
+    let fleet = start_replacing("replace-session", 2).await;
+    let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
+    let member = fleet.ban_through(&forwarder, "account-7", shop).await;
+    fleet.wait_until_gone(&member).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_too() {
+    let fleet = start_replacing("replace-reissued", 1).await;
+    let env = &fleet.env;
+    let address = fleet.proxies().await[0].exit_ip().unwrap().to_owned();
+    let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
+    let spec = json!({"target": "news.example", "ttlSeconds": 3600});
+    create(
+        &leases,
+        &ProxyLease::new("news", serde_json::from_value(spec).unwrap()),
+    )
+    .await;
+    let first = ban_member(&env.client, env.namespace, "eu", "shop.example").await;
+    let message = fleet.wait_for_reason(c::REASON_BANNED_MEMBERS_KEPT).await;
+    assert!(message.contains("another site"), "{message}");
+    fleet.kubectl(&["delete", "proxylease", "news"]);
+    fleet.wait_until_gone(&first).await;
+
+    let ip = address.parse().unwrap();
+    let reissues = env
+        .cloud
+        .client
+        .add_create_faults(1, Fault::GiveAddress { ip });
+    reissues.await.unwrap();
+    let second = ban_member(&env.client, env.namespace, "eu", "shop.example").await;
+    fleet.wait_until_gone(&second).await;
+    wait_for("a member with a third address", async || {
+        let [member] = fleet.proxies().await.try_into().ok()?;
+        (member.exit_ip()? != address).then_some(())
+    })
+    .await;
+    let pool = env.pools().get("eu").await.unwrap();
+    let sites = pool.status.unwrap().ban_replacement.unwrap().sites;
+    assert_eq!(sites[0].reissued.len(), 1, "{sites:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_addresses_of_one_network_share_their_limit_and_their_cooldowns() {
+    let mut fleet = Fleet::start("ipv6-prefix", |pool| {
+        (pool.replicas, pool.ipv6_prefix_length) = (2, Some(64));
+    })
+    .await;
+    // The instances of mock-cloud have only IPv4 addresses, so the test says what the probes have seen.
+    fleet.operator = None;
+    let env = &fleet.env;
+    let endpoints: Api<ProxyEndpoint> = Api::namespaced(env.client.clone(), env.namespace);
+    let members: Vec<_> = fleet
+        .proxies()
+        .await
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect();
+    for (member, address) in members.iter().zip(["2001:db8::1", "2001:db8::2"]) {
+        let (params, patch) = (
+            PatchParams::default(),
+            Patch::Merge(json!({"status": {"exitIP": address}})),
+        );
+        env.proxies()
+            .patch_status(member, &params, &patch)
+            .await
+            .unwrap();
+        wait_until(&endpoints, member, "the new address", |endpoint| {
+            (endpoint?.status.as_ref()?.exit_ip.as_deref()? == address).then_some(())
+        })
+        .await;
+    }
+    let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
+    let spec = json!({"target": "shop.example", "ttlSeconds": 3600});
+    let lease = |name| ProxyLease::new(name, serde_json::from_value(spec.clone()).unwrap());
+    create(&leases, &lease("first")).await;
+    let denied = leases
+        .create(&PostParams::default(), &lease("second"))
+        .await;
+    assert!(
+        format!("{denied:?}").contains("AtTargetCapacity"),
+        "{denied:?}"
+    );
+
+    // The lease of a session names no site, so the forwarder has to apply the cooldown itself.
+    let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
+    forwarder.open("account-7", shop).await;
+    let target = shop.ip().to_string();
+    fleet
+        .px(&["cool", &members[0], "--site", &target, "--for=1h"])
+        .await;
+    let refusal = wait_for("the cooldown", async || {
+        forwarder.try_open("account-7", shop).await.err()
+    })
+    .await;
+    assert!(refusal.contains("InCooldown"), "{refusal}");
+    fleet.px(&["forgive", &members[1]]).await;
+    assert_eq!(fleet.cooldowns(), "");
+}

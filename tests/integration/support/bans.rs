@@ -1,0 +1,31 @@
+//! Reports bans as a crawler in the pool's own namespace.
+
+use crawl_api::lease::ProxyLease;
+use crawl_api::lease_report::{AfterReport, LeaseReport, ReportResult};
+use kube::api::PostParams;
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+
+use super::wait_for;
+
+/// Leases a member for a site as soon as one is free, and reports a ban. Returns the name of the member.
+pub(crate) async fn ban_member(client: &Client, namespace: &str, pool: &str, site: &str) -> String {
+    let leases: Api<ProxyLease> = Api::namespaced(client.clone(), namespace);
+    let spec = json!({"poolRef": {"name": pool}, "target": site});
+    let mut lease = ProxyLease::new("", serde_json::from_value(spec).unwrap());
+    (lease.metadata.name, lease.metadata.generate_name) = (None, Some("ban-".into()));
+    let params = PostParams::default();
+    let lease = wait_for("a lease", async || {
+        leases.create(&params, &lease).await.ok()
+    })
+    .await;
+    let (name, mut report) = (
+        lease.name_any(),
+        LeaseReport::new(ReportResult::Banned, Some(403)),
+    );
+    report.spec.then = Some(AfterReport::Release);
+    let sent = leases.create_subresource("report", &name, &params, &report);
+    let answer: LeaseReport = sent.await.unwrap();
+    assert!(answer.status.unwrap().counted);
+    lease.status.unwrap().proxy.unwrap().name
+}
