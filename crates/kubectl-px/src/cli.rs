@@ -214,7 +214,7 @@ enum PxCommand {
     /// Create instances again after many were deleted.
     ///
     /// If many instances disappear at once, the operator creates no new ones until you have found out
-    /// why and run this command.
+    /// why and run this command. It also lets a pool replace banned members again after it has stopped.
     #[command(after_help = RESUME_EXAMPLES)]
     Resume(Box<Resume>),
     /// Explain and change AutoScalers.

@@ -61,6 +61,7 @@ impl Link {
                 (Family::Proxies, Role::Effect)
             },
             Topic::MissingMembers | Topic::Readiness => (Family::Proxies, Role::Summary),
+            Topic::BanReplacement => (Family::Cooldowns, Role::Cause),
             Topic::Cooldown => (Family::Cooldowns, Role::Summary),
         };
         Self::new(family, role, finding.affected.clone())

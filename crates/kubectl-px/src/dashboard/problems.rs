@@ -220,6 +220,7 @@ fn headline(finding: &Finding) -> String {
         },
         Topic::MissingMembers => return format!("Not all members of {who} are ready"),
         Topic::Rollout => return format!("The rollout of {who} has stopped"),
+        Topic::BanReplacement => return format!("New addresses do not help {who} against a ban"),
         Topic::List => return format!("The list of {who} is not fully used"),
         Topic::AllowedNamespaces => return format!("The allowedNamespaces of {who} are invalid"),
         Topic::Unleasable | Topic::NoLease | Topic::Cooldown => "Proxies cannot be leased",

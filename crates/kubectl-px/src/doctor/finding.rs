@@ -37,6 +37,8 @@ pub(crate) enum Topic {
     /// The operator waits until somebody acts.
     Withheld,
     Rollout,
+    /// A pool has stopped replacing banned members.
+    BanReplacement,
     List,
     AllowedNamespaces,
     PausedPool,

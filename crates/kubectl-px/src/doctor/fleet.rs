@@ -10,7 +10,9 @@ use runtime_kit::plural::count;
 
 use super::finding::{Finding, Level, Topic};
 use super::next_step::next_proxy_step;
-use super::remedies::{ROLLOUT_REMEDY, list_remedy, provisioning_remedy, withheld_remedy};
+use super::remedies::{
+    ROLLOUT_REMEDY, ban_remedy, list_remedy, provisioning_remedy, withheld_remedy,
+};
 use super::scope::Scope;
 
 pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
@@ -226,6 +228,10 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for cases in failing(c::PROGRESSING) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Rollout);
         findings.push(finding.remedy(ROLLOUT_REMEDY));
+    }
+    for cases in failing(c::BAN_REPLACEMENT) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::BanReplacement);
+        findings.push(finding.remedy(ban_remedy(&cases.first)));
     }
     for cases in failing(c::ALLOWED_NAMESPACES_VALID) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);

@@ -80,6 +80,16 @@ fn pool(name: &str, updates: &[(&'static str, bool, &str)]) -> ProxyPool {
 }
 
 #[test]
+fn a_pool_that_has_stopped_replacing_banned_members_is_listed() {
+    let eu = pool(
+        "eu",
+        &[(c::BAN_REPLACEMENT, false, c::REASON_NEW_ADDRESSES_REFUSED)],
+    );
+    let remedy = find(&check_pools(&[eu]), "NewAddressesRefused").remedy;
+    assert!(remedy.is_some_and(|remedy| remedy.contains("kubectl px resume")));
+}
+
+#[test]
 fn withheld_pools_and_cordoned_or_drained_proxies_are_listed() {
     let eu = pool("eu", &[(c::WITHHELD, true, c::REASON_REPLICA_LIMIT)]);
     let withheld = check_withheld(&[], &[eu]);

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 
 use super::finding::{Finding, Level};
 use super::remedies::{
-    ROLLOUT_REMEDY, denial_remedy, list_remedy, provisioning_remedy, withheld_remedy,
+    ROLLOUT_REMEDY, ban_remedy, denial_remedy, list_remedy, provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -205,6 +205,9 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     }
     if is_false(c::READY) && pool.spec.replicas > 0 {
         return next(POOL_GROWS, None);
+    }
+    if is_false(c::BAN_REPLACEMENT) {
+        return next(ban_remedy(&Scope::of_pool(pool)), None);
     }
     if pool.condition(c::SHRINKING).is_some() {
         return next(POOL_SHRINKS, None);

@@ -8,6 +8,14 @@ use super::scope::Scope;
 /// The remedy for `Progressing=False`.
 pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, or restore the old one";
 
+/// The remedy for `BanReplacement=False`.
+pub(crate) fn ban_remedy(scope: &Scope) -> String {
+    let resume = scope.resume_command();
+    format!(
+        "find out why the site refuses these addresses. To replace banned members again, run: {resume}"
+    )
+}
+
 /// The remedy for a reason of `ListValid=False`.
 pub(crate) fn list_remedy(reason: &str) -> &'static str {
     match reason {
