@@ -60,6 +60,7 @@ impl Case {
             in_flight: profile.spec.in_flight_query.as_ref().map(|_| in_flight),
             freshness: Some(answer(self.scraped)),
             coverage: None,
+            pods: None,
         };
         let scaler = scaler(&json!({"minReplicas": 0, "metrics": [self.metric]}));
         let Ok(policy) = build_policy(&scaler.spec, 1) else {
