@@ -7,7 +7,7 @@
 //! annotation with its original UID tells it from a restored Proxy. A pool does not add the finalizer itself, because a
 //! member with an unknown provider could then not be deleted.
 
-use crawl_api::proxy::{DeletionPolicy, Proxy, TerminationCause};
+use crawl_api::proxy::{CreateAttempt, DeletionPolicy, Proxy, TerminationCause};
 use crawl_api::{conditions, names};
 use kube::api::Patch;
 use kube::{Api, ResourceExt};
@@ -21,9 +21,9 @@ use super::failure::{Error, ProvisioningFailure};
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
-use super::{dry_run, instance, naming, object, secrets};
-use crate::providers::{Created, Instance};
-use crate::{patch_params, spec_hash};
+use super::{attempt, dry_run, instance, naming, object, secrets};
+use crate::providers::{self, Created, GoneCause, Instance, InstanceRequest, Provider};
+use crate::{patch_params, post_params, spec_hash};
 
 /// What an action changed, as far as the status depends on it.
 #[derive(Clone, Debug)]
@@ -47,6 +47,8 @@ pub(super) struct ActionResult {
     pub action: Action,
     pub withheld: Option<Withheld>,
     pub effect: Effect,
+    /// The attempt of a create that this action has sent.
+    pub attempt: Option<CreateAttempt>,
     /// Why the action failed, or why the instance that is gone never ran.
     pub failure: Option<ProvisioningFailure>,
     /// To be recorded in the budgets after the status was written. Before that, the pass may be
@@ -63,6 +65,7 @@ impl ActionResult {
             action: Action::Wait,
             withheld: None,
             effect: Effect::Nothing,
+            attempt: None,
             failure: Some(failure),
             create_failure: None,
             resource_version: proxy.resource_version(),
@@ -91,11 +94,13 @@ pub(super) async fn act(
         proxy,
         observed,
         resource_version: proxy.resource_version(),
+        attempt: None,
         failure: None,
         create_failure: None,
     };
     let effect = executor.execute(action).await?;
     let Executor {
+        attempt,
         failure,
         create_failure,
         resource_version,
@@ -105,6 +110,7 @@ pub(super) async fn act(
         action,
         withheld,
         effect,
+        attempt,
         failure,
         create_failure,
         resource_version,
@@ -158,6 +164,7 @@ struct Executor<'a> {
     proxy: &'a Proxy,
     observed: &'a Observed,
     resource_version: Option<String>,
+    attempt: Option<CreateAttempt>,
     failure: Option<ProvisioningFailure>,
     create_failure: Option<CreateFailure>,
 }
@@ -167,6 +174,7 @@ impl Executor<'_> {
         match action {
             Action::Wait
             | Action::AwaitBudget
+            | Action::AwaitInstance
             | Action::AwaitRunning
             | Action::Drain(_)
             | Action::AwaitDeletion => Ok(Effect::Nothing),
@@ -186,17 +194,24 @@ impl Executor<'_> {
         if let (Some(changes), Some(version)) = (changes.as_object_mut(), &self.resource_version) {
             changes.insert("resourceVersion".into(), json!(version));
         }
-        let namespace = self.proxy.namespace().unwrap_or_default();
-        let proxies: Api<Proxy> = Api::namespaced(self.ctx.client.clone(), &namespace);
         let patch = Patch::Merge(json!({"metadata": changes}));
-        let patched = proxies
+        let patched = self
+            .api()
             .patch_metadata(&self.proxy.name_any(), &patch_params(), &patch)
             .await;
-        self.resource_version = patched.map_err(Error::Write)?.metadata.resource_version;
-        self.ctx
-            .states
-            .record_write(self.proxy, self.resource_version.as_deref());
+        self.record_write(patched.map_err(Error::Write)?.metadata.resource_version);
         Ok(())
+    }
+
+    fn api(&self) -> Api<Proxy> {
+        let namespace = self.proxy.namespace().unwrap_or_default();
+        Api::namespaced(self.ctx.client.clone(), &namespace)
+    }
+
+    fn record_write(&mut self, resource_version: Option<String>) {
+        let states = &self.ctx.states;
+        states.record_write(self.proxy, resource_version.as_deref());
+        self.resource_version = resource_version;
     }
 
     async fn write_hash(&mut self, hash: &str) -> Result<(), Error> {
@@ -257,7 +272,12 @@ impl Executor<'_> {
         else {
             return Ok(Effect::Nothing);
         };
-        match provider.create(request).await {
+        let created = if provider.has_unique_names() {
+            provider.create(request).await
+        } else {
+            self.create_with_attempt(provider, request.clone()).await?
+        };
+        match created {
             Ok(Created {
                 instance,
                 operation,
@@ -292,6 +312,45 @@ impl Executor<'_> {
                 Ok(Effect::Nothing)
             },
         }
+    }
+
+    /// Stores the attempt, and then sends the create. Returns the provider's answer.
+    async fn create_with_attempt(
+        &mut self,
+        provider: &dyn Provider,
+        mut request: InstanceRequest,
+    ) -> Result<Result<Created, providers::Error>, Error> {
+        // Otherwise each Proxy that waits for its turn would write its status again and again.
+        if let Err(error) = provider.check_create_limit() {
+            return Ok(Err(error));
+        }
+        let mut attempt = attempt::next(self.proxy, self.ctx.clock.now());
+        if !self.write_attempt(&attempt).await? {
+            let message = "the API server drops status.createAttempt, without which an instance could \
+                           be created twice: apply the CustomResourceDefinitions of this version";
+            return Ok(Err(providers::Error::new(ErrorClass::Invalid, message)));
+        }
+        self.ctx.in_memory.record_create(self.proxy);
+        attempt::add_to_request(&mut request, &attempt);
+        let created = provider.create(&request).await;
+        let class = created.as_ref().err().map(Classify::class);
+        attempt.pending = class == Some(ErrorClass::Transient);
+        self.attempt = Some(attempt);
+        Ok(created)
+    }
+
+    /// Returns whether the API server has kept the attempt.
+    async fn write_attempt(&mut self, attempt: &CreateAttempt) -> Result<bool, Error> {
+        let mut changed = self.proxy.clone();
+        changed.metadata.managed_fields = None;
+        changed.status.get_or_insert_default().create_attempt = Some(attempt.clone());
+        let written = self
+            .api()
+            .replace_status(&self.proxy.name_any(), &post_params(), &changed)
+            .await;
+        let written = written.map_err(Error::Write)?;
+        self.record_write(written.resource_version());
+        Ok(attempt::is_pending(&written))
     }
 
     async fn store_id(&mut self) -> Result<Effect, Error> {
@@ -332,7 +391,8 @@ impl Executor<'_> {
         let cause = object::termination_cause(self.proxy);
         let provisioned = self.proxy.condition(conditions::PROVISIONED);
         let ran = provisioned.is_some_and(|condition| condition.status == "True");
-        if ran || cause == Some(TerminationCause::InstanceLost) {
+        let reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
+        if (ran && !reclaimed) || cause == Some(TerminationCause::InstanceLost) {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;

@@ -105,6 +105,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         action: outcome.action,
         withheld: outcome.withheld.as_ref(),
         effect: &outcome.effect,
+        attempt: outcome.attempt.as_ref(),
         failure: outcome.failure.as_ref().or(earlier_failure.as_ref()),
         providers: &ctx.providers.names().collect::<Vec<_>>().join(", "),
         now,
@@ -198,7 +199,9 @@ fn schedule_next(
         return Next::requeue(next_poll);
     }
     let delay = match outcome.action {
-        Action::Create | Action::StoreId | Action::AwaitRunning => polls.provisioning,
+        Action::Create | Action::AwaitInstance | Action::StoreId | Action::AwaitRunning => {
+            polls.provisioning
+        },
         Action::Drain(_) | Action::Delete(_) | Action::AwaitDeletion => polls.deletion,
         Action::PublishEndpoint | Action::Wait if is_draining => polls.deletion,
         Action::PublishEndpoint if !proxy.is_managed() => return Next::await_change(),

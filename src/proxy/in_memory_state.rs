@@ -122,9 +122,9 @@ impl InMemoryStates {
         });
     }
 
-    /// Records that the provider does not find the instance. Returns for how long it has not found
+    /// Records that the provider does not find the instance. Returns since when it has not found
     /// it.
-    pub(super) fn not_found_for(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
+    pub(super) fn not_found_since(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
         let status = proxy.status.as_ref();
         let id = status.and_then(|status| status.provider_id.clone());
         self.edit(proxy, |state| {
@@ -133,8 +133,13 @@ impl InMemoryStates {
                 Some(_) | None => elapsed,
             };
             state.not_found = Some((id, since));
-            elapsed.saturating_sub(since)
+            since
         })
+    }
+
+    /// Starts the time of [`Self::not_found_since`] again, because a create is sent.
+    pub(super) fn record_create(&self, proxy: &Proxy) {
+        self.edit(proxy, |state| state.not_found = None);
     }
 
     /// For how long this process has reconciled the Proxy without a pause.
@@ -254,16 +259,18 @@ mod tests {
     }
 
     #[test]
-    fn the_time_without_an_instance_starts_again_for_another_id() {
+    fn the_time_without_an_instance_starts_again_for_another_id_or_create() {
         let second = Duration::from_secs;
         let states = InMemoryStates::default();
         let mut proxy = proxy(1);
-        assert_eq!(states.not_found_for(&proxy, second(7)), second(0));
-        assert_eq!(states.not_found_for(&proxy, second(9)), second(2));
+        assert_eq!(states.not_found_since(&proxy, second(7)), second(7));
+        assert_eq!(states.not_found_since(&proxy, second(9)), second(7));
         proxy.status.get_or_insert_default().provider_id = Some("a".into());
-        assert_eq!(states.not_found_for(&proxy, second(10)), second(0));
-        assert_eq!(states.not_found_for(&proxy, second(13)), second(3));
+        assert_eq!(states.not_found_since(&proxy, second(10)), second(10));
+        assert_eq!(states.not_found_since(&proxy, second(13)), second(10));
+        states.record_create(&proxy);
+        assert_eq!(states.not_found_since(&proxy, second(15)), second(15));
         states.forget("u");
-        assert_eq!(states.not_found_for(&proxy, second(20)), second(0));
+        assert_eq!(states.not_found_since(&proxy, second(20)), second(20));
     }
 }

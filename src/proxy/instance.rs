@@ -7,7 +7,8 @@ use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::object::{termination_cause, unhealthy_time_left};
+use super::attempt;
+use super::object::{provider_id, termination_cause, unhealthy_time_left};
 use super::observed::Observed;
 use super::secrets::ProxyAuth;
 use crate::providers::{Instance, InstanceState};
@@ -19,6 +20,8 @@ pub(super) enum ObservedInstance {
     Missing,
     /// It was not found, but the provider may not show a new instance yet.
     NotVisibleYet,
+    /// It was not found, but a create had no response, and a repeat might make a second instance.
+    PerhapsCreated,
     /// It boots, or runs without an address.
     Starting {
         /// For longer than `provisioningTimeoutSeconds`.
@@ -75,10 +78,12 @@ pub(super) fn observe_instance(
     now: Timestamp,
 ) -> ObservedInstance {
     let Some(instance) = &observed.instance else {
-        return if observed.not_visible_yet {
-            ObservedInstance::NotVisibleYet
-        } else {
+        return if !observed.not_visible_yet {
             ObservedInstance::Missing
+        } else if provider_id(proxy).is_none() && attempt::is_pending(proxy) {
+            ObservedInstance::PerhapsCreated
+        } else {
+            ObservedInstance::NotVisibleYet
         };
     };
     match (instance.state, &instance.ip) {
@@ -129,6 +134,7 @@ pub(super) fn matches_status(
         ObservedInstance::Starting { overdue: true }
         | ObservedInstance::Missing
         | ObservedInstance::NotVisibleYet
+        | ObservedInstance::PerhapsCreated
         | ObservedInstance::ReissuedAddress
         | ObservedInstance::Stopping
         | ObservedInstance::Stopped => false,

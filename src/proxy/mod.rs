@@ -22,6 +22,7 @@ mod state;
 mod status;
 
 // Shared by the steps.
+mod attempt;
 mod budget;
 mod budget_state;
 pub mod cloud_init;

@@ -7,6 +7,9 @@ use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
+use super::attempt;
+use crate::providers::Provider;
+
 pub(super) fn is_deleting(proxy: &Proxy) -> bool {
     proxy.metadata.deletion_timestamp.is_some()
 }
@@ -31,14 +34,18 @@ pub(super) fn is_in_transition(proxy: &Proxy) -> bool {
     is_deleting(proxy) || provider_id(proxy).is_none() || termination_cause(proxy).is_some()
 }
 
-/// Whether an instance may exist although the provider does not show it: the provider accepted its
-/// create, or the operator was killed during the create of a Proxy that is now being deleted. For a
-/// live Proxy without an id the operator repeats the create, which finds the instance.
-pub(super) fn may_become_visible(proxy: &Proxy) -> bool {
+/// Whether an instance may exist although the provider does not show it: the provider has just
+/// accepted its create, or the response to a create is unknown.
+pub(super) fn may_become_visible(proxy: &Proxy, provider: &dyn Provider, now: Timestamp) -> bool {
     let status = proxy.status.as_ref();
-    match provider_id(proxy) {
-        Some(_) => status.is_some_and(|status| status.operation.is_some()),
-        None => is_deleting(proxy) && has_finalizer(proxy),
+    if provider_id(proxy).is_some() {
+        status.is_some_and(|status| status.operation.is_some())
+            || attempt::is_recent(proxy, provider.consistency_delay(), now)
+    } else if provider.has_unique_names() {
+        // For a live Proxy the operator repeats the create, which finds the instance by its name.
+        is_deleting(proxy) && has_finalizer(proxy)
+    } else {
+        attempt::is_pending(proxy)
     }
 }
 

@@ -8,7 +8,7 @@ use super::drain::Drain;
 use super::failure::ProvisioningFailure;
 use super::secrets::ProxyAuth;
 use crate::health::HealthVerdict;
-use crate::providers::{Instance, InstanceRequest};
+use crate::providers::{GoneCause, Instance, InstanceRequest};
 
 /// Whether the operator may act on the instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,6 +38,8 @@ pub(super) struct Observed {
     pub instance: Option<Instance>,
     /// The provider did not find the instance, but may not show a new instance yet.
     pub not_visible_yet: bool,
+    /// The provider has reported that the instance has ended. `instance` is `None` then.
+    pub gone: Option<GoneCause>,
     /// The line on the instance's console in which cloud-init reports a failure.
     pub cloud_init_error: Option<String>,
     pub drain: Drain,
@@ -57,6 +59,7 @@ impl Observed {
             request: None,
             instance: None,
             not_visible_yet: false,
+            gone: None,
             cloud_init_error: None,
             drain: Drain::NotRequested,
             verdict: None,

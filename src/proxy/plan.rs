@@ -24,6 +24,8 @@ pub(super) enum Action {
     Create,
     /// Wait until a budget allows the create.
     AwaitBudget,
+    /// Wait for the instance of a create that had no response.
+    AwaitInstance,
     /// Store the id of an instance that was found by its tags.
     StoreId,
     /// Store the hash of the spec, and replace nothing.
@@ -46,13 +48,14 @@ pub(super) enum Action {
 )]
 pub(super) fn plan(state: ProxyState) -> Action {
     use Action::{
-        AwaitDeletion, AwaitRunning, ClearId, Delete, Drain, PublishEndpoint, RemoveFinalizer,
-        StoreHash, StoreId, Wait,
+        AwaitDeletion, AwaitInstance, AwaitRunning, ClearId, Delete, Drain, PublishEndpoint,
+        RemoveFinalizer, StoreHash, StoreId, Wait,
     };
     use Drift::{Changed, Same, Unknown};
     use Lifecycle::{Abandoning, Deleting, Live};
     use ObservedInstance::{
-        Missing, NotVisibleYet, ReissuedAddress, Running, Starting, Stopped, Stopping,
+        Missing, NotVisibleYet, PerhapsCreated, ReissuedAddress, Running, Starting, Stopped,
+        Stopping,
     };
     use ProviderId::{HasId, NoId};
     use ReconcileMode::{BackingOff, External, Managed, Paused, UnknownProvider};
@@ -89,12 +92,14 @@ pub(super) fn plan(state: ProxyState) -> Action {
         // row: no calls possible
         (BackingOff | UnknownProvider, _, _, _, _) => Wait,
 
+        // row: perhaps created
+        (Managed, Live, _, _, PerhapsCreated) => AwaitInstance,
         // row: no instance
         (Managed, Live, NoId, _, Missing | NotVisibleYet) => create(),
         // row: deleting, no instance
         (Managed, Deleting, _, _, Missing) => RemoveFinalizer,
         // row: deleting, perhaps created
-        (Managed, Deleting, NoId, _, NotVisibleYet) => AwaitDeletion,
+        (Managed, Deleting, NoId, _, NotVisibleYet | PerhapsCreated) => AwaitDeletion,
         // row: found by tags
         (Managed, _, NoId, _, _) => StoreId,
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ObservedInstance::{
-    Missing, NotVisibleYet, ReissuedAddress, Running, Starting, Stopped, Stopping,
+    Missing, NotVisibleYet, PerhapsCreated, ReissuedAddress, Running, Starting, Stopped, Stopping,
 };
 use ProviderId::{HasId, NoId};
 use TerminationCause::{
@@ -216,6 +216,12 @@ fn an_instance_that_is_not_visible_yet_keeps_its_id_until_it_is_deleted() {
     );
 }
 
+#[test]
+fn a_create_without_a_response_is_not_repeated_while_its_instance_may_appear() {
+    assert_eq!(without_id(PerhapsCreated, None), Action::AwaitInstance);
+    assert_eq!(deleting(NoId, PerhapsCreated, true), Action::AwaitDeletion);
+}
+
 /// It is not in use, so there are no leases to wait for.
 #[test]
 fn an_instance_with_a_reissued_address_is_replaced_before_it_is_used() {
@@ -331,7 +337,7 @@ fn any_state() -> impl Strategy<Value = ProxyState> {
     ];
     let instances: Vec<_> = PRESENT
         .into_iter()
-        .chain([Missing, NotVisibleYet])
+        .chain([Missing, NotVisibleYet, PerhapsCreated])
         .collect();
     let lifecycles = vec![Lifecycle::Live, Lifecycle::Deleting, Lifecycle::Abandoning];
     let drifts = vec![Drift::Same, Drift::Changed, Drift::Unknown];

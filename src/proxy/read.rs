@@ -17,7 +17,7 @@ use super::naming::{identity_tags, instance_name, tag_value};
 use super::observed::{self, Observed, ReconcileMode};
 use super::secrets::{self, ProxyAuth};
 use super::{cloud_init_errors, instance, object};
-use crate::providers::{Instance, InstanceRequest, Lookup, Provider, Tags};
+use crate::providers::{Instance, InstanceRequest, InstanceState, Lookup, Provider, Tags};
 use crate::spec_hash;
 
 /// Asks the lease API for the progress of a drain, if there is one.
@@ -81,11 +81,19 @@ pub(super) async fn read(
         if !deleting && observed.secrets_failure.is_none() {
             observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
         }
-        observed.instance = read_instance(ctx, proxy, provider, &observed, now).await?;
-        observed.not_visible_yet = observed.instance.is_none()
-            && object::may_become_visible(proxy)
-            && ctx.in_memory.not_found_for(proxy, ctx.clock.elapsed())
-                < provider.consistency_delay();
+        let asked_at = ctx.clock.elapsed();
+        let found = read_instance(ctx, proxy, provider, &observed, now).await?;
+        match found.as_ref().map(|found| found.state) {
+            Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
+            Some(_) => observed.instance = found,
+            None => {
+                // From the first answer to the last question, so that a slow call cannot shorten the wait.
+                observed.not_visible_yet = object::may_become_visible(proxy, provider, now) && {
+                    let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
+                    asked_at.saturating_sub(since) < provider.consistency_delay()
+                };
+            },
+        }
         observed.cloud_init_error =
             read_cloud_init_error(ctx, proxy, provider, &observed, now).await;
     }
@@ -181,6 +189,7 @@ async fn read_instance(
     let found = provider.list(&identity_tags(cluster_id, proxy)).await?;
     Ok(found
         .into_iter()
+        .filter(|instance| !matches!(instance.state, InstanceState::Gone(_)))
         .min_by_key(|instance| (instance.created, instance.id.clone())))
 }
 

@@ -5,7 +5,9 @@
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
-use crawl_api::proxy::{InstanceFailure, Phase, Proxy, ProxyStatus, Termination, TerminationCause};
+use crawl_api::proxy::{
+    CreateAttempt, InstanceFailure, Phase, Proxy, ProxyStatus, Termination, TerminationCause,
+};
 use jiff::Timestamp;
 use runtime_kit::ErrorClass;
 
@@ -16,9 +18,9 @@ use super::failure::ProvisioningFailure;
 use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
-use super::{cloud_init_errors, instance, object};
+use super::{attempt, cloud_init_errors, instance, object};
 use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
-use crate::providers::Instance;
+use crate::providers::{GoneCause, Instance};
 
 /// A pass: its input and its result.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +30,8 @@ pub(super) struct Pass<'a> {
     pub action: Action,
     pub withheld: Option<&'a Withheld>,
     pub effect: &'a Effect,
+    /// The attempt of a create that this pass has sent.
+    pub attempt: Option<&'a CreateAttempt>,
     pub failure: Option<&'a ProvisioningFailure>,
     /// The names of the known providers, for a message.
     pub providers: &'a str,
@@ -88,8 +92,14 @@ impl Builder<'_> {
         c::find(&self.status.conditions, type_).is_some()
     }
 
-    /// Sets providerID, zone and operation.
+    /// Sets createAttempt, providerID, zone and operation.
     fn set_instance(&mut self) {
+        let stored = &mut self.status.create_attempt;
+        if let Some(sent) = self.pass.attempt {
+            *stored = Some(sent.clone());
+        } else if let (Some(stored), Some(instance)) = (stored, &self.pass.observed.instance) {
+            attempt::confirm(stored, instance);
+        }
         match self.pass.effect {
             Effect::Nothing | Effect::FinalizerRemoved => {},
             Effect::InstanceFound {
@@ -133,6 +143,15 @@ impl Builder<'_> {
                 let message = "the instance does not run yet, or has no address";
                 self.set_requested(c::REASON_PROVISIONING, message);
             },
+            Action::AwaitInstance => {
+                // The failure of the create says more, if there was one.
+                let provisioned = proxy.condition(c::PROVISIONED);
+                if provisioned.is_none_or(|shown| shown.reason != c::REASON_PROVIDER_ERROR) {
+                    let message = "the request for the instance had no response; it is repeated if \
+                                   the instance does not appear";
+                    self.set_requested(c::REASON_PROVISIONING, message);
+                }
+            },
             // The address stays, because leases still use the instance.
             Action::Drain(_) if deleting => {},
             Action::Drain(cause) => self.set_terminating(cause),
@@ -146,6 +165,8 @@ impl Builder<'_> {
                 if self.is_true(c::PROVISIONED) {
                     self.set_terminating(if deleting {
                         TerminationCause::ObjectDeleted
+                    } else if observed.gone == Some(GoneCause::Reclaimed) {
+                        TerminationCause::Preempted
                     } else {
                         TerminationCause::InstanceLost
                     });
@@ -442,6 +463,7 @@ impl Builder<'_> {
             | Action::GenerateCredentials
             | Action::Create
             | Action::AwaitBudget
+            | Action::AwaitInstance
             | Action::StoreId
             | Action::StoreHash
             | Action::AwaitRunning
@@ -634,7 +656,9 @@ impl Builder<'_> {
                 Some(_) | None => Phase::Pending,
             },
             Action::Create | Action::StoreId if deleting => Phase::Deleting,
-            Action::Create | Action::StoreId | Action::AwaitRunning => Phase::Provisioning,
+            Action::Create | Action::AwaitInstance | Action::StoreId | Action::AwaitRunning => {
+                Phase::Provisioning
+            },
             Action::Delete(_) | Action::AwaitDeletion | Action::RemoveFinalizer if deleting => {
                 Phase::Deleting
             },

@@ -1,0 +1,55 @@
+//! Prevents a second instance at providers whose names are not unique. Pure.
+//!
+//! Such a provider may create another instance for a repeated request, and its lists may not show
+//! the first one yet. So each create is stored in `status.createAttempt` before it is sent. If it
+//! gets no response, the operator looks for its instance until the provider would show it, and only
+//! then sends it again.
+
+use std::time::Duration;
+
+use crawl_api::conditions::api_time;
+use crawl_api::names;
+use crawl_api::proxy::{CreateAttempt, Proxy};
+use jiff::Timestamp;
+
+use crate::providers::{Instance, InstanceRequest};
+
+pub(super) fn last(proxy: &Proxy) -> Option<&CreateAttempt> {
+    proxy.status.as_ref()?.create_attempt.as_ref()
+}
+
+/// Whether a create may have been sent, and its result is unknown.
+pub(super) fn is_pending(proxy: &Proxy) -> bool {
+    last(proxy).is_some_and(|attempt| attempt.pending)
+}
+
+/// Whether the last create was sent less than `delay` ago.
+pub(super) fn is_recent(proxy: &Proxy, delay: Duration, now: Timestamp) -> bool {
+    last(proxy).is_some_and(|attempt| now.duration_since(attempt.time.0).unsigned_abs() < delay)
+}
+
+/// The attempt to store before a create. A pending one keeps its number, so that a provider with
+/// idempotency tokens recognises the repeat.
+pub(super) fn next(proxy: &Proxy, now: Timestamp) -> CreateAttempt {
+    let number = last(proxy).map_or(1, |last| {
+        last.number.saturating_add(u32::from(!last.pending))
+    });
+    CreateAttempt::new(number, api_time(now))
+}
+
+pub(super) fn add_to_request(request: &mut InstanceRequest, attempt: &CreateAttempt) {
+    let number = attempt.number.to_string();
+    request.tags.insert(names::TAG_ATTEMPT.into(), number);
+}
+
+/// Ends the attempt if this is its instance. A list that lags behind may still show the instance of
+/// an earlier attempt, which says nothing about this one.
+pub(super) fn confirm(attempt: &mut CreateAttempt, instance: &Instance) {
+    if instance.attempt() == attempt.number {
+        attempt.pending = false;
+    }
+}
+
+#[cfg(test)]
+#[path = "attempt_tests.rs"]
+mod tests;

@@ -1,0 +1,326 @@
+//! Real passes against a cloud that creates an instance for every request, shows it late, and keeps
+//! showing it after it has ended.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use crawl_api::proxy::Proxy;
+use crawl_api::{conditions as c, names};
+use kube::runtime::{reflector, watcher};
+use kube::{Client, ResourceExt};
+use parking_lot::Mutex;
+use runtime_kit::{Clock, ErrorClass, SteppedClock};
+
+use crate::providers::{
+    Created, Error, GoneCause, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
+};
+use crate::proxy::steady_tests::{Server, new_proxy, serve, start_on};
+use crate::proxy::{Context, reconcile};
+
+const DELAY: Duration = Duration::from_mins(1);
+
+/// What happens to one create.
+#[derive(Clone, Copy)]
+enum Fault {
+    /// The instance is created, and the response is lost.
+    LostResponse,
+    /// The instance is created, and the operator cannot store its id.
+    NotStored,
+    /// No instance is created.
+    Fails(ErrorClass),
+}
+
+struct Cloud {
+    clock: SteppedClock,
+    server: Arc<Server>,
+    instances: Mutex<Vec<Instance>>,
+    /// The attempts of all creates that have arrived.
+    attempts: Mutex<Vec<u32>>,
+    faults: Mutex<VecDeque<Fault>>,
+    /// An instance that lists show as running, although it has ended.
+    stale: Mutex<Option<Instance>>,
+    has_creates_left: Mutex<bool>,
+}
+
+impl Cloud {
+    fn visible(&self) -> Vec<Instance> {
+        let lag = DELAY.saturating_sub(Duration::from_secs(1));
+        let mut instances = self.instances.lock().clone();
+        instances.retain(|instance| instance.created + lag <= self.clock.now());
+        instances
+    }
+
+    fn end_all(&self, cause: GoneCause) {
+        for instance in &mut *self.instances.lock() {
+            instance.state = InstanceState::Gone(cause);
+        }
+    }
+}
+
+#[async_trait]
+impl Provider for Cloud {
+    async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
+        let stored = self.server.read(&request.tags[names::TAG_NAME]);
+        let stored = super::last(&stored).unwrap();
+        assert_eq!((stored.number, stored.pending), (request.attempt(), true));
+        self.attempts.lock().push(request.attempt());
+        let fault = self.faults.lock().pop_front();
+        if let Some(Fault::Fails(class)) = fault {
+            return Err(Error::new(class, "no"));
+        }
+        let mut instances = self.instances.lock();
+        let instance = Instance {
+            id: format!("cloud://a/{}", instances.len()),
+            name: request.name.clone(),
+            tags: request.tags.clone(),
+            created: self.clock.now(),
+            state: InstanceState::Running,
+            ip: Some("127.1.2.3".into()),
+            port: None,
+            zone: "a".into(),
+        };
+        instances.push(instance.clone());
+        match fault {
+            Some(Fault::LostResponse) => return Err(Error::new(ErrorClass::Transient, "reset")),
+            Some(Fault::NotStored) => self.server.conflicts.store(1, Ordering::Relaxed),
+            Some(Fault::Fails(_)) | None => {},
+        }
+        Ok(Created {
+            instance,
+            operation: None,
+        })
+    }
+
+    async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {
+        Ok(self.visible().into_iter().find(|found| found.id == id))
+    }
+
+    async fn delete(&self, id: &str) -> Result<(), Error> {
+        let is_visible = self.get(id).await?.is_some();
+        for instance in &mut *self.instances.lock() {
+            if is_visible && instance.id == id {
+                instance.state = InstanceState::Gone(GoneCause::Other);
+            }
+        }
+        Ok(())
+    }
+
+    async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error> {
+        let mut instances = self.visible();
+        instances.extend(self.stale.lock().take());
+        instances.retain(|found| tags.iter().all(|(key, value)| found.tags[key] == *value));
+        Ok(Listing {
+            instances,
+            ..Listing::default()
+        })
+    }
+
+    async fn operation_error(&self, _: &str) -> Result<Option<Error>, Error> {
+        Ok(None)
+    }
+
+    async fn check(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn check_create_limit(&self) -> Result<(), Error> {
+        let refusal = || Error::new(ErrorClass::RateLimited, "no creates left");
+        self.has_creates_left
+            .lock()
+            .then_some(())
+            .ok_or_else(refusal)
+    }
+
+    fn has_unique_names(&self) -> bool {
+        false
+    }
+
+    fn consistency_delay(&self) -> Duration {
+        DELAY
+    }
+}
+
+struct Test {
+    cloud: Arc<Cloud>,
+    client: Client,
+    ctx: Arc<Context>,
+    cache: reflector::store::Writer<Proxy>,
+    names: &'static [&'static str],
+}
+
+impl Test {
+    async fn new(names: &'static [&'static str], faults: &[Fault]) -> Self {
+        let server = Arc::new(Server::default());
+        for name in names {
+            server.put(&new_proxy(name));
+        }
+        let client = serve(Arc::clone(&server)).await;
+        let cloud = Arc::new(Cloud {
+            clock: SteppedClock::default(),
+            server,
+            instances: Mutex::default(),
+            attempts: Mutex::default(),
+            faults: Mutex::new(faults.iter().copied().collect()),
+            stale: Mutex::default(),
+            has_creates_left: Mutex::new(true),
+        });
+        let cache = reflector::store::Writer::default();
+        Self {
+            ctx: start(&client, &cloud, &cache),
+            cloud,
+            client,
+            cache,
+            names,
+        }
+    }
+
+    fn restart(&mut self) {
+        self.ctx = start(&self.client, &self.cloud, &self.cache);
+    }
+
+    fn proxy(&self) -> Arc<Proxy> {
+        self.cloud.server.read(self.names[0])
+    }
+
+    fn attempts(&self) -> Vec<u32> {
+        self.cloud.attempts.lock().clone()
+    }
+
+    /// Lets five seconds pass, and runs a pass over each Proxy.
+    async fn step(&mut self) {
+        self.cloud.clock.advance(Duration::from_secs(5));
+        for name in self.names {
+            let proxy = self.cloud.server.read(name);
+            let event = watcher::Event::Apply(Proxy::clone(&proxy));
+            self.cache.apply_watcher_event(&event);
+            let _repeated_in_the_next_step = reconcile(proxy, Arc::clone(&self.ctx)).await;
+        }
+    }
+
+    async fn run_until(&mut self, is_reached: impl Fn(&Self) -> bool) {
+        for _ in 0..200 {
+            self.step().await;
+            if is_reached(self) {
+                return;
+            }
+        }
+        panic!("{:#?}", self.proxy().status);
+    }
+
+    fn all_run(&self) -> bool {
+        let runs = |name: &&str| self.cloud.server.read(name).endpoint().is_some();
+        self.names.iter().all(runs)
+    }
+}
+
+fn start(
+    client: &Client,
+    cloud: &Arc<Cloud>,
+    cache: &reflector::store::Writer<Proxy>,
+) -> Arc<Context> {
+    let (provider, pools) = (Arc::<Cloud>::clone(cloud), reflector::store().0);
+    start_on(client, &cloud.clock, provider, cache.as_reader(), pools)
+}
+
+#[tokio::test]
+async fn a_create_whose_result_is_unknown_makes_no_second_instance() {
+    for fault in [Fault::LostResponse, Fault::NotStored] {
+        for restarts in [false, true] {
+            let mut test = Test::new(&["p"], &[fault]).await;
+            test.run_until(|test| !test.attempts().is_empty()).await;
+            if restarts {
+                test.restart();
+            }
+            test.run_until(Test::all_run).await;
+            assert_eq!(test.attempts(), [1]);
+            assert!(!super::is_pending(&test.proxy()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_create_that_never_arrived_is_repeated_with_its_number_and_waited_for_again() {
+    let faults = [Fault::Fails(ErrorClass::Transient), Fault::LostResponse];
+    let mut test = Test::new(&["p"], &faults).await;
+    test.run_until(Test::all_run).await;
+    assert_eq!(test.attempts(), [1, 1]);
+}
+
+#[tokio::test]
+async fn after_a_refusal_the_next_attempt_follows_without_the_delay() {
+    let mut test = Test::new(&["p"], &[Fault::Fails(ErrorClass::AlreadyExists)]).await;
+    test.run_until(|test| test.attempts() == [1]).await;
+    let refused = test.cloud.clock.elapsed();
+    test.run_until(|test| test.attempts() == [1, 2]).await;
+    assert!(test.cloud.clock.elapsed() < refused + DELAY);
+}
+
+#[tokio::test]
+async fn a_create_that_waits_for_the_rate_limit_stores_no_attempt() {
+    let mut test = Test::new(&["p"], &[]).await;
+    *test.cloud.has_creates_left.lock() = false;
+    for _ in 0..5 {
+        test.step().await;
+    }
+    assert_eq!(super::last(&test.proxy()), None);
+    *test.cloud.has_creates_left.lock() = true;
+    test.run_until(Test::all_run).await;
+    assert_eq!(test.attempts(), [1]);
+}
+
+#[tokio::test]
+async fn an_old_instance_in_a_stale_list_does_not_end_a_pending_attempt() {
+    let mut test = Test::new(&["p"], &[]).await;
+    test.run_until(Test::all_run).await;
+    let old = test.cloud.visible().pop();
+    test.cloud.end_all(GoneCause::Other);
+    test.cloud.faults.lock().push_back(Fault::LostResponse);
+    test.run_until(|test| test.attempts() == [1, 2]).await;
+    *test.cloud.stale.lock() = old;
+    test.run_until(Test::all_run).await;
+    assert_eq!(test.attempts(), [1, 2]);
+}
+
+#[tokio::test]
+async fn a_proxy_that_is_deleted_before_its_instance_shows_leaves_nothing() {
+    for faults in [&[][..], &[Fault::LostResponse]] {
+        let mut test = Test::new(&["p"], faults).await;
+        test.run_until(|test| !test.attempts().is_empty()).await;
+        let mut proxy = Proxy::clone(&test.proxy());
+        proxy.metadata.deletion_timestamp = Some(c::api_time(test.cloud.clock.now()));
+        test.cloud.server.put(&proxy);
+        test.run_until(|test| test.proxy().finalizers().is_empty())
+            .await;
+        let instances = test.cloud.instances.lock();
+        let states: Vec<_> = instances.iter().map(|instance| instance.state).collect();
+        assert_eq!(states, [InstanceState::Gone(GoneCause::Other)]);
+    }
+}
+
+#[tokio::test]
+async fn reclaimed_instances_are_replaced_at_once_and_are_no_mass_deletion() {
+    let mut test = Test::new(&["a", "b", "c", "d"], &[]).await;
+    test.run_until(Test::all_run).await;
+    test.cloud.end_all(GoneCause::Reclaimed);
+    test.step().await;
+    let proxy = test.proxy();
+    let provisioned = proxy.condition(c::PROVISIONED).unwrap();
+    assert_eq!(provisioned.reason, c::REASON_PREEMPTED);
+    test.step().await;
+    assert_eq!(test.attempts(), [1, 1, 1, 1, 2, 2, 2, 2]);
+}
+
+#[tokio::test]
+async fn instances_that_somebody_deleted_are_a_mass_deletion() {
+    let mut test = Test::new(&["a", "b", "c", "d"], &[]).await;
+    test.run_until(Test::all_run).await;
+    test.cloud.end_all(GoneCause::Other);
+    test.step().await;
+    test.step().await;
+    let proxy = test.proxy();
+    let withheld = proxy.condition(c::WITHHELD).unwrap();
+    assert_eq!(withheld.reason, c::REASON_MASS_EXTERNAL_DELETION);
+}
