@@ -8,8 +8,8 @@ use crawl_api::names;
 use crawl_api::proxy::Placement;
 use prometheus::Registry;
 use proxy_operator::providers::{
-    Instance, InstanceRequest, InstanceState, Provider, Providers, ProvidersFile, RequestMetrics,
-    Tags,
+    GoneCause, Instance, InstanceRequest, InstanceState, Provider, Providers, ProvidersFile,
+    RequestMetrics, Tags,
 };
 use runtime_kit::{Classify, ErrorClass, SystemClock};
 use serde_json::{Value, json};
@@ -51,6 +51,28 @@ pub(crate) trait Fixture: Sized {
     const ZONES: [&'static str; 2];
     /// True if the cloud has spot instances.
     const HAS_SPOT: bool = true;
+    /// True if the cloud deletes a spot instance that it takes back, and does not just stop it.
+    const RECLAIMS_SPOT: bool = false;
+    /// True if the cloud refuses a second instance with the same name.
+    const UNIQUE_NAMES: bool = true;
+    /// True if the cloud recognises a repeated create, by the name or by a token, even while its
+    /// reads do not show the instance.
+    const IDEMPOTENT_CREATE: bool = true;
+    /// True if an instance shows that it is being deleted.
+    const SHOWS_STOPPING: bool = true;
+    /// True if the error about a used-up quota names a zone.
+    const QUOTA_NAMES_ZONE: bool = true;
+    /// The class of the error of an operation that fails for lack of quota or capacity.
+    const FAILED_OPERATION_CLASS: ErrorClass = ErrorClass::Quota;
+    /// The ways in which the cloud refuses a read. The last one makes the account pause.
+    const REFUSED_READS: &'static [RefusedCall] = &[
+        RefusedCall::Invalid,
+        RefusedCall::Unauthenticated,
+        RefusedCall::Forbidden,
+        RefusedCall::Quota,
+        RefusedCall::Unavailable,
+        RefusedCall::RateLimited,
+    ];
 
     async fn start() -> Self;
     fn provider(&self) -> &dyn Provider;
@@ -129,6 +151,16 @@ pub(crate) fn request(name: &str) -> InstanceRequest {
     }
 }
 
+/// The request for the same Proxy after earlier creates have ended.
+pub(crate) fn later_attempt<S: Fixture>(name: &str, attempt: u32) -> InstanceRequest {
+    let mut request = request(name);
+    if !S::UNIQUE_NAMES {
+        let number = attempt.to_string();
+        request.tags.insert(names::TAG_ATTEMPT.into(), number);
+    }
+    request
+}
+
 pub(crate) fn request_in(name: &str, zone: &str) -> InstanceRequest {
     let mut request = request(name);
     request.placement.zone = Some(zone.into());
@@ -145,9 +177,14 @@ pub(crate) async fn wait_until_running(provider: &dyn Provider, id: &str) -> Ins
 
 pub(crate) async fn wait_until_deleted(provider: &dyn Provider, id: &str) {
     wait_for("the instance to be deleted", async || {
-        provider.get(id).await.unwrap().is_none().then_some(())
+        is_gone(provider, id).await.then_some(())
     })
     .await;
+}
+
+async fn is_gone(provider: &dyn Provider, id: &str) -> bool {
+    let found = provider.get(id).await.unwrap();
+    found.is_none_or(|found| matches!(found.state, InstanceState::Gone(_)))
 }
 
 /// Sends a create, and cancels it when the cloud has received it.
@@ -171,7 +208,9 @@ pub(crate) fn hide_new_instances() -> Value {
 pub(crate) async fn a_new_instance_has_all_requested_properties<S: Fixture>(fixture: &S) {
     let provider = fixture.provider();
     let [_, zone] = S::ZONES;
-    let request = request_in("a", zone);
+    assert_eq!(provider.has_unique_names(), S::UNIQUE_NAMES);
+    let mut request = later_attempt::<S>("a", 7);
+    request.placement.zone = Some(zone.into());
     let created = provider.create(&request).await.unwrap();
     assert_eq!(created.instance.name, "a");
     assert_eq!(created.instance.zone, zone);
@@ -232,14 +271,21 @@ pub(crate) async fn a_repeat_after_a_timeout_creates_no_second_instance<S: Fixtu
     assert_eq!(fixture.count_created().await, 1);
 }
 
-pub(crate) async fn a_foreign_instance_with_the_same_name_is_a_conflict<S: Fixture>(fixture: &S) {
+pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<S: Fixture>(
+    fixture: &S,
+) {
     let provider = fixture.provider();
     let first = provider.create(&request("a")).await.unwrap().instance;
     wait_until_running(provider, &first.id).await;
     for (cluster, uid) in [("cluster-1", "uid-b"), ("cluster-2", "uid-a")] {
         let mut other = request("a");
         other.tags = tags(cluster, uid);
-        let error = provider.create(&other).await.unwrap_err();
+        let created = provider.create(&other).await;
+        if !S::UNIQUE_NAMES {
+            assert_ne!(created.unwrap().instance.id, first.id);
+            continue;
+        }
+        let error = created.unwrap_err();
         assert_eq!(
             (error.class(), error.reason()),
             (ErrorClass::Conflict, "NameTaken")
@@ -250,7 +296,8 @@ pub(crate) async fn a_foreign_instance_with_the_same_name_is_a_conflict<S: Fixtu
         );
         assert!(error.source().is_some());
     }
-    assert_eq!(fixture.count_created().await, 1);
+    let instances = if S::UNIQUE_NAMES { 1 } else { 3 };
+    assert_eq!(fixture.count_created().await, instances);
 }
 
 pub(crate) async fn deleting_an_instance_twice_succeeds<S: Fixture>(fixture: &S) {
@@ -258,8 +305,9 @@ pub(crate) async fn deleting_an_instance_twice_succeeds<S: Fixture>(fixture: &S)
     let id = provider.create(&request("a")).await.unwrap().instance.id;
     wait_until_running(provider, &id).await;
     provider.delete(&id).await.unwrap();
-    if let Some(instance) = provider.get(&id).await.unwrap() {
-        assert_eq!(instance.state, InstanceState::Stopping);
+    match provider.get(&id).await.unwrap().map(|found| found.state) {
+        None | Some(InstanceState::Stopping | InstanceState::Gone(GoneCause::Other)) => {},
+        Some(state) => assert!(!S::SHOWS_STOPPING, "{state:?}"),
     }
     wait_until_deleted(provider, &id).await;
     provider.delete(&id).await.unwrap();
@@ -269,12 +317,13 @@ pub(crate) async fn deleting_an_instance_twice_succeeds<S: Fixture>(fixture: &S)
 pub(crate) async fn a_replacement_has_another_id<S: Fixture>(fixture: &S) {
     let provider = fixture.provider();
     let mut ids = Vec::new();
-    for _ in 0..3 {
-        let id = provider.create(&request("a")).await.unwrap().instance.id;
+    for attempt in 1..=3 {
+        let request = later_attempt::<S>("a", attempt);
+        let id = provider.create(&request).await.unwrap().instance.id;
         wait_until_running(provider, &id).await;
         assert!(!ids.contains(&id), "{id}");
         for old in &ids {
-            assert_eq!(provider.get(old).await.unwrap(), None);
+            assert!(is_gone(provider, old).await);
             provider.delete(old).await.unwrap();
         }
         // Deleting the old ID must not delete the new instance with the same name.
@@ -329,7 +378,8 @@ pub(crate) async fn a_quota_error_in_the_operation_is_reported_and_the_next_crea
 ) {
     let provider = fixture.provider();
     check_failed_operation(fixture, InjectedFault::QuotaInOperation).await;
-    let created = provider.create(&request("a")).await.unwrap().instance;
+    let request = later_attempt::<S>("a", 2);
+    let created = provider.create(&request).await.unwrap().instance;
     wait_until_running(provider, &created.id).await;
     assert_eq!(fixture.count_created().await, 1);
 }
@@ -348,11 +398,10 @@ async fn check_failed_operation<S: Fixture>(fixture: &S, fault: InjectedFault) {
         provider.operation_error(&operation).await.unwrap()
     })
     .await;
-    assert_eq!(
-        (error.class(), error.reason()),
-        (ErrorClass::Quota, "QuotaExceeded")
-    );
-    assert_eq!(error.exhausted_zone(), Some(zone));
+    assert_eq!(error.class(), S::FAILED_OPERATION_CLASS);
+    let names_zone = error.class() == ErrorClass::Quota
+        && (S::QUOTA_NAMES_ZONE || fault == InjectedFault::StockoutInOperation);
+    assert_eq!(error.exhausted_zone(), names_zone.then_some(zone));
     wait_until_deleted(provider, &created.instance.id).await;
 }
 
@@ -362,8 +411,12 @@ pub(crate) async fn a_quota_error_of_a_create_names_the_zone<S: Fixture>(fixture
     fixture.inject(InjectedFault::QuotaAtOnce).await;
     let error = provider.create(&request_in("a", zone)).await.unwrap_err();
     assert_eq!(
-        (error.class(), error.exhausted_zone()),
-        (ErrorClass::Quota, Some(zone))
+        (error.class(), error.reason(), error.exhausted_zone()),
+        (
+            ErrorClass::Quota,
+            "QuotaExceeded",
+            S::QUOTA_NAMES_ZONE.then_some(zone)
+        )
     );
     provider.create(&request_in("a", zone)).await.unwrap();
     assert_eq!(fixture.count_created().await, 1);
@@ -396,27 +449,15 @@ pub(crate) async fn every_error_has_its_class_and_source<S: Fixture>(fixture: &S
     let provider = fixture.provider();
     let id = provider.create(&request("a")).await.unwrap().instance.id;
     wait_until_running(provider, &id).await;
-    // The last error makes the account pause.
-    for (refusal, class, reason) in [
-        (RefusedCall::Invalid, ErrorClass::Invalid, "InvalidSpec"),
-        (
-            RefusedCall::Unauthenticated,
-            ErrorClass::Unauthenticated,
-            "CredentialsRejected",
-        ),
-        (RefusedCall::Forbidden, ErrorClass::Forbidden, "Forbidden"),
-        (RefusedCall::Quota, ErrorClass::Quota, "QuotaExceeded"),
-        (
-            RefusedCall::Unavailable,
-            ErrorClass::Transient,
-            "ProviderError",
-        ),
-        (
-            RefusedCall::RateLimited,
-            ErrorClass::RateLimited,
-            "RateLimited",
-        ),
-    ] {
+    for &refusal in S::REFUSED_READS {
+        let (class, reason) = match refusal {
+            RefusedCall::Invalid => (ErrorClass::Invalid, "InvalidSpec"),
+            RefusedCall::Unauthenticated => (ErrorClass::Unauthenticated, "CredentialsRejected"),
+            RefusedCall::Forbidden => (ErrorClass::Forbidden, "Forbidden"),
+            RefusedCall::Quota => (ErrorClass::Quota, "QuotaExceeded"),
+            RefusedCall::Unavailable => (ErrorClass::Transient, "ProviderError"),
+            RefusedCall::RateLimited => (ErrorClass::RateLimited, "RateLimited"),
+        };
         fixture.inject(InjectedFault::Read(refusal)).await;
         let error = provider.get(&id).await.unwrap_err();
         assert_eq!(
@@ -457,9 +498,16 @@ pub(crate) async fn a_stopped_instance_is_reported_until_it_is_deleted<S: Fixtur
     let id = provider.create(&request).await.unwrap().instance.id;
     let running = wait_until_running(provider, &id).await;
     fixture.stop(&running).await;
+    let wanted = if S::RECLAIMS_SPOT {
+        InstanceState::Gone(GoneCause::Reclaimed)
+    } else {
+        InstanceState::Stopped
+    };
     wait_for("the instance to be stopped", async || {
-        let instance = provider.get(&id).await.unwrap()?;
-        (instance.state == InstanceState::Stopped).then_some(())
+        let state = provider.get(&id).await.unwrap()?.state;
+        // The operator would take that for a deletion by somebody else.
+        assert!(!S::RECLAIMS_SPOT || state != InstanceState::Stopping);
+        (state == wanted).then_some(())
     })
     .await;
     provider.delete(&id).await.unwrap();
@@ -473,7 +521,7 @@ pub(crate) async fn a_check_reports_whether_the_account_works<S: Fixture>(fixtur
 
 pub(crate) async fn an_id_of_another_cloud_is_refused<S: Fixture>(fixture: &S) {
     let provider = fixture.provider();
-    for id in ["", "17", "aws:///eu-1/i-17"] {
+    for id in ["", "17", "azure:///eu-1/17"] {
         assert_eq!(
             provider.get(id).await.unwrap_err().class(),
             ErrorClass::Invalid,
@@ -499,7 +547,7 @@ pub(crate) async fn two_instances_with_the_same_address_are_different<S: FakeFix
     assert_eq!(second.ip, first.ip);
     assert_ne!(second.id, first.id);
     assert_eq!(second.proxy_uid(), Some("uid-b"));
-    assert_eq!(provider.get(&first.id).await.unwrap(), None);
+    assert!(is_gone(provider, &first.id).await);
 }
 
 /// A load balancer may answer 404, too.
@@ -536,6 +584,46 @@ pub(crate) async fn concurrent_creates_create_one_instance<F: FakeFixture>(fixtu
     let (first, second) = tokio::join!(fixture.create("a"), fixture.create("a"));
     assert_eq!(first.id, second.id);
     assert_eq!(fixture.count_created().await, 1);
+}
+
+/// The operator relies on the cloud, or else on its own wait for the `consistency_delay`.
+pub(crate) async fn the_instance_of_a_lost_reply_is_found_although_reads_lag<F: FakeFixture>(
+    fixture: &F,
+) {
+    let provider = fixture.provider();
+    let request = later_attempt::<F>("a", 1);
+    fixture.inject(InjectedFault::LostReply).await;
+    let lost = provider.create(&request).await.unwrap_err();
+    assert_eq!(lost.class(), ErrorClass::Transient);
+    fixture.fake().apply(hide_new_instances()).await;
+    let restarted = fixture.build_provider().await;
+    assert_eq!(restarted.list(&request.tags).await.unwrap(), []);
+    assert!(F::UNIQUE_NAMES || !restarted.consistency_delay().is_zero());
+    if F::IDEMPOTENT_CREATE
+        && let Err(error) = restarted.create(&request).await
+    {
+        assert_eq!(error.class(), ErrorClass::Transient);
+    }
+    fixture.fake().apply(json!({"settings": {}})).await;
+    let found = restarted.list(&request.tags).await.unwrap();
+    let attempts: Vec<_> = found.iter().map(Instance::attempt).collect();
+    assert_eq!(attempts, [request.attempt()]);
+    assert_eq!(fixture.count_created().await, 1);
+}
+
+/// After any other class, the operator would not look for the instance.
+pub(crate) async fn a_create_that_may_have_succeeded_is_transient<F: FakeFixture>(fixture: &F) {
+    for fault in [
+        json!({"type": "drop"}),
+        json!({"type": "page", "status": 200}),
+        json!({"type": "page", "status": 504}),
+        json!({"type": "refuse", "status": 500, "reason": "unheardOf", "message": "no"}),
+    ] {
+        let script = json!({"faults": [{"op": "create", "times": 1, "fault": fault}]});
+        fixture.fake().apply(script).await;
+        let error = fixture.provider().create(&request("a")).await.unwrap_err();
+        assert_eq!(error.class(), ErrorClass::Transient, "{fault}");
+    }
 }
 
 pub(crate) async fn a_list_is_read_to_its_last_page<F: FakeFixture>(fixture: &F) {
