@@ -8,6 +8,7 @@
 mod metrics;
 mod plan;
 mod successors;
+mod tags;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -87,7 +88,7 @@ pub struct Collector {
 enum RunResult {
     /// Everything was listed, and all orphans were deleted.
     Done,
-    /// A provider or zone could not be listed, or an orphan could not be deleted.
+    /// A provider or zone could not be listed, or an orphan or a tag could not be deleted.
     Partial,
     /// The Proxies could not be listed, so nothing was deleted.
     Failed,
@@ -157,6 +158,8 @@ impl Collector {
             instances.extend(found);
             all_listed &= complete;
         }
+        let (unused_tags, all_tags_listed) = self.list_unused_tags().await;
+        all_listed &= all_tags_listed;
         let owned = match self.list_proxies().await {
             Ok(owned) => owned,
             Err(error) => {
@@ -189,6 +192,7 @@ impl Collector {
         for orphan in &orphans {
             all_deleted &= self.delete(orphan).await;
         }
+        all_deleted &= self.delete_tags(unused_tags, &owned).await;
         if all_listed && all_deleted {
             RunResult::Done
         } else {

@@ -16,7 +16,8 @@ use runtime_kit::{Classify, Clock, ErrorClass};
 use super::list_cache::{ListCache, Lookup};
 use super::rate_limit::{CALL_TIMEOUT, Priority, RateLimiter};
 use super::{
-    AccountState, Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
+    AccountState, Created, Error, Instance, InstanceRequest, InstanceState, Listing, Provider,
+    Tags, UnusedTag,
 };
 
 /// A transient error after this time counts as no answer. Clients of providers have timeouts of their own.
@@ -241,6 +242,20 @@ impl Provider for Middleware {
     async fn check(&self) -> Result<(), Error> {
         self.rate_limiter.take(Priority::Low, None)?;
         self.call("check", self.inner.check()).await
+    }
+
+    fn has_tag_objects(&self) -> bool {
+        self.inner.has_tag_objects()
+    }
+
+    async fn list_unused_tags(&self) -> Result<Vec<UnusedTag>, Error> {
+        self.rate_limiter.take(Priority::Low, None)?;
+        self.call("list_tags", self.inner.list_unused_tags()).await
+    }
+
+    async fn delete_tag(&self, name: &str) -> Result<(), Error> {
+        self.rate_limiter.take(Priority::Low, None)?;
+        self.call("delete_tag", self.inner.delete_tag(name)).await
     }
 
     fn account(&self) -> AccountState {

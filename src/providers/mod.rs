@@ -6,6 +6,8 @@
 //! [`Providers`] are built from the providers file ([`ProvidersFile`]). [`Middleware`] wraps each
 //! provider and adds rate limits, time limits, metrics and caching.
 
+mod digitalocean;
+mod ec2;
 mod gcp;
 mod hetzner;
 mod mock;
@@ -34,7 +36,7 @@ pub use self::list_cache::Lookup;
 pub use self::middleware::{Middleware, RequestMetrics};
 pub use self::provider::{
     AccountState, BuildContext, Created, GoneCause, Instance, InstanceRequest, InstanceState,
-    Listing, Provider, ProviderConfig, Tags, UnreadableZone,
+    Listing, Provider, ProviderConfig, Tags, UnreadableZone, UnusedTag,
 };
 pub use self::providers_file::{ProviderEntry, ProvidersFile};
 pub use self::rate_limit::{CallRefused, Limits, Priority, Rate, RateLimiter};

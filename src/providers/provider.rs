@@ -105,8 +105,24 @@ pub trait Provider: Send + Sync {
     /// the operation any more.
     async fn operation_error(&self, operation: &str) -> Result<Option<Error>, Error>;
 
-    /// Checks with a few read-only calls whether the account can be used. The error names the remedy.
+    /// Checks whether the account can be used, with a few calls that change nothing. The error names the remedy.
     async fn check(&self) -> Result<(), Error>;
+
+    /// Whether the cloud keeps the tag of an instance as an object after the instance is gone. The garbage
+    /// collector then calls [`Self::list_unused_tags`] and [`Self::delete_tag`].
+    fn has_tag_objects(&self) -> bool {
+        false
+    }
+
+    /// Lists the tags that were created for single instances, and that no instance has now.
+    async fn list_unused_tags(&self) -> Result<Vec<UnusedTag>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Deletes a tag by its [`UnusedTag::name`]. Succeeds if the tag does not exist.
+    async fn delete_tag(&self, _name: &str) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Reads the end of the console output, if the provider has it.
     async fn console(&self, _id: &str) -> Result<Option<String>, Error> {
@@ -297,6 +313,17 @@ pub enum GoneCause {
     Reclaimed,
     /// Somebody deleted it, or it could not be started.
     Other,
+}
+
+/// An object in the cloud that holds the tags of one instance, and that no instance has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnusedTag {
+    pub name: String,
+    /// The tags of the instance that it was created for.
+    pub tags: Tags,
+    /// Whether the same Proxy has an instance from a later attempt.
+    pub is_superseded: bool,
 }
 
 /// The instances of an account, as far as they could be read.

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
+use super::digitalocean::DigitalOceanConfig;
+use super::ec2::Ec2Config;
 use super::gcp::GcpConfig;
 use super::hetzner::HetznerConfig;
 use super::mock::MockConfig;
@@ -68,4 +70,6 @@ provider_types! {
     mock: MockConfig,
     gcp: GcpConfig,
     hetzner: HetznerConfig,
+    ec2: Ec2Config,
+    digitalocean: DigitalOceanConfig,
 }

@@ -4,7 +4,9 @@
 //! response against the API's public description ([`discovery`]). Tests can inject faults
 //! ([`faults`]) and use the paths below `/fake/`.
 
+pub mod digitalocean;
 pub mod discovery;
+pub mod ec2;
 pub mod faults;
 pub mod gce;
 pub mod hetzner;

@@ -1,0 +1,107 @@
+//! Deletes the tags that instances leave behind in clouds where a tag is an object of its own.
+
+use crawl_api::names;
+
+use super::Collector;
+use super::plan::OwnedInstances;
+use crate::providers::{Error, UnusedTag};
+
+/// The unused tags of each provider, by its name.
+pub(super) type UnusedTags<'a> = Vec<(&'a str, Vec<UnusedTag>)>;
+
+impl Collector {
+    /// Returns also whether the tags of every provider could be listed.
+    pub(super) async fn list_unused_tags(&self) -> (UnusedTags<'_>, bool) {
+        let (mut found, mut all_listed) = (Vec::new(), true);
+        for (provider, account) in self.providers.iter() {
+            if !account.has_tag_objects() {
+                continue;
+            }
+            match account.list_unused_tags().await {
+                Ok(tags) => found.push((provider, tags)),
+                Err(error) => all_listed = report(provider, &error),
+            }
+        }
+        (found, all_listed)
+    }
+
+    /// `owned` must have been listed after the tags, so that it has the Proxy of each new tag. Returns whether all
+    /// obsolete tags were deleted.
+    pub(super) async fn delete_tags(&self, unused: UnusedTags<'_>, owned: &OwnedInstances) -> bool {
+        let mut all_deleted = true;
+        for (provider, tags) in unused {
+            let Some(account) = self.providers.get(provider).filter(|_| !self.args.dry_run) else {
+                continue;
+            };
+            for tag in tags {
+                if is_obsolete(&tag, owned, &self.cluster_id)
+                    && let Err(error) = account.delete_tag(&tag.name).await
+                {
+                    // The next search continues with the others.
+                    all_deleted = report(provider, &error);
+                    break;
+                }
+            }
+        }
+        all_deleted
+    }
+}
+
+/// Logs the error, and returns `false`.
+fn report(provider: &str, error: &Error) -> bool {
+    let error = runtime_kit::chain(error).to_string();
+    tracing::warn!(
+        provider,
+        error,
+        "cannot delete the tags of deleted instances"
+    );
+    false
+}
+
+/// Whether no instance will get the tag any more. The latest tag of an existing Proxy stays, because it may belong
+/// to a new instance to which the cloud has not applied it yet.
+fn is_obsolete(tag: &UnusedTag, owned: &OwnedInstances, cluster_id: &str) -> bool {
+    let value = |key| tag.tags.get(key);
+    let is_ours = value(names::TAG_CLUSTER)
+        .is_some_and(|cluster| cluster == cluster_id || owned.previous_clusters.contains(cluster));
+    let is_listed = owned.namespaces.as_ref().is_none_or(|listed| {
+        value(names::TAG_NAMESPACE).is_some_and(|namespace| listed.contains(namespace))
+    });
+    let has_proxy = value(names::TAG_PROXY_UID).is_none_or(|uid| owned.by_proxy.contains_key(uid));
+    is_ours && is_listed && (tag.is_superseded || !has_proxy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::providers::Tags;
+
+    #[test]
+    fn a_tag_is_obsolete_if_it_is_ours_and_its_proxy_is_gone_or_has_a_later_instance() {
+        let owned = OwnedInstances {
+            by_proxy: [("exists".to_owned(), None)].into(),
+            namespaces: Some(["fleet".to_owned()].into()),
+            previous_clusters: vec!["before".into()],
+            ..OwnedInstances::default()
+        };
+        for (cluster, namespace, uid, is_superseded, wanted) in [
+            ("here", "fleet", "gone", false, true),
+            ("before", "fleet", "gone", false, true),
+            ("here", "fleet", "exists", true, true),
+            ("here", "fleet", "exists", false, false),
+            ("elsewhere", "fleet", "gone", true, false),
+            ("here", "other", "gone", true, false),
+        ] {
+            let tag = UnusedTag {
+                name: String::new(),
+                tags: Tags::from([
+                    (names::TAG_CLUSTER.into(), cluster.into()),
+                    (names::TAG_NAMESPACE.into(), namespace.into()),
+                    (names::TAG_PROXY_UID.into(), uid.into()),
+                ]),
+                is_superseded,
+            };
+            assert_eq!(is_obsolete(&tag, &owned, "here"), wanted, "{tag:?}");
+        }
+    }
+}

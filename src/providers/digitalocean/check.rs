@@ -1,0 +1,240 @@
+//! Checks the token's scopes, and whether the image, size, SSH keys and a firewall exist.
+//!
+//! The API has no dry run and does not list the scopes of a token. So the check tries each write with a request that
+//! cannot succeed, and looks only at whether it is forbidden.
+
+use runtime_kit::{Classify, ErrorClass};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::config::DigitalOceanConfig;
+use super::{DigitalOcean, tags};
+use crate::providers::Error;
+
+#[derive(Deserialize)]
+struct ImageResponse {
+    image: Image,
+}
+
+#[derive(Deserialize)]
+struct Image {
+    regions: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct Size {
+    slug: String,
+    available: bool,
+    regions: Vec<String>,
+    price_monthly: f64,
+}
+
+#[derive(Deserialize)]
+struct Firewall {
+    tags: Option<Vec<String>>,
+    inbound_rules: Option<Vec<Rule>>,
+    outbound_rules: Option<Vec<Rule>>,
+}
+
+#[derive(Deserialize)]
+struct Rule {
+    protocol: String,
+    #[serde(default)]
+    ports: String,
+}
+
+/// What the check has found so far.
+struct Findings<'a> {
+    provider: &'a DigitalOcean,
+    missing_scopes: Vec<&'static str>,
+    problems: Vec<String>,
+}
+
+impl Findings<'_> {
+    /// Counts a call. Returns `None` if the token lacks its scope.
+    fn read<T>(
+        &mut self,
+        scope: &'static str,
+        result: Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        self.provider.rate_limiter.add(None, 1);
+        match result {
+            Err(error) if error.class() == ErrorClass::Forbidden => {
+                if !self.missing_scopes.contains(&scope) {
+                    self.missing_scopes.push(scope);
+                }
+                Ok(None)
+            },
+            result => result.map(Some),
+        }
+    }
+
+    /// The same for a write that has to fail.
+    fn probe<T>(&mut self, scope: &'static str, result: Result<T, Error>) -> Result<(), Error> {
+        match self.read(scope, result) {
+            Err(error) if error.class() == ErrorClass::RateLimited => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// Reports all problems at once, because a token's scopes cannot be changed and each correction needs a new token.
+pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
+    let DigitalOcean { config, api, .. } = provider;
+    let mut found = Findings {
+        provider,
+        missing_scopes: Vec::new(),
+        problems: Vec::new(),
+    };
+    let one = [("per_page", "1".to_owned())];
+    for (scope, path) in [("droplet:read", "droplets"), ("tag:read", "tags")] {
+        let listed = api
+            .get::<IgnoredAny>(&format!("list the {path}"), path, &one)
+            .await;
+        found.read(scope, listed)?;
+    }
+    let what = "try the scopes of the token";
+    for (scope, path) in [("droplet:create", "droplets"), ("tag:create", "tags")] {
+        found.probe(scope, api.post::<IgnoredAny>(what, path, &json!({})).await)?;
+    }
+    // IDs begin with 1, and the tag of an instance is never empty after its prefix.
+    let no_tag = format!("tags/{}", tags::INSTANCE_PREFIX);
+    for (scope, path) in [("droplet:delete", "droplets/0"), ("tag:delete", &no_tag)] {
+        found.probe(scope, api.delete(what, path).await)?;
+    }
+    for key in &config.ssh_keys {
+        let read = api
+            .find::<IgnoredAny>("read an SSH key", &format!("account/keys/{key}"))
+            .await;
+        if let Some(None) = found.read("ssh_key:read", read)? {
+            found.problems.push(format!(
+                "the team has no SSH key {key}: set digitalocean.sshKeys to an ID from `doctl compute ssh-key list`"
+            ));
+        }
+    }
+    let read = api
+        .find("read the image", &format!("images/{}", config.image))
+        .await;
+    if let Some(image) = found.read("image:read", read)? {
+        found.problems.extend(check_image(config, image));
+    }
+    if let Some((sizes, _)) = found.read("sizes:read", provider.list_pages("sizes", None).await)? {
+        found.problems.extend(check_size(config, sizes));
+    }
+    let read = provider.list_pages("firewalls", None).await;
+    if let Some((firewalls, _)) = found.read("firewall:read", read)? {
+        found.problems.extend(check_firewalls(config, firewalls));
+    }
+    if !found.missing_scopes.is_empty() {
+        let scopes = found.missing_scopes.join(", ");
+        let message =
+            format!("the token lacks {scopes}: create a token that also has these scopes");
+        return Err(Error::new(ErrorClass::Forbidden, message));
+    }
+    if found.problems.is_empty() {
+        return Ok(());
+    }
+    Err(Error::new(ErrorClass::Invalid, found.problems.join("; ")))
+}
+
+fn check_image(config: &DigitalOceanConfig, found: Option<ImageResponse>) -> Option<String> {
+    let image = &config.image;
+    let Some(found) = found else {
+        return Some(format!(
+            "image {image} does not exist: set digitalocean.image to a slug from `doctl compute image list-distribution`"
+        ));
+    };
+    let regions = found.image.regions?;
+    let region = config
+        .regions
+        .iter()
+        .find(|region| !regions.contains(region))?;
+    Some(format!(
+        "image {image} is not in {region}: transfer it there, or remove the region from digitalocean.regions"
+    ))
+}
+
+fn check_size(config: &DigitalOceanConfig, mut sizes: Vec<Size>) -> Option<String> {
+    sizes.retain(|size| {
+        size.available
+            && config
+                .regions
+                .iter()
+                .all(|region| size.regions.contains(region))
+    });
+    if sizes.iter().any(|size| size.slug == config.size) {
+        return None;
+    }
+    let regions = config.regions.join(", ");
+    if sizes.is_empty() {
+        return Some(format!(
+            "no size is available in all of {regions}: choose digitalocean.regions from `doctl compute region list`"
+        ));
+    }
+    sizes.sort_by(|one, other| one.price_monthly.total_cmp(&other.price_monthly));
+    let cheapest: Vec<_> = sizes.into_iter().take(3).map(|size| size.slug).collect();
+    Some(format!(
+        "size {} is not available in all of {regions}: set digitalocean.size to {}",
+        config.size,
+        cheapest.join(" or ")
+    ))
+}
+
+/// A droplet gets the rules of all its firewalls. As soon as it has one, traffic in both directions needs a rule.
+fn check_firewalls(config: &DigitalOceanConfig, mut firewalls: Vec<Firewall>) -> Option<String> {
+    let tags = config.tags.join(" or ");
+    firewalls.retain(|firewall| {
+        firewall
+            .tags
+            .iter()
+            .flatten()
+            .any(|tag| config.tags.contains(tag))
+    });
+    if firewalls.is_empty() {
+        return Some(format!(
+            "no firewall applies to the tag {tags}, so everybody could reach the droplets: create one for this tag"
+        ));
+    }
+    let inbound: Vec<_> = firewalls
+        .iter()
+        .flat_map(|each| each.inbound_rules.iter().flatten())
+        .collect();
+    let outbound: Vec<_> = firewalls
+        .iter()
+        .flat_map(|each| each.outbound_rules.iter().flatten())
+        .collect();
+    let needed = [
+        (
+            "inbound",
+            &inbound,
+            "tcp",
+            config.proxy_port,
+            "your cluster (digitalocean.proxyPort)",
+        ),
+        ("outbound", &outbound, "tcp", 80, "packages and sites"),
+        ("outbound", &outbound, "tcp", 443, "packages and sites"),
+        ("outbound", &outbound, "udp", 53, "DNS"),
+    ];
+    let missing = needed
+        .into_iter()
+        .filter_map(|(direction, rules, protocol, port, purpose)| {
+            let is_open = rules
+                .iter()
+                .any(|rule| rule.protocol == protocol && rule.covers(port));
+            (!is_open).then(|| format!("{direction} {protocol} {port} for {purpose}"))
+        });
+    let missing = missing.collect::<Vec<_>>().join(", ");
+    (!missing.is_empty())
+        .then(|| format!("the firewall of the tag {tags} lacks rules: allow {missing}"))
+}
+
+impl Rule {
+    fn covers(&self, port: u16) -> bool {
+        let ports = self.ports.as_str();
+        let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+        let range = first.parse::<u16>().ok().zip(last.parse().ok());
+        matches!(ports, "0" | "all")
+            || range.is_some_and(|(first, last)| (first..=last).contains(&port))
+    }
+}

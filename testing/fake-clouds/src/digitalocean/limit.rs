@@ -1,0 +1,97 @@
+//! The rate limits of a token. Each request counts for one minute towards the first limit, and for one hour towards
+//! the second.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use crate::now::Now;
+use crate::serve::Answer;
+
+const PER_MINUTE: usize = 250;
+const PER_HOUR: usize = 5_000;
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
+
+/// The requests of the last hour, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Limit(VecDeque<Now>);
+
+/// Whether a request is refused, and the values of the headers of its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) is_refused: bool,
+    remaining: usize,
+    /// When the oldest request stops counting.
+    reset: Timestamp,
+    /// Only the limit per minute sets this header.
+    retry_after: Option<u64>,
+}
+
+impl Limit {
+    pub(super) fn take(&mut self, now: Now) -> Usage {
+        let age = |request: &Now| now.elapsed.saturating_sub(request.elapsed);
+        self.0.retain(|request| age(request) < HOUR);
+        let blocking = self.0.iter().rev().nth(PER_MINUTE - 1);
+        let wait = blocking.map(|request| MINUTE.saturating_sub(age(request)));
+        let wait = wait.filter(|wait| !wait.is_zero());
+        let is_refused = wait.is_some() || self.0.len() >= PER_HOUR;
+        if !is_refused {
+            self.0.push_back(now);
+        }
+        Usage {
+            is_refused,
+            remaining: if is_refused {
+                0
+            } else {
+                PER_HOUR - self.0.len()
+            },
+            reset: self.0.front().unwrap_or(&now).wall + HOUR,
+            retry_after: wait.map(|wait| wait.as_secs().max(1)),
+        }
+    }
+}
+
+impl Usage {
+    pub(super) fn add_headers(self, answer: Answer) -> Answer {
+        let answer = answer
+            .with("ratelimit-limit", PER_HOUR.to_string())
+            .with("ratelimit-remaining", self.remaining.to_string())
+            .with("ratelimit-reset", self.reset.as_second().to_string());
+        match self.retry_after {
+            Some(seconds) => answer.with("retry-after", seconds.to_string()),
+            None => answer,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Now {
+        let elapsed = Duration::from_secs(seconds);
+        Now {
+            wall: Timestamp::UNIX_EPOCH + elapsed,
+            elapsed,
+        }
+    }
+
+    #[test]
+    fn both_limits_leave_no_requests_and_only_that_of_the_minute_names_a_pause() {
+        let mut limit = Limit::default();
+        for minute in 0..20 {
+            for _ in 0..250 {
+                assert!(!limit.take(at(minute * 60)).is_refused);
+            }
+            let refused = limit.take(at(minute * 60 + 20));
+            assert!(refused.is_refused);
+            assert_eq!((refused.remaining, refused.retry_after), (0, Some(40)));
+        }
+        let refused = limit.take(at(3_599));
+        assert!(refused.is_refused);
+        assert_eq!((refused.reset, refused.retry_after), (at(3_600).wall, None));
+        assert_eq!(limit.take(at(3_600)).remaining, 249);
+    }
+}

@@ -1,0 +1,294 @@
+//! A fake DigitalOcean, with the operations that the provider `digitalocean` uses.
+//!
+//! | request | effect |
+//! |---|---|
+//! | `/v2/…` | the API |
+//! | `PUT /fake/script` | a [`Script`]: changes settings and faults |
+//! | `PUT /fake/team` | JSON object: replaces the tokens, firewalls and limits (see `team.rs`) |
+//! | `POST /fake/switch-off?droplet=ID` | switches a droplet off |
+//! | `GET /fake/created` | all droplets with their requests, including deleted ones |
+//! | `GET /fake/tags` | the names of the tags that exist |
+//! | `GET /fake/calls` | number of calls of each operation, and of `rate_limited` ones |
+//! | `GET /fake/violations` | requests and responses that violate the description |
+
+mod answers;
+mod catalog;
+mod limit;
+mod state;
+mod team;
+
+use std::sync::Arc;
+
+use http::Method as Verb;
+use parking_lot::Mutex;
+use runtime_kit::Clock;
+use serde_json::{Value, json};
+
+use self::answers::ApiError;
+use self::state::State;
+use crate::discovery::{Api, Call, RouteError};
+use crate::faults::{self, Fault, Op, Script};
+use crate::journal::Journal;
+use crate::now::Now;
+use crate::proxies::Proxies;
+use crate::serve::{Answer, Fake, Outcome, Request};
+
+/// The status and the body of a successful response.
+type Success = (u16, Value);
+
+#[derive(Debug)]
+pub struct DigitalOcean {
+    api: Api,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+    journal: Journal,
+    proxies: Option<Proxies>,
+}
+
+impl DigitalOcean {
+    pub fn new(
+        script: Script,
+        proxies: Option<Proxies>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, serde_json::Error> {
+        Ok(Self {
+            api: Api::read(include_str!("../../data/digitalocean-v2.json"))?,
+            clock,
+            state: Mutex::new(State::new(script)),
+            journal: Journal::default(),
+            proxies,
+        })
+    }
+
+    fn now(&self) -> Now {
+        Now::of(&*self.clock)
+    }
+
+    /// Checks the token and its scopes, and then path, parameters and body.
+    fn check(&self, request: &Request) -> Result<Call<'_>, ApiError> {
+        self.state.lock().team.authorize(request)?;
+        let verb = request.verb.as_str();
+        let checked = match self.api.route(verb, &request.path, &request.query) {
+            Ok(call) => {
+                let checked = self.api.check_request(call.method, request.body.as_ref());
+                checked.map(|()| call).map_err(ApiError::unprocessable)
+            },
+            Err(RouteError::NoSuchMethod) => Err(ApiError::not_found()),
+            Err(RouteError::Wrong(what)) => Err(ApiError::new(400, "bad_request", what)),
+        };
+        // A client that tries its scopes sends these invalid requests on purpose.
+        let is_probe = request.text == "{}" || request.path == "/v2/droplets/0";
+        if let (Err(error), false) = (&checked, is_probe) {
+            let text = format!("request {verb} {}: {}", request.path, error.message);
+            self.journal.record_violation(text);
+        }
+        checked
+    }
+
+    fn take_fault(&self, call: &Call<'_>, body: &Value) -> Option<Fault> {
+        let op = match call.method.id.as_str() {
+            "droplets_create" => Op::Create,
+            "droplets_get" => Op::Get,
+            "droplets_destroy" => Op::Delete,
+            "droplets_list" => Op::List,
+            "actions_get" => Op::Operation,
+            _ => return None,
+        };
+        let mut state = self.state.lock();
+        let droplet = state.droplet(number(call, "droplet_id"));
+        let region = text(droplet.map_or(body, |found| &found.request), "region").to_owned();
+        state.setup.take_fault(op, &region)
+    }
+
+    async fn carry_out(
+        &self,
+        call: &Call<'_>,
+        body: &Value,
+        fails: bool,
+    ) -> Result<Success, ApiError> {
+        let now = self.now();
+        self.state.lock().update(now);
+        match call.method.id.as_str() {
+            "droplets_create" => self.create(body, fails, now).await,
+            "droplets_destroy" => self.delete(number(call, "droplet_id"), now).await,
+            "tags_create" => {
+                let name = text(body, "name");
+                catalog::check_tag(name)?;
+                self.state.lock().tags.insert(name.to_owned());
+                Ok((201, json!({"tag": {"name": name}})))
+            },
+            "tags_delete" => {
+                self.state.lock().delete_tag(parameter(call, "tag_id"))?;
+                Ok((204, Value::Null))
+            },
+            _ => self.read(call, now).map(|body| (200, body)),
+        }
+    }
+
+    async fn create(&self, body: &Value, fails: bool, now: Now) -> Result<Success, ApiError> {
+        catalog::check_create(body)?;
+        let droplet = self.state.lock().create(body.clone(), fails, now)?;
+        if let (Some(proxies), false) = (&self.proxies, fails) {
+            let name = format!("droplet-{}", droplet.id);
+            let started = proxies.start(droplet.region(), &name, droplet.labels());
+            let broken = |what| ApiError::new(500, "server_error", what);
+            let address = started.await.map_err(broken)?;
+            self.state.lock().set_address(droplet.id, address);
+        }
+        let action = droplet.action();
+        let href = format!("https://api.digitalocean.com/v2/actions/{action}");
+        let links = json!({"actions": [{"id": action, "rel": "create", "href": href}]});
+        let tags = self.state.lock().tags_of(&droplet, now);
+        let shown = answers::droplet(&droplet, "new", &tags);
+        Ok((202, json!({"droplet": shown, "links": links})))
+    }
+
+    async fn delete(&self, id: u64, now: Now) -> Result<Success, ApiError> {
+        let deleted = self.state.lock().delete(id, now)?;
+        if let (Some(proxies), Some(droplet)) = (&self.proxies, deleted) {
+            let name = format!("droplet-{id}");
+            proxies.stop(droplet.region(), &name).await;
+        }
+        Ok((204, Value::Null))
+    }
+
+    fn read(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
+        let state = self.state.lock();
+        let show = |droplet| {
+            let tags = state.tags_of(droplet, now);
+            answers::droplet(droplet, state.status(droplet, now), &tags)
+        };
+        let page = |key, items| answers::page(call, state.setup.settings.page_size, key, items);
+        let found = match call.method.id.as_str() {
+            "droplets_get" => {
+                let id = number(call, "droplet_id");
+                let found = state.visible(now).find(|droplet| droplet.id == id);
+                found.map(|droplet| json!({"droplet": show(droplet)}))
+            },
+            "droplets_list" => {
+                let (name, tag) = (parameter(call, "name"), parameter(call, "tag_name"));
+                if !name.is_empty() && !tag.is_empty() {
+                    return Err(ApiError::unprocessable("name excludes tag_name"));
+                }
+                let found = state.visible(now).filter(|droplet| {
+                    (name.is_empty() || name.eq_ignore_ascii_case(droplet.name()))
+                        && (tag.is_empty() || state.has_tag(droplet, tag, now))
+                });
+                Some(page("droplets", found.map(show).collect()))
+            },
+            "actions_get" => {
+                let found = state.action(number(call, "action_id"), now);
+                found.map(|action| json!({"action": action}))
+            },
+            "tags_list" => {
+                let tags = state.tags.iter().map(|tag| {
+                    let droplets = state.visible(now);
+                    let count = droplets.filter(|it| state.has_tag(it, tag, now)).count();
+                    let resources = json!({"count": count, "droplets": {"count": count}});
+                    json!({"name": tag, "resources": resources})
+                });
+                Some(page("tags", tags.collect()))
+            },
+            "firewalls_list" => Some(page("firewalls", state.team.firewalls.clone())),
+            "sizes_list" => Some(page("sizes", catalog::sizes())),
+            "images_get" => {
+                catalog::image(parameter(call, "image_id")).map(|image| json!({"image": image}))
+            },
+            _ => catalog::ssh_key(parameter(call, "ssh_key_identifier"))
+                .map(|key| json!({"ssh_key": key})),
+        };
+        found.ok_or_else(ApiError::not_found)
+    }
+
+    async fn handle_call(&self, request: &Request) -> Outcome {
+        let call = match self.check(request) {
+            Ok(call) => call,
+            Err(refused) => return Outcome::Answer(refused.into_answer()),
+        };
+        self.journal.record_call(&call.method.id);
+        let body = request.body.clone().unwrap_or_default();
+        let fault = self.take_fault(&call, &body);
+        let carry_out = async |failure: Option<_>| {
+            let (status, body) = match self.carry_out(&call, &body, failure.is_some()).await {
+                Ok(success) => success,
+                Err(refused) => return refused.into_answer(),
+            };
+            if status != 204
+                && let Err(what) = self.api.check_response(call.method, &body)
+            {
+                self.journal.record_violation(format!("response: {what}"));
+            }
+            Answer::json(status, &body)
+        };
+        let refuse = |injected| ApiError::from(injected).into_answer();
+        faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
+    }
+
+    fn handle_test_request(&self, request: &Request) -> Answer {
+        let mut state = self.state.lock();
+        let done = match (&request.verb, request.path.as_str()) {
+            (&Verb::PUT, "/fake/script") => Script::read(&request.text)
+                .map(|script| state.setup.apply(script))
+                .map_err(|error| error.to_string()),
+            (&Verb::PUT, "/fake/team") => serde_json::from_str(&request.text)
+                .map(|team| state.team = team)
+                .map_err(|error| error.to_string()),
+            (&Verb::POST, "/fake/switch-off") => {
+                let id = request.query.first().and_then(|(_, id)| id.parse().ok());
+                let done = id.and_then(|id| state.switch_off(id));
+                done.ok_or_else(|| "there is no such droplet".to_owned())
+            },
+            (&Verb::GET, "/fake/created") => return Answer::json(200, &state.created()),
+            (&Verb::GET, "/fake/tags") => return Answer::json(200, &json!(state.tags)),
+            (_, _) => {
+                let no_such_path = || Answer::json(404, &json!({"error": "no such path"}));
+                return self.journal.answer(request).unwrap_or_else(no_such_path);
+            },
+        };
+        match done {
+            Ok(()) => Answer::json(200, &json!({})),
+            Err(what) => Answer::json(400, &json!({"error": what})),
+        }
+    }
+}
+
+impl Fake for DigitalOcean {
+    async fn handle(&self, request: Request) -> Outcome {
+        if request.path.starts_with("/fake/") {
+            return Outcome::Answer(self.handle_test_request(&request));
+        }
+        let usage = self.state.lock().count_request(self.now());
+        let outcome = if usage.is_refused {
+            self.journal.record_call("rate_limited");
+            let refused = ApiError::new(429, "too_many_requests", "API rate limit exceeded.");
+            Outcome::Answer(refused.into_answer())
+        } else {
+            self.handle_call(&request).await
+        };
+        match outcome {
+            Outcome::Answer(answer) => Outcome::Answer(usage.add_headers(answer)),
+            Outcome::Drop => Outcome::Drop,
+        }
+    }
+}
+
+/// Returns an empty text if the call does not have the parameter.
+fn parameter<'a>(call: &'a Call<'_>, name: &str) -> &'a str {
+    call.parameters.get(name).map_or("", String::as_str)
+}
+
+/// Returns 0 if the call does not have the parameter.
+fn number(call: &Call<'_>, name: &str) -> u64 {
+    parameter(call, name).parse().unwrap_or_default()
+}
+
+/// Returns an empty text if there is no such field.
+fn text<'a>(body: &'a Value, field: &str) -> &'a str {
+    body.get(field).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Returns no items if there is no such field.
+fn items<'a>(body: &'a Value, field: &str) -> &'a [Value] {
+    let items = body.get(field).and_then(Value::as_array);
+    items.map_or(&[], Vec::as_slice)
+}
