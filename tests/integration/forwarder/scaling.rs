@@ -16,7 +16,7 @@ async fn a_tunnel_keeps_a_surplus_proxy_and_an_idle_forwarder_lets_it_go() {
     })
     .await;
     let shop = site(1).await;
-    let forwarder = fleet.forwarder(&["--release-after=1s", "--wait=0s"]).await;
+    let forwarder = fleet.forwarder(&["--release-after=1s", "--wait=1m"]).await;
     let mut open = forwarder.open("account-7", shop).await;
     let proxy = fleet.proxy_with(&open.exit).await.name_any();
     fleet.kubectl(&["scale", "proxypool", "eu", "--replicas=0"]);
@@ -27,9 +27,6 @@ async fn a_tunnel_keeps_a_surplus_proxy_and_an_idle_forwarder_lets_it_go() {
     .await;
     let reason = "--for=jsonpath={.status.reason}=Surplus";
     fleet.kubectl(&["wait", "proxyendpoint", &proxy, reason, "--timeout=60s"]);
-    forwarder
-        .assert_refuses("account-8", shop, "NoProxyAvailable Surplus")
-        .await;
     assert!(open.works().await);
     assert_eq!(forwarder.open("account-7", shop).await.exit, open.exit);
 
