@@ -20,6 +20,7 @@ demo-stop: ## Stop the demo
 .PHONY: test
 test: control-plane ## Run all tests
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh --optional
+	@! command -v npm >/dev/null || $(STEP) "npm packages for the tests" ./hack/node-modules.sh
 	@echo "==> Build and run all tests"
 	@./hack/run-tests.py $(CARGO_FLAGS)
 
@@ -42,6 +43,10 @@ test-autoscaler: control-plane ## Scale with the documented settings on Promethe
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics redis-server prometheus-redis-exporter
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture with_the_documented_times
 
+.PHONY: test-digitalocean-limits
+test-digitalocean-limits: control-plane ## Start and delete 100 droplets within the rate limits of the fake DigitalOcean (15 minutes)
+	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture a_pool_of_100_stays
+
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional
@@ -58,6 +63,10 @@ test-release: ## Release to a registry on loopback, and use what was released
 .PHONY: gcp-smoke
 gcp-smoke: ## Create, lease and delete a proxy in your project of Google Cloud (costs money, asks first)
 	@./hack/cloud-smoke.sh gcp
+
+.PHONY: digitalocean-smoke
+digitalocean-smoke: ## The same in your team at DigitalOcean
+	@./hack/cloud-smoke.sh digitalocean
 
 .PHONY: hetzner-smoke
 hetzner-smoke: ## The same in your project of Hetzner Cloud

@@ -3,6 +3,7 @@
 # request, and deletes it. The control plane and our servers run on this machine.
 #
 #   HCLOUD_TOKEN=TOKEN cloud-smoke.sh hetzner
+#   DIGITALOCEAN_TOKEN=TOKEN SSH_KEY=ID cloud-smoke.sh digitalocean
 #   PROJECT=PROJECT cloud-smoke.sh gcp
 #
 # Asks first, because the instance costs money. Deletes it in any case, also after Ctrl-C.
@@ -20,11 +21,20 @@ image=${SMOKE_IMAGE:+"image: '$SMOKE_IMAGE'"}
 case $cloud in
     hetzner)
         [ -n "${HCLOUD_TOKEN:-}" ] || fail "set HCLOUD_TOKEN to a token with the permission Read & Write"
-        zone=${ZONE:-fsn1}
+        token=$HCLOUD_TOKEN zone=${ZONE:-fsn1}
         # A server of type cx23 with an IPv4 address. Each started hour is billed.
         price=${PRICE_PER_HOUR:-0.01} currency=EUR billed_seconds=3600
         config="{tokenFile: $PWD/$dir/token, locations: [$zone], $endpoint}"
         by_hand="hcloud server list --selector crawl-name=smoke"
+        ;;
+    digitalocean)
+        [ -n "${DIGITALOCEAN_TOKEN:-}" ] || fail "set DIGITALOCEAN_TOKEN to a token with the scopes in docs/providers/digitalocean.md"
+        [[ ${SSH_KEY:-} =~ ^[0-9a-f:]+$ ]] || fail "set SSH_KEY to an ID from: doctl compute ssh-key list"
+        token=$DIGITALOCEAN_TOKEN zone=${ZONE:-fra1}
+        # A droplet of size s-1vcpu-1gb. Each costs at least a cent, which is about the price of an hour.
+        price=${PRICE_PER_HOUR:-0.01} currency=USD billed_seconds=3600
+        config="{tokenFile: $PWD/$dir/token, regions: [$zone], sshKeys: ['$SSH_KEY'], $endpoint}"
+        by_hand="doctl compute droplet list --tag-name crawl-proxy"
         ;;
     gcp)
         [ -n "${PROJECT:-}" ] || fail "set PROJECT to the ID of your project"
@@ -35,7 +45,7 @@ case $cloud in
         config="{project: $PROJECT, zones: [$zone], networkTags: [crawl-proxy], $credentials $endpoint}"
         by_hand="gcloud compute instances list --project $PROJECT --filter labels.crawl-name=smoke"
         ;;
-    *) fail "usage: cloud-smoke.sh gcp|hetzner" ;;
+    *) fail "usage: cloud-smoke.sh digitalocean|gcp|hetzner" ;;
 esac
 
 # Exists while there may be an instance, and has the time of its creation.
@@ -87,7 +97,7 @@ fi
 start_control_plane
 
 step "Start the operator and lease-apiserver"
-(umask 077 && printf '%s\n' "${HCLOUD_TOKEN:-}" >"$dir/token")
+(umask 077 && printf '%s\n' "${token:-}" >"$dir/token")
 printf 'providers:\n- name: smoke\n  type: %s\n  %s: %s\n' "$cloud" "$cloud" "$config" >"$dir/providers.yaml"
 read -r -a flags <<<"${OPERATOR_FLAGS:-}"
 start_operator --providers-config "$dir/providers.yaml" "${flags[@]}"

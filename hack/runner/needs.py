@@ -24,6 +24,10 @@ def library(name: str) -> str | None:
     return NOT_INSTALLED.format(f"lib{name}") if done.stderr else None
 
 
+def node() -> str | None:
+    return None if shutil.which("node") and shutil.which("npm") else "Node.js with npm is not installed"
+
+
 def ipv6() -> str | None:
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
@@ -61,6 +65,7 @@ NEEDS: list[tuple[str, Callable[[], str | None]]] = [
     (r"^autoscaler::queue::", partial(program, "prometheus-redis-exporter")),
     (r"^monitoring::real_prometheus::", partial(program, "jq")),
     (r"::promtool_", partial(program, "promtool")),
+    (r"^provider_contract::prism::", node),
     (NETWORK_NAMESPACES, partial(program, "ip")),
     (NETWORK_NAMESPACES, partial(program, "unshare")),
     (NETWORK_NAMESPACES, namespaces),
