@@ -9,19 +9,19 @@ spec:
   # The load of all replicas together.
   kind: Total
   unit: requests/s
-  query: sum(rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[1m]))
+  # The range must be at least twice the scrape interval, which is one minute by default.
+  query: sum(rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[2m]))
   allowedNamespaces:
     names:
     - production
   # Old values remove no replicas. They may still add some.
   freshness:
-    query: min(timestamp(http_requests_total{namespace="{{namespace}}", app="{{name}}"}))
-    maxAgeSeconds: 60
+    query: max(timestamp(http_requests_total{namespace="{{namespace}}", app="{{name}}"}))
+    maxAgeSeconds: 120
   staleMayScaleUp: true
-  # Values that lack a part of the replicas remove none either.
-  coverage:
-    query: avg(up{namespace="{{namespace}}", app="{{name}}"})
-    minimum: 1
+  # Counts the pods that are in the value, so that missing ones do not look like less load.
+  replicaCoverage:
+    query: count(sum by (instance) (rate(http_requests_total{namespace="{{namespace}}", app="{{name}}"}[2m])))
 ---
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler
@@ -39,6 +39,7 @@ spec:
     type: Prometheus
     metricProfileRef: http-requests
     targetPerReplica: "100"
+    maxAgeSeconds: 120
   # If the metrics fail for five minutes, keep at least this many.
   onFailure:
     afterSeconds: 300

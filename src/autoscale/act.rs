@@ -121,7 +121,7 @@ async fn evaluate(
     let polled = polled.map(|evaluation| evaluation.values.as_slice());
     let mut values = ctx.metric_reader.read(&subject, polled).await;
     if is_poll {
-        memory.recoveries.observe(scaler, &mut values, started);
+        memory.histories.observe(&subject, &mut values, started);
     }
     let samples: Vec<_> = values.iter().map(|value| value.sample).collect();
     // Polls are a full interval apart at their start. Dated later, a change could still count against the step of the next one.

@@ -11,6 +11,7 @@ use scaling::{Decision, Reason};
 use super::demand::Growth;
 use super::explain::explain;
 use super::in_memory_state::Evaluation;
+use super::metrics::MetricValue;
 use super::ownership::Ownership;
 use super::plan::State;
 use super::policy::find_invalid_floors;
@@ -279,14 +280,22 @@ fn able_to_scale(state: &State<'_>) -> ConditionUpdate {
 }
 
 fn metrics_available(state: &State<'_>, evaluation: &Evaluation) -> ConditionUpdate {
-    let metrics = state.scaler.spec.metrics.iter().zip(&evaluation.values);
-    let problems = metrics.filter_map(|(metric, value)| {
-        let problem = value.problem.as_ref()?;
-        Some(format!("{}: {problem}", metric.name))
-    });
-    let problems: Vec<_> = problems.collect();
+    let describe = |text: fn(&MetricValue) -> &Option<String>| {
+        let metrics = state.scaler.spec.metrics.iter().zip(&evaluation.values);
+        let texts = metrics.filter_map(|(metric, value)| {
+            Some(format!("{}: {}", metric.name, text(value).as_ref()?))
+        });
+        texts.collect::<Vec<_>>().join("; ")
+    };
+    let problems = describe(|value| &value.problem);
     if problems.is_empty() {
-        return ConditionUpdate::new(c::METRICS_AVAILABLE, true, c::REASON_SAMPLES_VALID, "");
+        let notes = describe(|value| &value.note);
+        let reason = if notes.is_empty() {
+            c::REASON_SAMPLES_VALID
+        } else {
+            c::REASON_SOME_REPLICAS_MISSING
+        };
+        return ConditionUpdate::new(c::METRICS_AVAILABLE, true, reason, notes);
     }
     let all_failed = evaluation.values.iter().all(|value| value.sample.is_err());
     let reason = if all_failed {
@@ -294,7 +303,7 @@ fn metrics_available(state: &State<'_>, evaluation: &Evaluation) -> ConditionUpd
     } else {
         c::REASON_METRICS_PARTIALLY_UNAVAILABLE
     };
-    ConditionUpdate::new(c::METRICS_AVAILABLE, false, reason, problems.join("; "))
+    ConditionUpdate::new(c::METRICS_AVAILABLE, false, reason, problems)
 }
 
 fn scaling_limited(state: &State<'_>, decision: &Decision) -> ConditionUpdate {

@@ -15,7 +15,7 @@ use super::forecasts::Forecasters;
 use super::instrumentation::{ALL_READY, FIRST_READY, Metrics};
 use super::metrics::MetricValue;
 use super::other_writers::OtherWriters;
-use super::recovery::Recoveries;
+use super::recovery::MetricHistories;
 use super::target::Target;
 use crate::FIELD_MANAGER;
 
@@ -40,7 +40,7 @@ pub(super) struct InMemoryState {
     /// The replicas that the workload had when none of them was ready any more.
     pub(super) replicas_when_none_ready: Option<u32>,
     pub(super) other_writers: OtherWriters,
-    pub(super) recoveries: Recoveries,
+    pub(super) histories: MetricHistories,
     pub(super) failed_write: Option<FailedWrite>,
     /// How many writes in a row were given up because the workload had changed.
     pub(super) conflicts: u32,

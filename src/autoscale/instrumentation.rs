@@ -84,10 +84,6 @@ impl Metrics {
         self.series.remove(scaler);
     }
 
-    pub(super) fn count_failure(&self, scaler: &AutoScaler) {
-        self.series.update(scaler, |figures| figures.failures += 1);
-    }
-
     pub(super) fn count_conflict(&self, scaler: &AutoScaler, kind: &'static str) {
         self.series.update(scaler, |figures| {
             *figures.conflicts.entry(kind).or_default() += 1;
@@ -99,6 +95,9 @@ impl Metrics {
         let ages = metrics.filter_map(|(metric, value)| Some((metric.name.clone(), value.age?)));
         self.series.update(scaler, |figures| {
             figures.sample_ages = ages.collect();
+            for value in &evaluation.values {
+                figures.failures += u64::from(value.problem.is_some());
+            }
             for reason in evaluation.decision.reasons() {
                 *figures.limits.entry(reason).or_default() += 1;
             }

@@ -17,9 +17,12 @@ use runtime_kit::Clock;
 use scaling::{Measurement, MetricFailure, MetricPolicy, Policy, Sample};
 use tokio::time::timeout;
 
+use super::coverage::Coverage;
 use super::demand::Demand;
 use super::instrumentation::Metrics;
-use super::profile::{MissingCheck, Queries, Responses, checked_range, find_missing_check};
+use super::profile::{
+    MissingCheck, Queries, Responses, check_window, checked_range, find_missing_check, max_age,
+};
 use super::prometheus::Prometheus;
 use super::response::QueryError;
 use super::target::Target;
@@ -34,12 +37,20 @@ pub(super) struct MetricValue {
     pub(super) sample: Sample,
     /// Why there is no value, or why it must not remove replicas.
     pub(super) problem: Option<String>,
+    /// What the user should know about a value that has no problem.
+    pub(super) note: Option<String>,
+    /// Whether a query had an empty answer, as after a restart that lost all data.
+    pub(super) has_empty_answer: bool,
+    /// What the coverage queries of its profile have found.
+    pub(super) coverage: Option<Coverage>,
     /// How old the data are, in seconds, if the profile has `freshness`.
     pub(super) age: Option<f64>,
     /// Whether its MetricProfile notices wrong values. None without a profile.
     pub(super) checks: Option<Result<(), MissingCheck>>,
     /// How far back its queries read, if its profile can tell that data are missing.
     pub(super) range: Duration,
+    /// How old its data may be.
+    pub(super) max_age: Duration,
     /// What the value of a metric of the type LeaseDemand was computed from.
     pub(super) demand: Option<Demand>,
 }
@@ -49,11 +60,41 @@ impl MetricValue {
         Self {
             sample,
             problem,
+            note: None,
+            has_empty_answer: false,
+            coverage: None,
             age: None,
             checks: None,
             range: Duration::ZERO,
+            max_age: Duration::ZERO,
             demand: None,
         }
+    }
+
+    /// The value of a metric of the type Prometheus. `responses` is an error if the queries could not be sent.
+    pub(super) fn of_profile(
+        profile: &MetricProfile,
+        metric: Metric<'_>,
+        responses: Result<Responses, QueryError>,
+    ) -> Self {
+        let has_empty_answer = responses.as_ref().is_ok_and(Responses::has_empty_answer);
+        let value = responses.and_then(|responses| responses.interpret(profile, metric));
+        let missing = find_missing_check(profile).or_else(|| check_window(profile, metric));
+        Self {
+            has_empty_answer,
+            checks: Some(missing.map_or(Ok(()), Err)),
+            range: checked_range(profile),
+            max_age: Duration::from_secs(max_age(profile, metric).into()),
+            ..value.unwrap_or_else(Self::from)
+        }
+    }
+
+    /// Keeps the value from removing replicas.
+    pub(super) fn mark_incomplete(&mut self, problem: String) {
+        if let Ok(reading) = &mut self.sample {
+            reading.may_decrease = false;
+        }
+        self.problem = Some(problem);
     }
 }
 
@@ -70,6 +111,18 @@ pub(super) struct Subject<'a> {
     pub(super) target: &'a Target,
     /// The replicas that the workload had when none of them was ready any more.
     pub(super) replicas_when_none_ready: Option<u32>,
+}
+
+impl Subject<'_> {
+    /// The metrics, in the order of the spec.
+    pub(super) fn metrics(&self) -> impl Iterator<Item = Metric<'_>> {
+        let metrics = self.scaler.spec.metrics.iter().zip(&self.policy.metrics);
+        metrics.map(|(spec, policy)| Metric {
+            subject: self,
+            spec,
+            policy,
+        })
+    }
 }
 
 /// One metric of a [`Subject`].
@@ -99,49 +152,35 @@ impl MetricReader {
         subject: &Subject<'_>,
         polled: Option<&[MetricValue]>,
     ) -> Vec<MetricValue> {
-        let metrics = subject
-            .scaler
-            .spec
-            .metrics
-            .iter()
-            .zip(&subject.policy.metrics);
-        let values = metrics
-            .enumerate()
-            .map(|(index, (spec, policy))| async move {
-                let metric = Metric {
-                    subject,
-                    spec,
-                    policy,
-                };
-                let value = match (spec.type_, polled.and_then(|polled| polled.get(index))) {
-                    (MetricType::Prometheus, Some(polled)) => return polled.clone(),
-                    (MetricType::Prometheus, None) => self.read_profile(metric).await,
-                    (MetricType::LeaseDemand, _) => self.read_demand(metric).await,
-                };
-                let value = value.unwrap_or_else(MetricValue::from);
-                if value.problem.is_some() {
-                    self.metrics.count_failure(subject.scaler);
-                }
-                value
-            });
+        let read = async |index: usize, metric: Metric<'_>| {
+            let value = match (
+                metric.spec.type_,
+                polled.and_then(|polled| polled.get(index)),
+            ) {
+                (MetricType::Prometheus, Some(polled)) => return polled.clone(),
+                (MetricType::Prometheus, None) => self.read_profile(metric).await,
+                (MetricType::LeaseDemand, _) => self.read_demand(metric).await,
+            };
+            value.unwrap_or_else(MetricValue::from)
+        };
+        let mut values = Vec::new();
+        for (index, metric) in subject.metrics().enumerate() {
+            values.push(read(index, metric));
+        }
         join_all(values).await
     }
 
     async fn read_profile(&self, metric: Metric<'_>) -> Result<MetricValue, QueryError> {
         let profile = self.find_profile(metric.subject.scaler, metric.spec)?;
-        let value = self.query_profile(&profile, metric).await;
-        Ok(MetricValue {
-            checks: Some(find_missing_check(&profile).map_or(Ok(()), Err)),
-            range: checked_range(&profile),
-            ..value.unwrap_or_else(MetricValue::from)
-        })
+        let responses = self.query_profile(&profile, metric).await;
+        Ok(MetricValue::of_profile(&profile, metric, responses))
     }
 
     async fn query_profile(
         &self,
         profile: &MetricProfile,
         metric: Metric<'_>,
-    ) -> Result<MetricValue, QueryError> {
+    ) -> Result<Responses, QueryError> {
         let scaler = metric.subject.scaler;
         let spec = &profile.spec;
         let Some(source) = self.sources.get(&spec.source) else {
@@ -172,24 +211,26 @@ impl MetricReader {
             in_flight,
             freshness,
             coverage,
+            pods,
         } = &queries;
         let asked = self.clock.now().as_duration().as_secs_f64();
-        let (value, arrival, in_flight, freshness, coverage) = tokio::join!(
+        let (value, arrival, in_flight, freshness, coverage, pods) = tokio::join!(
             run(value),
             optional(arrival),
             optional(in_flight),
             optional(freshness),
             optional(coverage),
+            optional(pods),
         );
-        let responses = Responses {
+        Ok(Responses {
             asked,
             value,
             arrival,
             in_flight,
             freshness,
             coverage,
-        };
-        responses.interpret(profile, metric)
+            pods,
+        })
     }
 
     /// Finds the profile of a metric, if the namespace may use it.

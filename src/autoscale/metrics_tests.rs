@@ -4,6 +4,7 @@ use crawl_api::autoscale::policy::build_policy;
 use serde_json::json;
 
 use super::*;
+use crate::autoscale::coverage::CoverageHistory;
 use crate::autoscale::profile::QueryResult;
 use crate::autoscale::response::Value;
 use crate::autoscale::testing::{scaler, target};
@@ -49,6 +50,7 @@ fn answers(main: QueryResult) -> Responses {
         in_flight: None,
         freshness: None,
         coverage: None,
+        pods: None,
     }
 }
 
@@ -80,8 +82,9 @@ fn interpret_for(
         spec: &metrics[0],
         policy: &policy.metrics[0],
     };
-    let value = answers.interpret(profile, metric);
-    let reading = value.map_err(|error| error.failure)?.sample?;
+    let mut value = MetricValue::of_profile(profile, metric, Ok(answers));
+    CoverageHistory::default().observe(&mut value, metric, Duration::ZERO);
+    let reading = value.sample?;
     Ok((reading.load, reading.may_decrease))
 }
 

@@ -31,19 +31,22 @@ mod schedule;
 // Sources of metrics.
 mod backlog;
 mod demand;
+mod older_profiles;
 mod profile;
 mod prometheus;
-mod query_range;
 mod response;
 mod sources_file;
 mod waiting_leases;
 
 // State in memory between passes.
+mod coverage;
 mod forecasts;
 mod in_memory_state;
 mod other_writers;
 mod recovery;
 
+#[cfg(test)]
+mod simulated_pods;
 #[cfg(test)]
 mod testing;
 

@@ -5,16 +5,21 @@ use std::time::Duration;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions as c;
 use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricKind, MetricProfile};
+use crawl_api::autoscale::promql::{load_queries, seconds_read, shortest_safe_window};
 use kube::ResourceExt;
 use scaling::{Measurement, MetricFailure, Reading};
 
 use super::backlog::{Backlog, check_in_flight};
+use super::coverage::{Coverage, Covered};
 use super::metrics::{Metric, MetricValue};
-use super::query_range;
+use super::older_profiles::{derive_replica_coverage, leave_out_ended_series};
 use super::response::{QueryError, Value};
 
 /// September 2001. A smaller time of a response is no date: servers that only imitate the API write such times as 0.
 const FIRST_DATE: f64 = 1e9;
+
+/// A gap is a small part of a longer range, and an offset of days must not keep replicas for days.
+const LONGEST_CHECKED_RANGE: Duration = Duration::from_mins(10);
 
 /// The queries of a profile for one workload.
 pub(super) struct Queries {
@@ -23,6 +28,7 @@ pub(super) struct Queries {
     pub(super) in_flight: Option<String>,
     pub(super) freshness: Option<String>,
     pub(super) coverage: Option<String>,
+    pub(super) pods: Option<String>,
 }
 
 impl Queries {
@@ -36,6 +42,8 @@ impl Queries {
                 .replace("{{name}}", &escape(name))
         };
         let spec = &profile.spec;
+        let derived = derive_replica_coverage(spec);
+        let pods = spec.replica_coverage.as_ref().or(derived.as_ref());
         let queries = Self {
             value: fill(&spec.query),
             arrival: spec.arrival_query.as_ref().map(fill),
@@ -43,12 +51,13 @@ impl Queries {
             freshness: spec
                 .freshness
                 .as_ref()
-                .map(|freshness| fill(&freshness.query)),
+                .map(|freshness| fill(&leave_out_ended_series(&freshness.query))),
             coverage: spec.coverage.as_ref().map(|coverage| fill(&coverage.query)),
+            pods: pods.map(|pods| fill(&pods.query)),
         };
         if let Some(limit) = spec.max_range_seconds {
             for query in queries.all() {
-                query_range::check(query, limit).map_err(|problem| {
+                check_range(query, limit).map_err(|problem| {
                     let message = format!(
                         "a query of the MetricProfile {} {problem}",
                         profile.name_any()
@@ -66,12 +75,27 @@ impl Queries {
             &self.in_flight,
             &self.freshness,
             &self.coverage,
+            &self.pods,
         ];
         std::iter::once(&self.value).chain(optional.into_iter().flatten())
     }
 
     pub(super) fn len(&self) -> u32 {
         self.all().map(|_| 1).sum()
+    }
+}
+
+/// Returns what is wrong with a query that may read further back than `limit` seconds.
+fn check_range(query: &str, limit: u32) -> Result<(), String> {
+    match seconds_read(query) {
+        Some(seconds) if seconds <= f64::from(limit) => Ok(()),
+        Some(seconds) => Err(format!(
+            "reads {seconds} s into the past, and maxRangeSeconds is {limit}: shorten its ranges, or raise the limit"
+        )),
+        None => Err(
+            "has a time that maxRangeSeconds cannot limit: write ranges and offsets as durations such as 5m, and use no @"
+                .to_owned(),
+        ),
     }
 }
 
@@ -95,12 +119,13 @@ pub(super) fn find_missing_check(profile: &MetricProfile) -> Option<MissingCheck
     let has_coverage = spec
         .coverage
         .as_ref()
-        .is_some_and(|coverage| coverage.minimum > 0.0);
+        .is_some_and(|coverage| coverage.minimum > 0.0)
+        || spec.replica_coverage.is_some();
     let (reason, problem) = match (spec.freshness.is_some(), has_coverage) {
         (true, true) => return None,
         (false, false) => (
             c::REASON_NO_FRESHNESS_QUERY,
-            "cannot notice stale data or failed scrapes, so these can remove replicas whatever maxAgeSeconds says: add freshness and coverage",
+            "cannot notice stale data or failed scrapes, so these can remove replicas whatever maxAgeSeconds says: add freshness, and replicaCoverage or coverage",
         ),
         (false, true) => (
             c::REASON_NO_FRESHNESS_QUERY,
@@ -108,25 +133,46 @@ pub(super) fn find_missing_check(profile: &MetricProfile) -> Option<MissingCheck
         ),
         (true, false) => (
             c::REASON_NO_COVERAGE_QUERY,
-            "cannot notice failed scrapes, so these can remove replicas: add coverage, with a minimum above 0",
+            "cannot notice failed scrapes, so these can remove replicas: add replicaCoverage, or coverage with a minimum above 0",
         ),
     };
     let message = format!("the MetricProfile {} {problem}", profile.name_any());
     Some(MissingCheck { reason, message })
 }
 
-/// How far back the queries of the load read. Zero for a profile that cannot tell when data are missing.
+/// When data stop arriving, `rate()` falls before any check notices it. Only a window that is at least as long as the range still has
+/// the real load by then.
+pub(super) fn check_window(profile: &MetricProfile, metric: Metric<'_>) -> Option<MissingCheck> {
+    let window = metric.policy.behavior.down.stabilization.unsigned_abs();
+    let range = shortest_safe_window(&profile.spec);
+    (window < range && !metric.policy.advisory).then(|| MissingCheck {
+        reason: c::REASON_WINDOW_TOO_SHORT,
+        message: format!(
+            "the queries of the metric {} have a range of {range} s, so a gap in the data can remove replicas: raise \
+             scaleDownStabilizationSeconds from {} to {range} or more",
+            metric.spec.name,
+            window.as_secs(),
+            range = range.as_secs()
+        ),
+    })
+}
+
+/// For how long a gap in the data lowers the load. Zero for a profile that cannot tell when data are missing.
 pub(super) fn checked_range(profile: &MetricProfile) -> Duration {
     let spec = &profile.spec;
-    if spec.freshness.is_none() && spec.coverage.is_none() {
+    if spec.freshness.is_none() && spec.coverage.is_none() && spec.replica_coverage.is_none() {
         return Duration::ZERO;
     }
-    let queries = [&spec.query]
-        .into_iter()
-        .chain(&spec.arrival_query)
-        .chain(&spec.in_flight_query);
-    let seconds = queries.filter_map(|query| query_range::seconds_read(query));
-    Duration::try_from_secs_f64(seconds.fold(0.0, f64::max)).unwrap_or(Duration::MAX)
+    let seconds = load_queries(spec).filter_map(|query| seconds_read(query));
+    let range = Duration::try_from_secs_f64(seconds.fold(0.0, f64::max));
+    range.unwrap_or(Duration::MAX).min(LONGEST_CHECKED_RANGE)
+}
+
+/// How old a value may be, in seconds. The lower limit of the profile and the metric counts.
+pub(super) fn max_age(profile: &MetricProfile, metric: Metric<'_>) -> u32 {
+    let freshness = profile.spec.freshness.as_ref();
+    let of_profile = freshness.map_or(u32::MAX, |freshness| freshness.max_age_seconds);
+    of_profile.min(metric.spec.max_age_seconds)
 }
 
 pub(super) type QueryResult = Result<Value, QueryError>;
@@ -140,6 +186,8 @@ pub(super) struct Responses {
     pub(super) in_flight: Option<QueryResult>,
     pub(super) freshness: Option<QueryResult>,
     pub(super) coverage: Option<QueryResult>,
+    /// The number of pods that are in the value.
+    pub(super) pods: Option<QueryResult>,
 }
 
 impl Responses {
@@ -152,7 +200,7 @@ impl Responses {
         let number = || match &self.value {
             Ok(value) => load_of(Measurement::Total(value.number)),
             Err(error) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
-            Err(error) => Err(error.clone()),
+            Err(error) => Err(self.explain_failure(error, profile)),
         };
         let mut wakes = false;
         let (load, unready) = match profile.spec.kind {
@@ -167,8 +215,9 @@ impl Responses {
         let unready = unready.or_else(|| check_in_flight(profile, metric));
         let stale = self.check_freshness(profile, metric);
         let is_usable = stale.is_none() || profile.spec.stale_may_scale_up || wakes;
+        let coverage = self.read_coverage(profile);
         let problem = stale
-            .or_else(|| self.check_coverage(profile))
+            .or_else(|| coverage.as_ref().err().cloned())
             .or_else(|| self.values().find_map(|value| value.warning.clone()))
             .or(unready);
         let reading = Reading {
@@ -177,6 +226,7 @@ impl Responses {
         };
         Ok(MetricValue {
             age: self.age(),
+            coverage: coverage.ok(),
             ..MetricValue::new(
                 is_usable.then_some(reading).ok_or(MetricFailure::Stale),
                 problem,
@@ -184,15 +234,37 @@ impl Responses {
         })
     }
 
+    /// If the metric has samples and its rate has none, the range is the likely cause.
+    fn explain_failure(&self, error: &QueryError, profile: &MetricProfile) -> QueryError {
+        let range = shortest_safe_window(&profile.spec).as_secs();
+        if error.failure != MetricFailure::Empty || self.age().is_none() || range == 0 {
+            return error.clone();
+        }
+        let message = format!(
+            "{error}, although the metric has samples. rate() needs two scrapes within its range of {range} s: if this \
+             lasts, make the range at least twice the scrape interval"
+        );
+        QueryError::new(error.failure, message)
+    }
+
+    pub(super) fn has_empty_answer(&self) -> bool {
+        let mut errors = self.results().filter_map(|result| result.as_ref().err());
+        errors.any(|error| error.failure == MetricFailure::Empty)
+    }
+
     fn values(&self) -> impl Iterator<Item = &Value> {
+        self.results().flatten()
+    }
+
+    fn results(&self) -> impl Iterator<Item = &QueryResult> {
         let optional = [
             &self.arrival,
             &self.in_flight,
             &self.freshness,
             &self.coverage,
+            &self.pods,
         ];
-        let results = std::iter::once(&self.value).chain(optional.into_iter().flatten());
-        results.flatten()
+        std::iter::once(&self.value).chain(optional.into_iter().flatten())
     }
 
     /// Both times are from the clock of the server.
@@ -203,16 +275,14 @@ impl Responses {
 
     /// Returns why the value counts as old.
     fn check_freshness(&self, profile: &MetricProfile, metric: Metric<'_>) -> Option<String> {
-        let of_profile = profile
-            .spec
-            .freshness
-            .as_ref()
-            .map(|freshness| freshness.max_age_seconds);
-        let limit = f64::from(
-            of_profile
-                .unwrap_or(u32::MAX)
-                .min(metric.spec.max_age_seconds),
-        );
+        let seconds = max_age(profile, metric);
+        let limit = f64::from(seconds);
+        let freshness = profile.spec.freshness.as_ref();
+        let hint = if freshness.is_some_and(|freshness| freshness.max_age_seconds > seconds) {
+            ", which is the maxAgeSeconds of the AutoScaler's metric"
+        } else {
+            ""
+        };
         let mut dates = self.values().map(|value| value.evaluated);
         if dates.any(|date| date >= FIRST_DATE && self.asked - date > limit) {
             return Some(format!(
@@ -221,7 +291,7 @@ impl Responses {
         }
         match (self.freshness.as_ref()?, self.age()) {
             (Err(error), _) => Some(format!("the time of the last scrape is unknown: {error}")),
-            (Ok(_), Some(age)) if age > limit => Some(format!("the last scrape is older than {limit} s")),
+            (Ok(_), Some(age)) if age > limit => Some(format!("the last scrape is older than {limit} s{hint}")),
             (Ok(_), Some(age)) if age >= -limit => None,
             (Ok(_), _) => Some(
                 "the freshness query has no time in the past: it must return seconds since 1970, as timestamp() does".to_owned(),
@@ -229,17 +299,42 @@ impl Responses {
         }
     }
 
-    /// Returns why the value may lack a part of the load.
-    fn check_coverage(&self, profile: &MetricProfile) -> Option<String> {
-        let minimum = profile.spec.coverage.as_ref()?.minimum;
-        match self.coverage.as_ref()? {
-            Ok(Value { number, .. }) if !number.is_finite() => {
-                Some(format!("the coverage is {number}"))
+    /// Fails with the reason why the coverage is unknown.
+    fn read_coverage(&self, profile: &MetricProfile) -> Result<Coverage, String> {
+        let spec = &profile.spec;
+        let read = |result: &QueryResult, minimum| match result {
+            Ok(Value { number, .. }) if !number.is_finite() || *number < 0.0 => {
+                Err(format!("the coverage is {number}"))
             },
-            Ok(Value { number, .. }) if *number >= minimum => None,
-            Ok(_) => Some(format!("the coverage is below {minimum}: scrapes fail")),
-            Err(error) => Some(format!("the coverage is unknown: {error}")),
-        }
+            Ok(value) => Ok(Covered {
+                found: value.number,
+                minimum,
+            }),
+            Err(error) => Err(format!("the coverage is unknown: {error}")),
+        };
+        let count = |minimum| {
+            Some(match self.pods.as_ref()? {
+                // The count of no series is empty.
+                Err(error) if error.failure == MetricFailure::Empty => Ok(Covered {
+                    found: 0.0,
+                    minimum,
+                }),
+                result => read(result, minimum),
+            })
+        };
+        let targets = spec.coverage.as_ref().zip(self.coverage.as_ref());
+        let targets = targets.map(|(coverage, result)| read(result, coverage.minimum));
+        let pods = match &spec.replica_coverage {
+            Some(pods) => count(pods.minimum).transpose()?,
+            // The user has not asked for this query, so its failure is no problem.
+            None => derive_replica_coverage(spec).and_then(|pods| count(pods.minimum)?.ok()),
+        };
+        Ok(Coverage {
+            kind: spec.kind,
+            targets: targets.transpose()?,
+            pods,
+            is_derived: spec.replica_coverage.is_none(),
+        })
     }
 }
 

@@ -4,55 +4,74 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crawl_api::autoscale::auto_scaler::AutoScaler;
+use super::coverage::CoverageHistory;
+use super::metrics::{Metric, MetricValue, Subject};
 
-use super::metrics::MetricValue;
+/// A metric that has had problems for this long has an outage. It is less than the default poll interval, so that the second failed
+/// poll counts even if the first one was late.
+const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
 
-/// A gap is a small part of a longer range, and an offset of days must not keep replicas for days.
-const LONGEST_RECOVERY: Duration = Duration::from_mins(10);
-
-/// By the name of the metric.
+/// What is remembered of the earlier polls of each metric, by its name.
 #[derive(Debug, Default)]
-pub(super) struct Recoveries(HashMap<String, Recovery>);
+pub(super) struct MetricHistories(HashMap<String, (CoverageHistory, Recovery)>);
 
 #[derive(Debug, Default)]
 struct Recovery {
-    /// Polls in a row that had a problem. A single one leaves no gap that matters.
-    problems: u32,
+    /// When the present problems began.
+    failing_since: Option<Duration>,
+    is_outage: bool,
+    /// Values are incomplete until this time, because their range includes an outage.
     until: Duration,
+    last_load: f64,
+    /// The load before each short failure, and until when it counts. The failure may have been a restart that lost all data. It does
+    /// not count as an outage, because a source that fails now and then would prevent scaling down for ever.
+    kept_loads: Vec<(f64, Duration)>,
 }
 
-impl Recoveries {
-    /// Marks the values of a poll as incomplete if their range includes an outage.
+impl MetricHistories {
+    /// Corrects the values of a poll, or marks them as incomplete, if replicas are missing in them or their range includes a gap.
     pub(super) fn observe(
         &mut self,
-        scaler: &AutoScaler,
+        subject: &Subject<'_>,
         values: &mut [MetricValue],
         now: Duration,
     ) {
         let mut before = std::mem::take(&mut self.0);
-        for (metric, value) in scaler.spec.metrics.iter().zip(values) {
-            let mut recovery = before.remove(&metric.name).unwrap_or_default();
-            recovery.observe(value, now);
-            self.0.insert(metric.name.clone(), recovery);
+        for (metric, value) in subject.metrics().zip(values) {
+            let name = &metric.spec.name;
+            let (mut coverage, mut recovery) = before.remove(name).unwrap_or_default();
+            coverage.observe(value, metric, now);
+            recovery.observe(value, capacity(metric), now);
+            self.0.insert(name.clone(), (coverage, recovery));
         }
     }
 }
 
+fn capacity(metric: Metric<'_>) -> f64 {
+    metric.policy.capacity(metric.subject.target.replicas)
+}
+
 impl Recovery {
-    fn observe(&mut self, value: &mut MetricValue, now: Duration) {
-        if value.problem.is_some() {
-            self.problems = self.problems.saturating_add(1);
+    /// `capacity` is the load that the present replicas can serve. An earlier load keeps replicas, but adds none.
+    fn observe(&mut self, value: &mut MetricValue, capacity: f64, now: Duration) {
+        let (Ok(reading), None) = (&mut value.sample, &value.problem) else {
+            let since = *self.failing_since.get_or_insert(now);
+            self.is_outage |= value.has_empty_answer || now >= since + SHORTEST_OUTAGE;
             return;
+        };
+        if std::mem::take(&mut self.is_outage) {
+            self.until = now + value.range;
         }
-        if std::mem::take(&mut self.problems) >= 2 {
-            self.until = now + value.range.min(LONGEST_RECOVERY);
+        if self.failing_since.take().is_some() {
+            self.kept_loads.push((self.last_load, now + value.range));
         }
-        if let Ok(reading) = &mut value.sample
-            && now < self.until
-        {
-            reading.may_decrease = false;
-            value.problem = Some("data were missing within the range of the query".to_owned());
+        self.kept_loads.retain(|(_, until)| now < *until);
+        self.last_load = reading.load;
+        if now < self.until {
+            value.mark_incomplete("data were missing within the range of the query".to_owned());
+        } else {
+            let kept = self.kept_loads.iter().map(|(load, _)| load.min(capacity));
+            reading.load = kept.fold(reading.load, f64::max);
         }
     }
 }
@@ -63,30 +82,56 @@ mod tests {
 
     use super::*;
 
-    /// Polls are 15 s apart, and the query reads a minute. `x` is a failed poll. In the result, `-` may remove no replicas.
+    /// The query reads a minute, and the replicas can serve a load of 8. A digit is a load, `x` a failed poll and `e` an empty
+    /// answer. In the result, `-` may remove no replicas.
+    fn observe(polls: &str, interval: usize) -> String {
+        let mut recovery = Recovery::default();
+        let observe = |(poll, second): (char, u64)| {
+            let mut value = match poll.to_digit(10) {
+                Some(load) => MetricValue::new(Measurement::Total(load.into()).reading(), None),
+                None => MetricValue::new(Err(MetricFailure::Stale), Some("old".to_owned())),
+            };
+            value.has_empty_answer = poll == 'e';
+            value.range = Duration::from_mins(1);
+            recovery.observe(&mut value, 8.0, Duration::from_secs(second));
+            let reading = value.sample.ok().filter(|reading| reading.may_decrease);
+            reading.map_or_else(|| "-".to_owned(), |reading| reading.load.to_string())
+        };
+        let times = (0..).step_by(interval);
+        polls.chars().zip(times).map(observe).collect()
+    }
+
     #[test]
     fn values_remove_nothing_until_an_outage_has_left_their_range() {
-        for (polls, expected) in [
-            (".x..x.", ".-..-."),
-            (".xx......", ".------.."),
-            ("xx.x....", "------.."),
+        for (interval, polls, expected) in [
+            (15, "1xx111111", "1------11"),
+            (15, "xx1x1111", "------11"),
+            (5, "1xx11", "1--11"),
+            (5, "1xxx1111111111111", "1---------------1"),
         ] {
-            let mut recovery = Recovery::default();
-            let observe = |(poll, second)| {
-                let mut value = match poll {
-                    'x' => MetricValue::new(Err(MetricFailure::Stale), Some("old".to_owned())),
-                    _ => MetricValue::new(Measurement::Total(1.0).reading(), None),
-                };
-                value.range = Duration::from_mins(1);
-                recovery.observe(&mut value, Duration::from_secs(second));
-                if value.sample.is_ok_and(|reading| reading.may_decrease) {
-                    '.'
-                } else {
-                    '-'
-                }
-            };
-            let found: String = polls.chars().zip((0..).step_by(15)).map(observe).collect();
-            assert_eq!(found, expected, "{polls}");
+            assert_eq!(observe(polls, interval), expected, "{polls}");
+        }
+    }
+
+    #[test]
+    fn a_single_empty_answer_is_an_outage_whatever_the_poll_interval() {
+        for (interval, polls, expected) in [
+            (15, "8e12488", "8-----8"),
+            (30, "8e248", "8---8"),
+            (60, "8e48", "8--8"),
+        ] {
+            assert_eq!(observe(polls, interval), expected, "{interval}");
+        }
+    }
+
+    #[test]
+    fn a_short_failure_keeps_the_last_load_for_the_range_and_no_longer() {
+        for (polls, expected) in [
+            ("7x12345", "7-77775"),
+            ("9x1", "9-8"),
+            ("7x2x2x2x2", "7-7-7-2-2"),
+        ] {
+            assert_eq!(observe(polls, 15), expected, "{polls}");
         }
     }
 }

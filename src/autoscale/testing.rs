@@ -1,8 +1,17 @@
 //! Objects for the tests of several steps.
 
+use std::time::Duration;
+
 use crawl_api::autoscale::auto_scaler::AutoScaler;
+use crawl_api::autoscale::metric_profile::MetricProfile;
+use crawl_api::autoscale::policy::build_policy;
+use scaling::{MetricFailure, Policy};
 use serde_json::{Value, json};
 
+use super::metrics::{MetricValue, Subject};
+use super::profile::{QueryResult, Responses};
+use super::recovery::MetricHistories;
+use super::response::{self, QueryError};
 use super::target::Target;
 
 /// An AutoScaler for 1 to 5 replicas, with these changes of its spec.
@@ -30,5 +39,61 @@ pub(super) fn target(replicas: u32, ready: u32) -> Target {
         capacity_limit: None,
         last_writer: None,
         leases_per_member: None,
+    }
+}
+
+/// An answer that is dated 0.
+#[expect(clippy::unnecessary_wraps, reason = "the responses have results")]
+pub(super) fn answer(number: f64) -> QueryResult {
+    Ok(response::Value {
+        number,
+        evaluated: 0.0,
+        warning: None,
+    })
+}
+
+pub(super) fn empty_answer() -> QueryResult {
+    let failure = MetricFailure::Empty;
+    Err(QueryError::new(failure, failure.to_string()))
+}
+
+/// An AutoScaler with one metric, and what the controller remembers of its polls.
+pub(super) struct PolledMetric {
+    scaler: AutoScaler,
+    profile: MetricProfile,
+    pub(super) policy: Policy,
+    histories: MetricHistories,
+}
+
+impl PolledMetric {
+    pub(super) fn new(scaler: AutoScaler, profile: MetricProfile) -> Self {
+        Self {
+            policy: build_policy(&scaler.spec, 1).unwrap(),
+            scaler,
+            profile,
+            histories: MetricHistories::default(),
+        }
+    }
+
+    /// Returns the value that the engine would get.
+    pub(super) fn poll(
+        &mut self,
+        second: u64,
+        replicas: u32,
+        ready: u32,
+        responses: Responses,
+    ) -> MetricValue {
+        let subject = Subject {
+            scaler: &self.scaler,
+            policy: &self.policy,
+            target: &target(replicas, ready),
+            replicas_when_none_ready: None,
+        };
+        let metric = subject.metrics().next().unwrap();
+        let mut value = MetricValue::of_profile(&self.profile, metric, Ok(responses));
+        let values = std::slice::from_mut(&mut value);
+        self.histories
+            .observe(&subject, values, Duration::from_secs(second));
+        value
     }
 }

@@ -161,6 +161,36 @@ fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figur
 }
 
 #[test]
+fn no_tuned_window_is_shorter_than_the_range_of_the_query() {
+    let dir = tempfile::tempdir().unwrap();
+    // Short windows are best for a load that falls at once and rises slowly.
+    let load = write_load(&dir, 240, |minute| 300 + minute % 60 * 40);
+    let example = repository().join("examples/replay/metric-profile.yaml");
+    let example = std::fs::read_to_string(example).unwrap();
+    let profile = dir.path().join("profile.yaml");
+    std::fs::write(&profile, example.replace("[1m]", "[7m]")).unwrap();
+    for flags in [
+        ["--rate-window", "7m"],
+        ["--profile", profile.to_str().unwrap()],
+    ] {
+        let tune = [
+            "--autoscaler",
+            "autoscaler.yaml",
+            "--trace",
+            &load,
+            "--tune",
+        ];
+        let (ok, text) = replay(&[&tune[..], &flags].concat());
+        let (_, hpa) = text.split_once("  scaleDown:").unwrap();
+        let windows = [
+            row(&text, "  scaleDownStabilizationSeconds:"),
+            row(hpa, "    stabilizationWindowSeconds:"),
+        ];
+        assert!(ok && windows.iter().all(|row| row[0] >= 420.0), "{text}");
+    }
+}
+
+#[test]
 fn nothing_is_recommended_for_load_that_is_short_or_constant() {
     let dir = tempfile::tempdir().unwrap();
     for (minutes, succeeds, message) in [

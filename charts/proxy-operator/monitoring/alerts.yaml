@@ -120,11 +120,21 @@ groups:
 
 - name: proxy-operator-autoscalers
   rules:
+  # Every failure restarts the window for scaling down, so short ones that keep coming back do as much harm as a long one.
   - alert: AutoScalerMetricsFailed
     expr: |
       max by (namespace, name) (
         proxy_operator_autoscaler_condition{condition="MetricsAvailable", reason=~"MetricsPartiallyUnavailable|AllMetricsFailed"}
       ) == 0
+      or (
+        max by (namespace, name) (
+          max_over_time(proxy_operator_autoscaler_condition{condition="MetricsAvailable", reason=~"MetricsPartiallyUnavailable|AllMetricsFailed"}[10m])
+        ) == 0
+        and on (namespace, name)
+          max_over_time(proxy_operator_autoscaler_condition{condition="MetricsAvailable", reason=~"MetricsPartiallyUnavailable|AllMetricsFailed"}[10m] offset 10m)
+        and on (namespace, name)
+          max_over_time(proxy_operator_autoscaler_condition{condition="MetricsAvailable", reason=~"MetricsPartiallyUnavailable|AllMetricsFailed"}[10m] offset 20m)
+      )
     for: 10m
     labels: {severity: warning}
     annotations:

@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail};
 use crawl_api::autoscale::auto_scaler::{AutoScaler, ScalingMetric};
 use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricKind, MetricProfile};
 use crawl_api::autoscale::policy::build_policy;
+use crawl_api::autoscale::promql::shortest_safe_window;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use scaling::Policy;
@@ -39,6 +40,8 @@ pub(crate) struct Input {
     pub(crate) start: Option<Timestamp>,
     /// The typical distance of the recorded values.
     pub(crate) step: SignedDuration,
+    /// The shortest window for scaling down that is safe with the queries of the MetricProfiles.
+    pub(crate) shortest_window: SignedDuration,
 }
 
 impl Input {
@@ -109,8 +112,12 @@ impl Input {
         let policy = policy.with_context(|| format!("the AutoScaler {name} is invalid"))?;
         let mut metrics = Vec::new();
         let mut load = Vec::new();
+        let mut shortest_window = Duration::ZERO;
         for metric in &autoscaler.spec.metrics {
             let profile = find_profile(metric, profiles)?;
+            if let Some(profile) = profile {
+                shortest_window = shortest_window.max(shortest_safe_window(&profile.spec));
+            }
             let unit = profile.and_then(|profile| profile.spec.unit.as_ref());
             load.push(match unit {
                 Some(unit) => format!("{} in {unit}", metric.name),
@@ -140,6 +147,7 @@ impl Input {
             summary: recorded.summary,
             start: recorded.start,
             step: recorded.step,
+            shortest_window: shortest_window.try_into()?,
         })
     }
 }

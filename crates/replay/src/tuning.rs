@@ -34,7 +34,8 @@ pub(super) fn run(
         input.step
     );
     let policy = &input.policy;
-    let scenario = Scenario::new(&input.trace, &input.workload, delay);
+    let scenario = Scenario::new(&input.trace, &input.workload, delay)
+        .with_shortest_window(input.shortest_window);
     let contest = Contest::run(&input.engine(), &scenario, change_cost);
 
     let default_hpa = Hpa::new(HpaSettings::of(policy, 1.0));

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::policy::{MetricPolicy, Policy};
 use crate::window::Window;
 
+/// However often the metrics are polled, a gap of this length does not restart a window that is eight times as long.
+const TOLERATED_GAP: SignedDuration = SignedDuration::from_secs(35);
+
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(crate) struct MetricMemory {
     /// When the metric began to have complete values without a longer gap.
@@ -47,7 +50,9 @@ impl MetricMemory {
     ) {
         // A poll may be a little late, and one that fails may delay the next until its query times out.
         let polls_in_halves = if self.missed == 1 { 7 } else { 5 };
-        let is_interrupted = now - self.observed_last > policy.poll_interval * polls_in_halves / 2;
+        let short = TOLERATED_GAP.min(metric.behavior.down.stabilization / 8);
+        let tolerated = short.max(policy.poll_interval * polls_in_halves / 2);
+        let is_interrupted = now - self.observed_last > tolerated;
         if self.observed_since.is_none() || is_interrupted {
             self.observed_since = Some(now);
         }

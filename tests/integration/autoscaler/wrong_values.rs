@@ -110,6 +110,10 @@ async fn a_profile_says_what_it_cannot_notice_and_limits_the_range_of_its_querie
     environment
         .change_profile(json!({"freshness": freshness, "coverage": coverage}))
         .await;
+    let message = checked("False", "WindowTooShort").await;
+    assert!(message.contains("from 0 to 60 or more"), "{message}");
+    let window = json!({"behavior": {"scaleDownStabilizationSeconds": 60}});
+    environment.change_spec("shop", window).await;
     checked("True", "FreshnessAndCoverage").await;
     let (_, metrics) = operator.get("/metrics").await;
     for series in [

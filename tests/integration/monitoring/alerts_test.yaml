@@ -208,6 +208,20 @@ tests:
     exp_samples:
     - {labels: '{alertname="ProxyProbesStalled", namespace="a"}', value: 1}
 
+- name: a metric fails for one minute in every seven; failures that have ended raise no alert
+  interval: 1m
+  input_series:
+  - series: 'proxy_operator_autoscaler_condition{namespace="a", name="flaky", condition="MetricsAvailable", reason="MetricsPartiallyUnavailable"}'
+    values: 0 stale _x5 0 stale _x5 0 stale _x5 0 stale _x5 0 stale _x5 0 stale _x5
+  - {series: 'proxy_operator_autoscaler_condition{namespace="a", name="twice", condition="MetricsAvailable", reason="MetricsPartiallyUnavailable"}', values: _x20 0x5 stale _x5 0 stale}
+  promql_expr_test:
+  - {expr: 'ALERTS{alertname="AutoScalerMetricsFailed", alertstate="firing"}', eval_time: 25m, exp_samples: []}
+  - expr: count by (name) (ALERTS{alertname="AutoScalerMetricsFailed", alertstate="firing"})
+    eval_time: 35m
+    exp_samples:
+    - {labels: '{name="flaky"}', value: 1}
+  - {expr: 'ALERTS{alertname="AutoScalerMetricsFailed", alertstate="firing"}', eval_time: 55m, exp_samples: []}
+
 - name: AutoScalers cannot work; a changing reason does not delay the alert
   interval: 1m
   input_series:

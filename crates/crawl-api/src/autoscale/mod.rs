@@ -6,6 +6,8 @@ pub mod conditions;
 pub mod forecast;
 pub mod metric_profile;
 pub mod policy;
+#[doc(hidden)]
+pub mod promql;
 pub mod quantity;
 pub mod scale_binding;
 

@@ -29,10 +29,13 @@ pub(crate) fn render(scaler: &AutoScaler, now: Timestamp) -> String {
                 lines.push(format!("Its forecast is {}.", forecast.message));
             }
         }
-        // While leases wait, the same message is among the problems.
-        let served = find(&status.conditions, c::LEASES_SERVED);
-        let note = served.filter(|served| served.status == "True" && !served.message.is_empty());
-        lines.extend(note.map(|note| format!("Note: {}.", single_line(&note.message))));
+        // If these conditions are false, their messages are among the problems.
+        for type_ in [c::METRICS_AVAILABLE, c::LEASES_SERVED] {
+            let condition = find(&status.conditions, type_);
+            let note =
+                condition.filter(|found| found.status == "True" && !found.message.is_empty());
+            lines.extend(note.map(|note| format!("Note: {}.", single_line(&note.message))));
+        }
         lines.extend(describe_stages(decision));
     }
     let until = status.hold.as_ref().and_then(|hold| hold.until.as_ref());

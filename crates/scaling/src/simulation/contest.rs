@@ -91,7 +91,8 @@ impl Contest {
         let mut search = Search::new(present, scenario, Contender::Present, change_cost);
         search.forecasts = look_ahead.zip(forecasts.as_ref());
         let mut splits = Vec::new();
-        let (mut own, mut hpa) = ((Choice::STARTS[0], 0), (Choice::STARTS[0], 0));
+        let [start, _] = Choice::starts(scenario.shortest_window);
+        let (mut own, mut hpa) = ((start, 0), (start, 0));
         for part in 1..PARTS {
             let mut best = |side| {
                 let (choice, fit) = search.best(side, &(0..part));

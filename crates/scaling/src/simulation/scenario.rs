@@ -16,6 +16,8 @@ pub struct Scenario<'a> {
     workload: &'a Workload,
     pub(super) answers: Trace,
     delay: MetricDelay,
+    /// A search tries no shorter window for scaling down, because a gap in the data could outlast it and remove replicas.
+    pub(super) shortest_window: SignedDuration,
 }
 
 impl<'a> Scenario<'a> {
@@ -26,7 +28,19 @@ impl<'a> Scenario<'a> {
             workload,
             answers: delay.observe(trace, workload.poll_interval),
             delay,
+            shortest_window: SignedDuration::ZERO,
         }
+        .with_shortest_window(delay.rate_window)
+    }
+
+    /// Keeps a search from trying a window for scaling down that is shorter than this, or than the window of `rate()`.
+    pub fn with_shortest_window(mut self, window: SignedDuration) -> Self {
+        // A manifest has whole seconds.
+        let seconds = window
+            .as_secs()
+            .saturating_add((window.subsec_nanos() > 0).into());
+        self.shortest_window = self.shortest_window.max(SignedDuration::from_secs(seconds));
+        self
     }
 
     /// How far a forecast has to look ahead: from the load that an answer describes until a new replica is ready. None

@@ -92,7 +92,8 @@ impl<'a> Search<'a> {
         side: fn(Choice) -> Contender,
         parts: &Range<usize>,
     ) -> (Choice, Fit) {
-        let [first, second] = Choice::STARTS.map(|start| self.improve(side, start, parts));
+        let starts = Choice::starts(self.scenario.shortest_window);
+        let [first, second] = starts.map(|start| self.improve(side, start, parts));
         if second.1.is_better_than(&first.1) {
             second
         } else {

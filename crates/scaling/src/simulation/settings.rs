@@ -42,13 +42,23 @@ pub(super) type Margin = i32;
 /// The margins that are tried.
 pub(super) const MARGINS: RangeInclusive<Margin> = -50..=100;
 
-/// An index into each list of values.
+/// One value for each setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Choice([usize; 7]);
+pub(super) struct Choice {
+    /// An index into each list of values.
+    indexes: [usize; 7],
+    /// A shorter window for scaling down is raised to this.
+    shortest_window: SignedDuration,
+}
 
 impl Choice {
     /// The defaults of an AutoScaler, and those of an HPA.
-    pub(super) const STARTS: [Self; 2] = [Self([0, 0, 0, 0, 1, 2, 1]), Self([0, 3, 0, 0, 2, 2, 0])];
+    pub(super) fn starts(shortest_window: SignedDuration) -> [Self; 2] {
+        [[0, 0, 0, 0, 1, 2, 1], [0, 3, 0, 0, 2, 2, 0]].map(|indexes| Self {
+            indexes,
+            shortest_window,
+        })
+    }
 
     /// The settings in the order in which they are changed. The forecast is the last, so it has to beat tuned settings.
     pub(super) fn settings(has_forecast: bool) -> impl Iterator<Item = usize> {
@@ -57,10 +67,10 @@ impl Choice {
 
     /// The choices with another value of one setting.
     pub(super) fn alternatives(self, setting: usize) -> impl Iterator<Item = Self> {
-        let others = (0..SIZES[setting]).filter(move |value| *value != self.0[setting]);
+        let others = (0..SIZES[setting]).filter(move |value| *value != self.indexes[setting]);
         others.map(move |value| {
             let mut changed = self;
-            changed.0[setting] = value;
+            changed.indexes[setting] = value;
             changed
         })
     }
@@ -75,7 +85,7 @@ impl Choice {
             down_tolerance,
             down_window,
             down_step,
-        ] = self.0;
+        ] = self.indexes;
         let (down_step, interval) = DOWN_STEPS[down_step];
         let mut behavior = Behavior::default();
         behavior.up.tolerance = UP_TOLERANCES[up_tolerance];
@@ -89,7 +99,8 @@ impl Choice {
             .or(largest)
             .unwrap_or(Behavior::DEFAULT_UP_STEP);
         behavior.down.tolerance = DOWN_TOLERANCES[down_tolerance];
-        behavior.down.stabilization = SignedDuration::from_secs(DOWN_WINDOWS[down_window]);
+        behavior.down.stabilization =
+            SignedDuration::from_secs(DOWN_WINDOWS[down_window]).max(self.shortest_window);
         behavior.down.max_step = down_step;
         behavior.scale_down_min_interval = SignedDuration::from_secs(interval);
         behavior.headroom = Amount::percent(margin.max(0).unsigned_abs());
@@ -106,7 +117,7 @@ impl Choice {
         for metric in &mut policy.metrics {
             metric.behavior = self.behavior(present, margin);
         }
-        let forecast = look_ahead.zip(FORECASTS[self.0[0]]);
+        let forecast = look_ahead.zip(FORECASTS[self.indexes[0]]);
         let forecast = forecast.map(|(look_ahead, error_margin)| ForecastSettings {
             look_ahead,
             error_margin,

@@ -118,6 +118,18 @@ mod tests {
     }
 
     #[test]
+    fn frequent_polls_do_not_make_a_short_gap_restart_the_window() {
+        let mut policy = policy();
+        policy.poll_interval = SignedDuration::from_secs(5);
+        for (next_value, result) in [(180, 4), (195, 10)] {
+            let polls = (0..=150).step_by(5).chain((next_value..=300).step_by(5));
+            let memory = observed(&policy, polls, |_| 4);
+            let stable = stabilize_decrease(4, &policy, 10, &[decision(4)], &memory, &at(300));
+            assert_eq!(stable.replicas, result, "{next_value}");
+        }
+    }
+
+    #[test]
     fn an_increase_does_not_wait() {
         let now = at(0);
         let metrics = [decision(12)];

@@ -16,10 +16,11 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use self::behavior::add_behavior;
-use self::queries::{Queries, RATE_SECONDS, Scope, is_counter};
+use self::queries::{CoverageQuery, MAX_AGE_SECONDS, Queries, RATE_SECONDS, Scope, is_counter};
 
-/// How old a sample may be. Prometheus scrapes every 60 s by default.
-const MAX_AGE_SECONDS: u32 = 90;
+/// The least coverage of a metric of a Service. Its exporters share the load evenly and are often the workload's pods, so one that
+/// fails must not keep all replicas.
+const SERVICE_COVERAGE: f64 = 0.6;
 
 /// The most characters of `targetPerReplica`.
 const MAX_TARGET_LENGTH: usize = 8;
@@ -88,9 +89,8 @@ pub(super) fn convert(hpa: &HorizontalPodAutoscaler) -> Result<Imported, String>
         "dryRun": true,
     });
     notes.push(
-        "replicas are removed only while the queries of coverage and freshness show that all scrapes succeed. If you \
-         change a query, change these two as well. Metrics that are pushed or come from recording rules have no series \
-         up, and need a coverage query of your own"
+        "each profile has two more queries, which keep replicas while samples are old or missing. If you change the query \
+         of the load, change these two as well"
             .to_owned(),
     );
     if hpa.spec.min_replicas == Some(0) {
@@ -211,6 +211,23 @@ impl<'a> Source<'a> {
                 ));
             },
         };
+        let (coverage_field, coverage) = match (&queries.coverage, self.scope) {
+            (CoverageQuery::Pods(query), _) => ("replicaCoverage", json!({"query": query})),
+            (CoverageQuery::Targets(query), scope) => {
+                own_notes.push(
+                    "a metric that is pushed or comes from a recording rule has no series up, and needs a coverage query of \
+                     your own"
+                        .to_owned(),
+                );
+                let is_service = matches!(scope, Scope::Object(object) if object.kind == "Service");
+                let minimum = if is_service {
+                    json!(SERVICE_COVERAGE)
+                } else {
+                    json!(1)
+                };
+                ("coverage", json!({"query": query, "minimum": minimum}))
+            },
+        };
         let entry = json!({
             "name": name,
             "type": "Prometheus",
@@ -227,7 +244,7 @@ impl<'a> Source<'a> {
                 "source": "main",
                 "query": queries.value,
                 "kind": kind,
-                "coverage": {"query": queries.coverage, "minimum": 1},
+                coverage_field: coverage,
                 "freshness": {"query": queries.freshness, "maxAgeSeconds": MAX_AGE_SECONDS},
                 // One old series must not keep the others from adding replicas.
                 "staleMayScaleUp": true,

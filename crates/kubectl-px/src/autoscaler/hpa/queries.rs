@@ -6,6 +6,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 /// The range of `rate()`. It has two samples at the default scrape interval.
 pub(super) const RATE_SECONDS: u32 = 120;
 
+/// How old a sample may be. Prometheus scrapes every 60 s by default, and VictoriaMetrics answers 30 s late.
+pub(super) const MAX_AGE_SECONDS: u32 = 120;
+
 /// The characters of the hash of a pod template, and the random end of the name of a pod.
 const HASH: &str = "[4-9bcdf]";
 const RANDOM: &str = "[b-z2-9]{5}";
@@ -25,10 +28,17 @@ pub(super) enum Scope<'a> {
 /// The queries of a MetricProfile.
 pub(super) struct Queries {
     pub(super) value: String,
-    /// The time of the oldest sample in the value. That of `up` is new even if all scrapes fail.
+    /// The time of a sample in the value. That of `up` is new even if all scrapes fail.
     pub(super) freshness: String,
+    pub(super) coverage: CoverageQuery,
+}
+
+/// How to notice that a part of the load is missing in the value.
+pub(super) enum CoverageQuery {
+    /// Counts the workload's pods that are in the value.
+    Pods(String),
     /// The part of the scrape targets that are up, of those that have the metric or should have it.
-    pub(super) coverage: String,
+    Targets(String),
 }
 
 pub(super) fn is_counter(metric: &str) -> bool {
@@ -73,46 +83,52 @@ impl Queries {
                 vec![r#"namespace=~"{{namespace}}|""#.to_owned()]
             },
         };
-        let series = select(&metric.name, [scoped.clone(), selected].concat());
+        let series = select(&metric.name, [scoped, selected].concat());
         let is_counter = is_counter(&metric.name);
-        // A rate is too low as long as a failed scrape is in its range.
-        let up = |matchers: &str| {
-            if is_counter {
-                format!("min_over_time(up{matchers}[{RATE_SECONDS}s])")
-            } else {
-                format!("up{matchers}")
-            }
-        };
-        // A failed scrape ends the series at once, so its target is known only from earlier samples.
-        let earlier = format!("last_over_time({series}[1h])");
-        let targets = match scope {
-            Scope::Pods(_) => {
-                let pods = up(&format!("{{{}}}", scoped.join(", ")));
-                format!(
-                    "({pods} and on(job) {earlier}) or ({} and on(job, instance) {earlier})",
-                    up("")
-                )
-            },
-            Scope::Object(_) | Scope::External => {
-                format!(
-                    "{} and on(job, namespace) (up and on(job, instance) {earlier})",
-                    up("")
-                )
-            },
-        };
-        let value = if is_counter {
+        let summands = if is_counter {
             notes.push(format!(
                 "{} is a counter, so the query has its rate per second",
                 metric.name
             ));
-            format!("sum(rate({series}[{RATE_SECONDS}s]))")
+            format!("rate({series}[{RATE_SECONDS}s])")
         } else {
-            format!("sum({series})")
+            series.clone()
+        };
+        let (freshness, coverage) = match scope {
+            // Pods come and go, so a single old series is no outage. It is left out of the count instead.
+            Scope::Pods(_) => {
+                let fresh = if is_counter {
+                    summands.clone()
+                } else {
+                    format!("{series} and timestamp({series}) > time() - {MAX_AGE_SECONDS}")
+                };
+                let count = format!("count(sum by (pod) ({fresh}))");
+                (
+                    format!("max(timestamp({series}))"),
+                    CoverageQuery::Pods(count),
+                )
+            },
+            Scope::Object(_) | Scope::External => {
+                // A rate is too low as long as a failed scrape is in its range.
+                let up = if is_counter {
+                    format!("min_over_time(up[{RATE_SECONDS}s])")
+                } else {
+                    "up".to_owned()
+                };
+                // A failed scrape ends the series at once, so its target is known only from earlier samples.
+                let share = format!(
+                    "avg({up} and on(job, namespace) (up and on(job, instance) last_over_time({series}[1h])))"
+                );
+                (
+                    format!("min(timestamp({series}))"),
+                    CoverageQuery::Targets(share),
+                )
+            },
         };
         Ok(Self {
-            value,
-            freshness: format!("min(timestamp({series}))"),
-            coverage: format!("avg({targets})"),
+            value: format!("sum({summands})"),
+            freshness,
+            coverage,
         })
     }
 }

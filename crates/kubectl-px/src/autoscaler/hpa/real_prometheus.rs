@@ -29,7 +29,10 @@ fn import(kind: &str, name: &str, source: &str, metric: &Value) -> [String; 3] {
             .replace("{{name}}", name)
     };
     let age = format!("time() - {}", fill(&spec["freshness"]["query"]));
-    [fill(&spec["query"]), fill(&spec["coverage"]["query"]), age]
+    let coverage = spec
+        .get("replicaCoverage")
+        .unwrap_or_else(|| &spec["coverage"]);
+    [fill(&spec["query"]), fill(&coverage["query"]), age]
 }
 
 /// `series` have a value for each minute. `results` are a query, a minute, and the value if there is one.
@@ -141,16 +144,17 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
         (format!("up{{{POD_B}}}"), "1x9 0x200"),
         (r#"up{job="other", instance="d"}"#.to_owned(), "0x210"),
     ];
-    for source in ["Pods", "External"] {
+    // The first counts pods, and the second is a fraction of the targets.
+    for (source, both, one, none) in [("Pods", 2.0, 1.0, None), ("External", 1.0, 0.5, Some(0.0))] {
         let [value, coverage, age] = import("Deployment", "shop", source, &json!({"name": "qps"}));
         let results = [
             (value.as_str(), 9, Some(900.0)),
-            (&coverage, 9, Some(1.0)),
+            (&coverage, 9, Some(both)),
             (&age, 9, Some(0.0)),
             (&value, 10, Some(450.0)),
-            (&coverage, 10, Some(0.5)),
-            (&coverage, 190, Some(0.5)),
-            (&coverage, 202, Some(0.0)),
+            (&coverage, 10, Some(one)),
+            (&coverage, 190, Some(one)),
+            (&coverage, 202, none),
             (&age, 202, None),
         ];
         check(&series, &results);
@@ -158,18 +162,41 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
 }
 
 #[test]
-fn a_rate_that_is_too_low_is_stale_or_not_covered() {
+fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale() {
+    // After minute 20 nothing arrives from B, not even a mark that its series have ended.
+    for (metric, values, load) in [("sent_total", "0+60x", 1.0), ("qps", "1x", 2.0)] {
+        let series = [
+            (format!("{metric}{{{POD_A}}}"), &*format!("{values}30")),
+            (format!("{metric}{{{POD_B}}}"), &*format!("{values}20")),
+            (format!("{metric}{{{WORKER}}}"), &*format!("{values}30")),
+        ];
+        let [value, pods, age] = import("Deployment", "shop", "Pods", &json!({"name": metric}));
+        let results = [
+            (value.as_str(), 20, Some(2.0)),
+            (&pods, 20, Some(2.0)),
+            (&value, 23, Some(load)),
+            (&pods, 23, Some(1.0)),
+            (&age, 23, Some(0.0)),
+        ];
+        check(&series, &results);
+    }
+}
+
+#[test]
+fn the_rate_of_an_exporter_that_is_too_low_is_stale_or_not_covered() {
     // One scrape of B fails in minute 10. After minute 20 nothing arrives from B.
     let series = [
         (format!("sent_total{{{POD_A}}}"), "0+60x30"),
         (format!("up{{{POD_A}}}"), "1x30"),
         (format!("sent_total{{{POD_B}}}"), "0+60x9 stale 660+60x9"),
         (format!("up{{{POD_B}}}"), "1x9 0 1x9"),
-        (format!("sent_total{{{WORKER}}}"), "0+60x5 stale"),
-        (format!("up{{{WORKER}}}"), "1x5 0x30"),
     ];
-    let [value, coverage, age] =
-        import("Deployment", "shop", "Pods", &json!({"name": "sent_total"}));
+    let [value, coverage, age] = import(
+        "Deployment",
+        "shop",
+        "External",
+        &json!({"name": "sent_total"}),
+    );
     let results = [
         (value.as_str(), 9, Some(2.0)),
         (&coverage, 9, Some(1.0)),

@@ -45,7 +45,7 @@ fn an_external_metric_becomes_a_dry_run_with_a_profile() {
                 "type": "Prometheus",
                 "metricProfileRef": "prod-web-orders",
                 "targetPerReplica": "100",
-                "maxAgeSeconds": 90,
+                "maxAgeSeconds": 120,
             }],
         },
     });
@@ -56,7 +56,7 @@ fn an_external_metric_becomes_a_dry_run_with_a_profile() {
     let spec = &metrics[0].profile["spec"];
     assert_eq!(spec["allowedNamespaces"], json!({"names": ["prod"]}));
     assert_eq!(spec["coverage"]["minimum"], 1);
-    assert_eq!(spec["freshness"]["maxAgeSeconds"], 90);
+    assert_eq!(spec["freshness"]["maxAgeSeconds"], 120);
     assert!(
         notes[0].starts_with("prod-web-orders: check the query"),
         "{notes:?}"

@@ -1,23 +1,53 @@
-//! Finds out how far back in time a PromQL query reads. Pure.
+//! Reads what the operator and the replay need to know from the text of a PromQL query. Pure.
 //!
 //! This is no parser: it looks only at parentheses, ranges and offsets, so it also works with the dialects of other servers.
 
-/// Returns what is wrong with a query that may read further back than `limit` seconds.
-pub(super) fn check(query: &str, limit: u32) -> Result<(), String> {
-    match seconds_read(query) {
-        Some(seconds) if seconds <= f64::from(limit) => Ok(()),
-        Some(seconds) => Err(format!(
-            "reads {seconds} s into the past, and maxRangeSeconds is {limit}: shorten its ranges, or raise the limit"
-        )),
-        None => Err(
-            "has a time that maxRangeSeconds cannot limit: write ranges and offsets as durations such as 5m, and use no @"
-                .to_owned(),
-        ),
+use std::time::Duration;
+
+use super::metric_profile::MetricProfileSpec;
+
+/// The longest stabilization window that an AutoScaler can have, in seconds.
+const LONGEST_WINDOW: f64 = 3600.0;
+
+/// The shortest window for scaling down that outlasts a gap in the data. That is the longest range in the queries of the load,
+/// because `rate()` is too low for as long as the gap is in its range.
+pub fn shortest_safe_window(spec: &MetricProfileSpec) -> Duration {
+    let ranges = load_queries(spec).filter_map(|query| measure(query, false));
+    Duration::from_secs_f64(ranges.fold(0.0, f64::max).ceil().min(LONGEST_WINDOW))
+}
+
+/// The queries that the load is computed from.
+pub fn load_queries(spec: &MetricProfileSpec) -> impl Iterator<Item = &String> {
+    std::iter::once(&spec.query)
+        .chain(&spec.arrival_query)
+        .chain(&spec.in_flight_query)
+}
+
+/// Returns what stands between the parentheses if the whole query is one call of this function.
+pub fn argument_of<'a>(function: &str, query: &'a str) -> Option<&'a str> {
+    let call = query.trim().strip_prefix(function)?.trim_start();
+    let argument = call.strip_prefix('(')?.strip_suffix(')')?;
+    let (mut rest, mut depth) = (argument, 0_u32);
+    while let Some(first) = rest.chars().next() {
+        rest = &rest[first.len_utf8()..];
+        match first {
+            '(' => depth += 1,
+            ')' => depth = depth.checked_sub(1)?,
+            '"' | '\'' | '`' => rest = skip_string(rest, first),
+            '#' => return None,
+            _ => {},
+        }
     }
+    (depth == 0).then(|| argument.trim())
+}
+
+/// How many seconds a query reads into the past, or `None` if its text does not tell.
+pub fn seconds_read(query: &str) -> Option<f64> {
+    measure(query, true)
 }
 
 /// A subquery or an offset adds to all that stands before it within the same parentheses, so the result may be too high.
-pub(super) fn seconds_read(query: &str) -> Option<f64> {
+fn measure(query: &str, with_offsets: bool) -> Option<f64> {
     let (mut outer, mut seconds) = (Vec::new(), 0.0_f64);
     let mut rest = query;
     while let Some(first) = rest.chars().next() {
@@ -42,7 +72,8 @@ pub(super) fn seconds_read(query: &str) -> Option<f64> {
                 rest = after_word;
                 // Otherwise it is the name of a label or of a metric, or an offset into the future.
                 let is_number = |next: char| next.is_ascii_digit() || next == '(';
-                if word.eq_ignore_ascii_case("offset") && rest.trim_start().starts_with(is_number) {
+                let is_offset = with_offsets && word.eq_ignore_ascii_case("offset");
+                if is_offset && rest.trim_start().starts_with(is_number) {
                     let offset;
                     (offset, rest) = split_word(rest.trim_start());
                     seconds += parse_duration(offset)?;
@@ -97,6 +128,36 @@ fn parse_duration(text: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::autoscale::metric_profile::MetricKind;
+
+    #[test]
+    fn the_window_must_outlast_the_longest_range_but_no_offset() {
+        for (query, arrival, seconds) in [
+            ("sum(depth)", None, 0),
+            ("sum(depth)", Some("rate(a[90s])"), 90),
+            ("rate(a[5m] offset 1w)", Some("rate(a[90s])"), 300),
+            ("rate(a[1500ms])", None, 2),
+            ("rate(a[1d])", None, 3600),
+        ] {
+            let mut spec = MetricProfileSpec::new("main", query, MetricKind::Backlog);
+            spec.arrival_query = arrival.map(str::to_owned);
+            assert_eq!(shortest_safe_window(&spec).as_secs(), seconds, "{query}");
+        }
+    }
+
+    #[test]
+    fn only_a_single_call_has_an_argument() {
+        for (query, argument) in [
+            (" sum ( rate(a[1m]) )\n", Some("rate(a[1m])")),
+            (r#"sum(a{b=")"})"#, Some(r#"a{b=")"}"#)),
+            ("sum(a) + sum(b)", None),
+            ("sum(a) by (b)", None),
+            ("sum_over_time(a[1m])", None),
+            ("sum(a # why\n)", None),
+        ] {
+            assert_eq!(argument_of("sum", query), argument, "{query}");
+        }
+    }
 
     /// The meanings are those of <https://prometheus.io/docs/prometheus/latest/querying/basics/>.
     #[test]

@@ -1,0 +1,234 @@
+//! Judges a value by how many replicas are in it. Pure.
+//!
+//! A large gap keeps all replicas. With a small one, each missing replica is assumed to have the average load of the others. That
+//! estimate only limits how many replicas are removed and never adds any, because the missing replicas may just have started.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crawl_api::autoscale::metric_profile::MetricKind;
+
+use super::metrics::{Metric, MetricValue};
+
+/// Averages and quotients of floats miss a limit such as 0.9 by about this much.
+const ROUNDING_ERROR: f64 = 1e-9;
+
+/// With fewer replicas, a count of other exporters could equal the replicas by chance.
+const FEWEST_TO_CONFIRM: f64 = 3.0;
+
+/// The results of the coverage queries of a profile.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Coverage {
+    pub(super) kind: MetricKind,
+    /// The fraction of the scrape targets that are in the value, from `coverage`.
+    pub(super) targets: Option<Covered>,
+    /// The number of pods that are in the value, from `replicaCoverage`.
+    pub(super) pods: Option<Covered>,
+    /// Whether the operator has derived the query of `pods`, so that it may count something other than the workload's pods.
+    pub(super) is_derived: bool,
+}
+
+/// The result of a coverage query, and the least fraction that the profile accepts.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Covered {
+    pub(super) found: f64,
+    pub(super) minimum: f64,
+}
+
+/// The recent polls of one metric. They tell replicas that are missing from those that have just started or left.
+#[derive(Debug, Default)]
+pub(super) struct CoverageHistory {
+    polls: VecDeque<Poll>,
+    /// The last result of a derived query that was equal to the ready replicas. No more pods than this are expected from it.
+    confirmed: f64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Poll {
+    at: Duration,
+    replicas: f64,
+    ready: f64,
+    /// The factor by which the value was too low, not counting replicas that started or left.
+    shortfall: f64,
+}
+
+/// What a small gap means for a value.
+struct Gap {
+    /// The load may be this many times the value.
+    factor: f64,
+    /// The part of that factor that is not explained by replicas that started or left.
+    shortfall: f64,
+    note: Option<String>,
+}
+
+impl CoverageHistory {
+    /// Records a poll. Marks its value as incomplete if the gap is large, and corrects the load if it is small.
+    pub(super) fn observe(&mut self, value: &mut MetricValue, metric: Metric<'_>, now: Duration) {
+        let ready = self.record(value, metric, now);
+        let (Some(coverage), Ok(reading), None) = (value.coverage, value.sample, &value.problem)
+        else {
+            return;
+        };
+        let pods = coverage.pods.filter(|pods| pods.found >= FEWEST_TO_CONFIRM);
+        if pods.is_some_and(|pods| (pods.found - ready).abs() < ROUNDING_ERROR) {
+            self.confirmed = ready;
+        }
+        // A value describes the load of this period.
+        let measured = if value.range.is_zero() {
+            value.max_age
+        } else {
+            value.range
+        };
+        let gaps = [
+            self.judge_targets(&coverage),
+            self.judge_pods(&coverage, measured, now),
+        ];
+        let (mut factor, mut shortfall) = (1.0_f64, 1.0_f64);
+        for gap in gaps.into_iter().flatten() {
+            match gap {
+                Ok(gap) => {
+                    factor = factor.max(gap.factor);
+                    shortfall = shortfall.max(gap.shortfall);
+                    value.note = gap.note;
+                },
+                Err(problem) => return value.mark_incomplete(problem),
+            }
+        }
+        if let Some(poll) = self.polls.back_mut() {
+            poll.shortfall = shortfall;
+        }
+        // The rate of a replica that is back stays too low until its gap has left the range.
+        let earlier = self.within(value.range, now).map(|poll| poll.shortfall);
+        let factor = earlier.fold(factor, f64::max);
+        let load = self.correct(reading.load, factor, &coverage, metric);
+        if let Ok(reading) = &mut value.sample {
+            reading.load = load;
+        }
+    }
+
+    /// Adds a poll, and returns the replicas that should be in its value.
+    fn record(&mut self, value: &MetricValue, metric: Metric<'_>, now: Duration) -> f64 {
+        // A new replica needs this long to be scraped and to have a rate, and a removed one to leave the value.
+        let settling = value.range + value.max_age;
+        self.polls.retain(|poll| now <= poll.at + settling);
+        let target = metric.subject.target;
+        let ready = match target.ready.unwrap_or(target.existing) {
+            // Expecting none would excuse every gap.
+            0 => target.replicas,
+            ready => ready,
+        };
+        self.polls.push_back(Poll {
+            at: now,
+            replicas: target.replicas.into(),
+            ready: ready.into(),
+            shortfall: 1.0,
+        });
+        ready.into()
+    }
+
+    fn within(&self, period: Duration, now: Duration) -> impl Iterator<Item = &Poll> {
+        self.polls
+            .iter()
+            .filter(move |poll| now <= poll.at + period)
+    }
+
+    /// The lowest and the highest number of all recent polls.
+    fn extremes(&self, number: fn(&Poll) -> f64) -> (f64, f64) {
+        let numbers = self.polls.iter().map(number);
+        numbers.fold((f64::INFINITY, 0.0), |(fewest, most), number| {
+            (fewest.min(number), most.max(number))
+        })
+    }
+
+    /// Returns an error for a large gap.
+    fn judge_targets(&self, coverage: &Coverage) -> Option<Result<Gap, String>> {
+        let Covered { found, minimum } =
+            coverage.targets.filter(|targets| targets.minimum > 0.0)?;
+        // The scrapes of pods that start or leave fail. The exporter of a queue has no such excuse.
+        let settled = |(fewest, most): (f64, f64)| if most > 0.0 { fewest / most } else { 1.0 };
+        let expected = match coverage.kind {
+            MetricKind::Backlog => 1.0,
+            MetricKind::Total | MetricKind::PerReplicaAverage => {
+                let replicas = settled(self.extremes(|poll| poll.replicas));
+                replicas.min(settled(self.extremes(|poll| poll.ready)))
+            },
+        };
+        if found <= 0.0 || found + ROUNDING_ERROR < minimum * expected {
+            return Some(Err(format!(
+                "the coverage is below {minimum}: scrapes fail"
+            )));
+        }
+        Some(Ok(Gap {
+            factor: 1.0 / found,
+            shortfall: expected / found,
+            note: None,
+        }))
+    }
+
+    /// Returns an error for a large gap.
+    fn judge_pods(
+        &self,
+        coverage: &Coverage,
+        measured: Duration,
+        now: Duration,
+    ) -> Option<Result<Gap, String>> {
+        let Covered { found, minimum } = coverage.pods?;
+        let limit = if coverage.is_derived {
+            self.confirmed
+        } else {
+            f64::INFINITY
+        };
+        let (settled, _) = self.extremes(|poll| poll.ready);
+        let expected = settled.min(limit);
+        let counts = format!("only {found} of {expected} replicas are in the value");
+        if found + ROUNDING_ERROR < minimum * expected {
+            return Some(Err(format!(
+                "{counts}: Prometheus does not scrape the others, or they lack the metric"
+            )));
+        }
+        // While the value was measured, the load may have been spread over more replicas than now.
+        let ready = self.within(measured, now).map(|poll| poll.ready);
+        let most = ready.fold(0.0, f64::max).min(limit);
+        let ratio = |pods: f64| if pods > found { pods / found } else { 1.0 };
+        Some(Ok(Gap {
+            factor: ratio(most),
+            shortfall: ratio(expected),
+            note: (found < expected)
+                .then(|| format!("{counts}, so the load of the others is estimated")),
+        }))
+    }
+
+    /// Of all loads that are possible, returns the one that is closest to what the present replicas can serve.
+    fn correct(&self, load: f64, factor: f64, coverage: &Coverage, metric: Metric<'_>) -> f64 {
+        let replicas = metric.subject.target.replicas;
+        let capacity = metric.policy.capacity(replicas);
+        let highest = match coverage.kind {
+            MetricKind::PerReplicaAverage => return load,
+            MetricKind::Total | MetricKind::Backlog if factor <= 1.0 + ROUNDING_ERROR => load,
+            MetricKind::Total | MetricKind::Backlog if factor.is_infinite() => f64::INFINITY,
+            // No factor raises a load of 0, which would remove the last replica although the missing ones may have work.
+            MetricKind::Total | MetricKind::Backlog if metric.subject.policy.min_replicas == 0 => {
+                (load * factor).max(metric.policy.capacity(1))
+            },
+            MetricKind::Total | MetricKind::Backlog => load * factor,
+        };
+        let lowest = load - capacity * self.share_of_removed(coverage, replicas.into());
+        capacity.min(highest).max(lowest)
+    }
+
+    /// The share of the load that replicas had which were removed and are still in the value. It counts twice once the others have
+    /// taken it over, and would bring the removed replicas back.
+    fn share_of_removed(&self, coverage: &Coverage, replicas: f64) -> f64 {
+        let (_, most) = self.extremes(|poll| poll.replicas);
+        match (coverage.kind, coverage.pods) {
+            (MetricKind::Total, Some(pods)) if most > replicas => {
+                (pods.found.min(most) - replicas).max(0.0) / most
+            },
+            (MetricKind::Total | MetricKind::PerReplicaAverage | MetricKind::Backlog, _) => 0.0,
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "coverage_tests.rs"]
+mod tests;

@@ -1,0 +1,365 @@
+//! Runs `config/samples/autoscaler.yaml` against simulated pods that come, go and lack the metric. The answers follow
+//! `extrapolatedRate` of Prometheus 2.42 and `rollupDerivFast` of VictoriaMetrics 1.79.
+
+use std::collections::VecDeque;
+
+use jiff::{SignedDuration, Timestamp};
+use proptest::prelude::*;
+use scaling::{Memory, Now};
+
+use super::profile::Responses;
+use super::testing::{PolledMetric, answer, empty_answer};
+
+/// All times are in seconds.
+const TICK: u32 = 5;
+const POLL: u32 = 15;
+const RANGE: u32 = 120;
+const MINUTE: u32 = 60;
+
+/// What a replica of the sample serves.
+const TARGET: f64 = 100.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Server {
+    Prometheus,
+    VictoriaMetrics,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Setup {
+    server: Server,
+    scrape_interval: u32,
+    /// How long a new pod needs to become ready.
+    start_up: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    None,
+    /// This many pods serve their share, and are not in the metric. They are the last to be removed.
+    Missing(usize),
+    /// One pod is missing for 35 s in every four minutes.
+    Flaky,
+    /// The server starts again without its data.
+    EmptyRestart,
+    /// A pod is replaced every so many seconds.
+    Rollout(u32),
+}
+
+struct Pod {
+    ready_at: u32,
+    /// Where in the scrape interval its scrapes are.
+    phase: u32,
+    is_removed: bool,
+    requests: f64,
+    /// The times and values of its counter.
+    samples: VecDeque<(f64, f64)>,
+}
+
+impl Pod {
+    fn rate(&self, setup: Setup, end: f64) -> Option<f64> {
+        let (range, interval) = (f64::from(RANGE), f64::from(setup.scrape_interval));
+        let start = end - range;
+        let within = |from: f64, to: f64| {
+            let samples = self.samples.iter().copied();
+            samples.filter(move |(time, _)| from < *time && *time <= to)
+        };
+        let last = within(start, end).next_back();
+        if setup.server == Server::VictoriaMetrics {
+            let previous = within(start - interval * 1.125, start).next_back();
+            let first = previous.or_else(|| within(start, end).next())?;
+            let Some(last) = last else { return Some(0.0) };
+            return (last.0 > first.0).then(|| (last.1 - first.1) / (last.0 - first.0));
+        }
+        let (first, last) = (within(start, end).next()?, last?);
+        let (sampled, increase) = (last.0 - first.0, last.1 - first.1);
+        let steps: f64 = within(start, end).skip(1).map(|_| 1.0).sum();
+        let step = (steps > 0.0).then(|| sampled / steps)?;
+        let extend = |time: f64| if time < step * 1.1 { time } else { step / 2.0 };
+        // A counter was never below zero. Without an increase, `min` ignores the quotient.
+        let to_start = (first.0 - start).min(sampled * first.1 / increase);
+        Some(increase * (sampled + extend(to_start) + extend(end - last.0)) / sampled / range)
+    }
+}
+
+struct Simulation {
+    setup: Setup,
+    metric: PolledMetric,
+    memory: Memory,
+    now: u32,
+    /// The oldest first. Removed pods stay while the server has their samples.
+    pods: Vec<Pod>,
+    created: u32,
+    replicas: u32,
+    /// The true load of each tick.
+    loads: Vec<f64>,
+    /// When the replicas were changed last.
+    changed_at: u32,
+    degraded_polls: u32,
+}
+
+impl Simulation {
+    /// Starts with replicas that have served this load for ten minutes.
+    fn new(setup: Setup, replicas: u32, load: f64) -> Self {
+        let sample = include_str!("../../config/samples/autoscaler.yaml");
+        let (profile, scaler) = sample.split_once("\n---\n").unwrap();
+        let (profile, scaler) = (
+            serde_saphyr::from_str(profile),
+            serde_saphyr::from_str(scaler),
+        );
+        let mut simulation = Self {
+            setup,
+            metric: PolledMetric::new(scaler.unwrap(), profile.unwrap()),
+            memory: Memory::default(),
+            now: 0,
+            pods: Vec::new(),
+            created: 0,
+            replicas,
+            loads: Vec::new(),
+            changed_at: 0,
+            degraded_polls: 0,
+        };
+        while simulation.now < 10 * MINUTE {
+            simulation.tick(load, Fault::None);
+        }
+        simulation
+    }
+
+    fn run(&mut self, seconds: u32, load: f64, fault: Fault) {
+        if fault == Fault::EmptyRestart {
+            for pod in &mut self.pods {
+                pod.samples.clear();
+            }
+        }
+        for _ in 0..seconds / TICK {
+            self.tick(load, fault);
+            if self.now.is_multiple_of(POLL) {
+                self.poll();
+            }
+        }
+    }
+
+    fn live_pods(&mut self) -> impl DoubleEndedIterator<Item = &mut Pod> {
+        self.pods.iter_mut().filter(|pod| !pod.is_removed)
+    }
+
+    fn count_ready(&mut self) -> u32 {
+        let now = self.now;
+        let ready = self.live_pods().filter(|pod| pod.ready_at <= now);
+        ready.map(|_| 1).sum()
+    }
+
+    fn tick(&mut self, load: f64, fault: Fault) {
+        self.now += TICK;
+        self.loads.push(load);
+        let (now, interval) = (self.now, self.setup.scrape_interval);
+        if let Fault::Rollout(period) = fault
+            && now.is_multiple_of(period)
+            && self.count_ready() > (self.replicas * 3 / 4).max(1)
+        {
+            self.live_pods().next().unwrap().is_removed = true;
+        }
+        self.follow_replicas();
+        let missing = match fault {
+            Fault::Missing(pods) => pods,
+            Fault::Flaky => usize::from(now % (4 * MINUTE) < 35),
+            Fault::None | Fault::EmptyRestart | Fault::Rollout(_) => 0,
+        };
+        let share = load * f64::from(TICK) / f64::from(self.count_ready().max(1));
+        let ready = self.live_pods().filter(|pod| pod.ready_at <= now);
+        for (index, pod) in ready.enumerate() {
+            pod.requests += share;
+            if index >= missing && (now + pod.phase).is_multiple_of(interval) {
+                pod.samples.push_back((now.into(), pod.requests));
+            }
+        }
+        self.pods.retain_mut(|pod| {
+            pod.samples
+                .retain(|(time, _)| f64::from(now) - time < 300.0);
+            !pod.is_removed || !pod.samples.is_empty()
+        });
+    }
+
+    /// Creates pods, or removes the newest, as a ReplicaSet does.
+    fn follow_replicas(&mut self) {
+        let wanted = usize::try_from(self.replicas).unwrap();
+        for pod in self.live_pods().skip(wanted) {
+            pod.is_removed = true;
+        }
+        for _ in self.live_pods().count()..wanted {
+            self.created += 1;
+            self.pods.push(Pod {
+                ready_at: self.now + self.setup.start_up,
+                phase: self.created * 7 * TICK,
+                is_removed: false,
+                requests: 0.0,
+                samples: VecDeque::new(),
+            });
+        }
+    }
+
+    fn query(&self) -> Responses {
+        let now = f64::from(self.now);
+        let end = match self.setup.server {
+            Server::Prometheus => now,
+            Server::VictoriaMetrics => now - 30.0,
+        };
+        let rates = self.pods.iter().filter_map(|pod| pod.rate(self.setup, end));
+        let times = self.pods.iter().flat_map(|pod| &pod.samples);
+        let times = times.map(|(time, _)| *time).filter(|time| *time <= end);
+        let result = |number: Option<f64>| number.map_or_else(empty_answer, answer);
+        let sum = |a, b| a + b;
+        Responses {
+            asked: 0.0,
+            value: result(rates.clone().reduce(sum)),
+            arrival: None,
+            in_flight: None,
+            // Answers are dated 0.
+            freshness: Some(result(times.reduce(f64::max).map(|time| time - now))),
+            coverage: None,
+            pods: Some(result(rates.map(|_| 1.0).reduce(sum))),
+        }
+    }
+
+    fn poll(&mut self) {
+        let (replicas, ready, responses) = (self.replicas, self.count_ready(), self.query());
+        let value = self
+            .metric
+            .poll(self.now.into(), replicas, ready, responses);
+        let monotonic = SignedDuration::from_secs(self.now.into());
+        let now = Now {
+            monotonic,
+            clock_id: 1,
+            wall: Timestamp::UNIX_EPOCH + monotonic,
+        };
+        let (policy, target) = (&self.metric.policy, scaling::Target { uid: "t", replicas });
+        let decision = scaling::evaluate(policy, target, &[value.sample], &mut self.memory, &now);
+        self.degraded_polls += u32::from(decision.degraded);
+        if decision.desired != replicas {
+            self.memory.record_write(&now, replicas, decision.desired);
+            (self.replicas, self.changed_at) = (decision.desired, self.now);
+        }
+        // Even complete data show a rise of the load only after the range, a scrape and the delay of VictoriaMetrics.
+        let ticks = usize::try_from((RANGE + self.setup.scrape_interval + 30) / TICK).unwrap();
+        let recent = self.loads.iter().rev().take(ticks).copied();
+        let load = recent.fold(f64::INFINITY, f64::min);
+        assert!(
+            self.replicas >= replicas || f64::from(self.replicas) * TARGET >= load * 0.97,
+            "{replicas} replicas became {} at {} s, with a load of {load}: {value:?}",
+            self.replicas,
+            self.now
+        );
+    }
+}
+
+fn setups() -> Vec<Setup> {
+    let mut setups = Vec::new();
+    for server in [Server::Prometheus, Server::VictoriaMetrics] {
+        for (scrape_interval, start_up) in [(15, 10), (30, 240), (60, 10), (60, 60)] {
+            setups.push(Setup {
+                server,
+                scrape_interval,
+                start_up,
+            });
+        }
+    }
+    setups
+}
+
+/// docs/autoscaling.md states these times.
+#[test]
+fn twenty_replicas_become_two_in_the_documented_time() {
+    for setup in setups() {
+        for fault in [Fault::None, Fault::Flaky, Fault::Missing(1)] {
+            for (load, minutes) in [(0.0, 21), (150.0, 21), (195.0, 30)] {
+                let mut simulation = Simulation::new(setup, 20, 1950.0);
+                simulation.run(6 * MINUTE, 1950.0, fault);
+                let fell_at = simulation.now;
+                simulation.run(45 * MINUTE, load, fault);
+                let took = simulation.changed_at - fell_at;
+                let case = format!("{setup:?}, {fault:?}, {load}: {took} s");
+                assert_eq!(simulation.replicas, 2, "{case}");
+                assert!(took <= minutes * MINUTE, "{case}");
+                assert!(
+                    fault != Fault::None || simulation.degraded_polls == 0,
+                    "{case}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_rise_is_no_outage_and_adds_no_replicas_for_pods_that_are_not_scraped_yet() {
+    for setup in setups() {
+        let mut simulation = Simulation::new(setup, 2, 150.0);
+        let mut most = 0;
+        for _ in 0..30 * MINUTE / POLL {
+            simulation.run(POLL, 880.0, Fault::None);
+            most = most.max(simulation.replicas);
+        }
+        let result = (simulation.replicas, simulation.degraded_polls);
+        assert_eq!(result, (9, 0), "{setup:?}");
+        // The rates of old and new pods cover different periods, so their sum can be too high for a moment.
+        assert!(most <= 14, "{setup:?}: {most}");
+    }
+}
+
+#[test]
+fn nothing_is_removed_when_pods_are_missing_or_the_server_loses_its_data() {
+    let faults = (1..=9).map(Fault::Missing).chain([Fault::EmptyRestart]);
+    for fault in faults {
+        for setup in setups() {
+            let mut simulation = Simulation::new(setup, 9, 880.0);
+            for (minutes, fault) in [(6, Fault::None), (15, fault), (15, Fault::None)] {
+                simulation.run(minutes * MINUTE, 880.0, fault);
+            }
+            assert_eq!(simulation.changed_at, 0, "{setup:?}, {fault:?}");
+        }
+    }
+}
+
+fn fault() -> impl Strategy<Value = Fault> {
+    prop_oneof![
+        2 => Just(Fault::None),
+        4 => (1..12_usize).prop_map(Fault::Missing),
+        1 => Just(Fault::Flaky),
+        1 => Just(Fault::EmptyRestart),
+        2 => (1..12_u32).prop_map(|ticks| Fault::Rollout(ticks * TICK)),
+    ]
+}
+
+/// A load, and faults with their lengths.
+fn period() -> impl Strategy<Value = (f64, Vec<(Fault, u32)>)> {
+    let faults = proptest::collection::vec((fault(), TICK..10 * MINUTE), 1..6);
+    (0.0..1900.0, faults)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(39),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    /// Every poll checks that a decrease leaves enough replicas for the true load.
+    #[test]
+    fn no_sequence_removes_needed_replicas_or_prevents_shrinking_for_ever(
+        setup in proptest::sample::select(setups()),
+        periods in proptest::collection::vec(period(), 1..5),
+        last_load in 0.0..1900.0,
+        last_fault in proptest::sample::select(vec![Fault::None, Fault::Flaky, Fault::Missing(1)]),
+    ) {
+        let mut simulation = Simulation::new(setup, 20, 1950.0);
+        for (load, faults) in periods {
+            for (fault, seconds) in faults {
+                simulation.run(seconds, load, fault);
+            }
+        }
+        simulation.run(50 * MINUTE, last_load, last_fault);
+        // The default tolerance is 5 %. A pod that comes and goes may keep its own share once more.
+        let spare = if last_fault == Fault::Flaky { 1.0 } else { 0.0 };
+        let enough = (last_load / TARGET / 0.95).ceil().max(2.0) + spare;
+        prop_assert!(f64::from(simulation.replicas) <= enough, "{}", simulation.replicas);
+    }
+}
