@@ -32,17 +32,25 @@ pub(super) fn check_endpoint(key: &str, endpoint: Option<&Url>) -> Result<(), Pr
     let Some(endpoint) = endpoint else {
         return Ok(());
     };
-    let is_safe = match (endpoint.scheme(), endpoint.host()) {
-        ("https", Some(_)) | ("http", Some(Host::Domain("localhost"))) => true,
-        ("http", Some(Host::Ipv4(ip))) => ip.is_loopback(),
-        ("http", Some(Host::Ipv6(ip))) => ip.is_loopback(),
-        (_, _) => false,
+    let is_safe = match endpoint.scheme() {
+        "https" => endpoint.has_host(),
+        "http" => is_loopback(endpoint),
+        _ => false,
     };
     if is_safe {
         return Ok(());
     }
     let remedy = "use https, because tokens are sent to it; http is allowed only for loopback";
     Err((format!("{key} {endpoint} cannot be used"), remedy))
+}
+
+pub(super) fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(ip)) => ip.is_loopback(),
+        Some(Host::Ipv6(ip)) => ip.is_loopback(),
+        None => false,
+    }
 }
 
 pub(super) fn check_token_file(key: &str, path: &Path) -> Result<(), Problem> {

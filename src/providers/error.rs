@@ -117,6 +117,10 @@ fn secrets(request: &InstanceRequest) -> impl Iterator<Item = String> {
     // Short lines of cloud-init are common words of YAML.
     let lines = lines.filter(|line| line.len() >= 4 * MIN_SECRET_LENGTH);
     let all = all.filter(|secret| secret.len() >= MIN_SECRET_LENGTH);
+    // EC2 gets the cloud-init in base64. A message that quotes it may be cut off, so this is only its start.
+    let bytes = request.cloud_init.as_deref().unwrap_or_default().as_bytes();
+    let start = bytes.get(..3 * MIN_SECRET_LENGTH);
+    let all = all.chain(start.map(|start| BASE64.encode(start)));
     all.chain(lines).collect::<Vec<_>>().into_iter()
 }
 
@@ -177,6 +181,7 @@ mod tests {
         };
         for leak in [
             "Invalid value for field 'items[0]': 'correct horse'",
+            "bad userData: I2Nsb3VkLWNvbmZpZwpydW5jbWQ6IFtzaCAtYyAnZWNobyBodW50",
             "bad user_data: Y29ycmVjdCBob3JzZQ==",
             "bad user_data: runcmd: [sh -c 'echo hunter2-and-more'], line 2",
         ] {

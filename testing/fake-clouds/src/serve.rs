@@ -79,6 +79,15 @@ impl Answer {
         }
     }
 
+    pub fn xml(status: u16, body: String) -> Self {
+        Self {
+            status,
+            content_type: "text/xml;charset=UTF-8",
+            body,
+            headers: Vec::new(),
+        }
+    }
+
     /// An error page of a load balancer.
     pub fn page(status: u16) -> Self {
         Self {

@@ -1,0 +1,130 @@
+//! The provider gets its variables from each test, and calls a fake EC2 in this process.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fake_clouds::ec2::{self as fake, Ec2 as FakeEc2};
+use fake_clouds::faults::Script;
+use runtime_kit::{Classify, SystemClock};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::providers::{BuildContext, Limits, Provider, RateLimiter, Tags};
+
+fn build(endpoint: &str, variables: &[(&str, &str)]) -> Result<Arc<dyn Provider>, Error> {
+    let zones = json!([{"name": "eu-west-1a", "subnet": fake::subnet("eu-west-1a")}]);
+    let region = json!({"name": "eu-west-1", "securityGroups": [fake::GROUP], "zones": zones});
+    let config = json!({"endpoint": endpoint, "regions": [region]});
+    let config: Ec2Config = serde_json::from_value(config).unwrap();
+    let clock = SystemClock::shared();
+    let context = BuildContext {
+        rate_limiter: RateLimiter::new("test", Limits::default(), Arc::clone(&clock)),
+        clock,
+    };
+    let variables: BTreeMap<_, _> = variables.iter().copied().collect();
+    config.build_with(context, &|name| variables.get(name).map(|&v| v.to_owned()))
+}
+
+/// `variables` gets the URL of the fake and the path of the pod's token.
+async fn check_renewal(variables: impl Fn(&str, &str) -> [(&'static str, String); 2]) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let fake = Arc::new(FakeEc2::new(Script::default(), None, SystemClock::shared()).unwrap());
+    let token = tempfile::NamedTempFile::new().unwrap();
+    let variables = variables(&url, token.path().to_str().unwrap());
+    let variables = variables.each_ref().map(|(name, value)| (*name, &**value));
+    let provider = build(&url, &variables).unwrap();
+    let list = async || provider.list(&Tags::new()).await;
+    let steps = async {
+        fake.trust_token("token-2", 119);
+        std::fs::write(&token, "token-1\n").unwrap();
+        let refused = list().await.unwrap_err();
+        let text = runtime_kit::chain(&refused).to_string();
+        assert_eq!(refused.class(), ErrorClass::Unauthenticated, "{text}");
+        assert!(
+            text.contains("trusts") && !text.contains("token-1"),
+            "{text}"
+        );
+
+        // Credentials with less than two minutes left are renewed before each call.
+        std::fs::write(&token, "token-2\n").unwrap();
+        list().await.unwrap();
+        assert_eq!(fake.count_sessions(), 1);
+        fake.trust_token("token-3", 3_600);
+        std::fs::write(&token, "token-3\n").unwrap();
+        for _ in 0..3 {
+            list().await.unwrap();
+            assert_eq!(fake.count_sessions(), 2);
+        }
+    };
+    tokio::select! {
+        () = steps => {},
+        () = fake_clouds::serve::serve(listener, Arc::clone(&fake), CancellationToken::new()) => {
+            panic!("the fake has stopped");
+        },
+    }
+}
+
+#[tokio::test]
+async fn irsa_credentials_are_kept_and_renewed_before_they_expire() {
+    Box::pin(check_renewal(|_, token| {
+        [
+            ("AWS_ROLE_ARN", "arn:aws:iam::111122223333:role/a".into()),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", token.into()),
+        ]
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn pod_identity_credentials_are_kept_and_renewed_before_they_expire() {
+    Box::pin(check_renewal(|url, token| {
+        let agent = format!("{url}/v1/credentials");
+        [
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", agent),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.into()),
+        ]
+    }))
+    .await;
+}
+
+/// Building a provider makes no call.
+#[test]
+fn no_other_source_of_credentials_is_used() {
+    let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+    let ecs = [("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/a")];
+    let remote_agent = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent.invalid"),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token"),
+    ];
+    for (variables, wanted) in [
+        (&[][..], "there are no credentials"),
+        (&keys[..], "there are no credentials"),
+        (&ecs[..], "there are no credentials"),
+        (&remote_agent[..], "is not the Pod Identity agent"),
+    ] {
+        let error = build("http://127.0.0.1:1", variables).err().unwrap();
+        assert_eq!(error.class(), ErrorClass::Unauthenticated);
+        assert!(error.to_string().contains(wanted), "{error}");
+    }
+}
+
+#[test]
+fn only_the_default_profile_of_a_file_counts() {
+    let other = "[other]\naws_access_key_id = x\naws_secret_access_key = hidden\n";
+    let own = "[default]\r\n# a = b\r\naws_access_key_id=a\r\naws_secret_access_key = b/c=\r\n";
+    let read = parse_file(&format!("{other}{own}[more]\naws_session_token = y")).unwrap();
+    let found = (&*read.access_key_id, &*read.secret_access_key);
+    assert_eq!((found, read.session_token), (("a", "b/c="), None));
+    let temporary = parse_file(&format!("{own}aws_session_token = t\n")).unwrap();
+    assert_eq!(temporary.session_token.as_deref(), Some("t"));
+    for text in ["", other, "[default]\naws_secret_access_key = hidden"] {
+        let error = parse_file(text).unwrap_err().to_string();
+        assert!(
+            error.contains("[default]") && !error.contains("hidden"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,165 @@
+//! Classifies EC2's errors. Only the code counts: "not found" has the status 400, and a lack of capacity 500.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use runtime_kit::ErrorClass;
+use serde::Deserialize;
+
+use super::model::{Id, StateReason};
+use crate::providers::Error;
+use crate::providers::http::{Response, shorten};
+
+/// EC2 does not say how long to wait, but it refills its buckets every second.
+const THROTTLE_PAUSE: Duration = Duration::from_secs(2);
+/// After these errors, another zone may still have room.
+const ZONE_IS_FULL: [&str; 4] = [
+    "InsufficientInstanceCapacity",
+    "InsufficientFreeAddressesInSubnet",
+    "SpotMaxPriceTooLow",
+    // The zone does not offer the instance type.
+    "Unsupported",
+];
+
+#[derive(Debug, thiserror::Error)]
+#[error("EC2 answers: {message} ({code}, request {request})")]
+struct Refusal {
+    code: String,
+    message: String,
+    request: String,
+}
+
+#[derive(Deserialize)]
+struct ErrorBody {
+    #[serde(rename = "Errors")]
+    errors: Errors,
+    #[serde(rename = "RequestID", default)]
+    request: String,
+}
+
+#[derive(Deserialize)]
+struct Errors {
+    #[serde(rename = "Error")]
+    each: Vec<ApiError>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ApiError {
+    code: String,
+    #[serde(default)]
+    message: String,
+}
+
+pub(super) fn api_error(what: &str, action: &str, response: &Response) -> Error {
+    let body = quick_xml::de::from_reader::<_, ErrorBody>(&*response.body).ok();
+    let first = body.and_then(|body| Some((body.errors.each.into_iter().next()?, body.request)));
+    let Some((ApiError { code, message }, request)) = first else {
+        return response.gateway_error(what);
+    };
+    let class = class_of(&code, response.status.is_client_error());
+    let pause = (class == ErrorClass::RateLimited).then_some(THROTTLE_PAUSE);
+    let remedy = remedy(&code, action).map(|remedy| format!(": {remedy}"));
+    Error::new(
+        class,
+        format!("cannot {what}{}", remedy.unwrap_or_default()),
+    )
+    .with_retry_after(response.retry_after(class).or(pause))
+    .caused_by(Refusal {
+        code,
+        message: shorten(&message),
+        request,
+    })
+}
+
+/// EC2's code for the error.
+pub(super) fn code(error: &Error) -> Option<&str> {
+    Some(&error.source()?.downcast_ref::<Refusal>()?.code)
+}
+
+/// Adds the zone to the error of a create, unless the limit applies to the whole region.
+pub(super) fn with_zone(error: Error, zone: &str) -> Error {
+    if code(&error).is_some_and(|code| ZONE_IS_FULL.contains(&code)) {
+        return error.exhausted_in(zone);
+    }
+    error
+}
+
+/// Why an instance never started. Returns `None` for the reasons for which a started instance ends.
+pub(super) fn launch_error(
+    id: Id<'_>,
+    StateReason { code, message }: StateReason,
+) -> Option<Error> {
+    let class = match code.as_str() {
+        "Server.InsufficientInstanceCapacity" | "Client.VolumeLimitExceeded" => ErrorClass::Quota,
+        "Server.InternalError" => ErrorClass::Transient,
+        "Client.InternalError" => ErrorClass::Invalid,
+        code if code.starts_with("Client.Invalid") => ErrorClass::Invalid,
+        _ => return None,
+    };
+    let what = format!("instance {} in {} did not start", id.instance, id.zone);
+    let error = Error::new(class, what).caused_by(shorten(&message));
+    if code.starts_with("Server.") {
+        return Some(error.exhausted_in(id.zone));
+    }
+    Some(error)
+}
+
+fn class_of(code: &str, is_client_error: bool) -> ErrorClass {
+    match code {
+        "InvalidInstanceID.NotFound" | "InvalidInstanceID.Malformed" => ErrorClass::NotFound,
+        "IdempotentInstanceTerminated" | "IdempotentParameterMismatch" => ErrorClass::AlreadyExists,
+        "RequestLimitExceeded" | "RequestResourceCountExceeded" | "Throttling" => {
+            ErrorClass::RateLimited
+        },
+        "AuthFailure"
+        | "InvalidClientTokenId"
+        | "RequestExpired"
+        | "SignatureDoesNotMatch"
+        | "MissingAuthenticationToken" => ErrorClass::Unauthenticated,
+        "UnauthorizedOperation"
+        | "AuthFailure.ServiceLinkedRoleCreationNotPermitted"
+        | "OptInRequired"
+        | "Blocked"
+        | "PendingVerification"
+        | "OperationNotPermitted" => ErrorClass::Forbidden,
+        "IncorrectInstanceState" | "InvalidPaginationToken" => ErrorClass::Transient,
+        "MaxSpotInstanceCountExceeded" => ErrorClass::Quota,
+        _ if ZONE_IS_FULL.contains(&code) || code.ends_with("LimitExceeded") => ErrorClass::Quota,
+        _ if is_client_error => ErrorClass::Invalid,
+        _ => ErrorClass::Transient,
+    }
+}
+
+fn remedy(code: &str, action: &str) -> Option<String> {
+    let remedy = match code {
+        "UnauthorizedOperation" => {
+            let more = (action == "RunInstances").then_some(" and ec2:CreateTags");
+            let more = more.unwrap_or_default();
+            return Some(format!(
+                "allow ec2:{action}{more}, as the policy in docs/providers/ec2.md does"
+            ));
+        },
+        "AuthFailure" => "check the credentials, and that the account has enabled the region",
+        "AuthFailure.ServiceLinkedRoleCreationNotPermitted" => {
+            "run `aws iam create-service-linked-role --aws-service-name spot.amazonaws.com` once"
+        },
+        "RequestExpired" => "renew the credentials, or correct this machine's clock",
+        "OptInRequired" => "subscribe to the image in the AWS Marketplace, or use another",
+        "OperationNotPermitted" => "turn off the termination protection of the instance",
+        "VcpuLimitExceeded" | "MaxSpotInstanceCountExceeded" => {
+            "ask for more vCPUs in Service Quotas"
+        },
+        "InvalidGroup.NotFound" | "InvalidGroupId.Malformed" => {
+            "correct securityGroups in ec2.regions"
+        },
+        "InvalidSubnetID.NotFound" | "InvalidSubnetID.Malformed" => {
+            "correct the subnet in ec2.regions or placement.subnetwork"
+        },
+        "InvalidKeyPair.NotFound" => "import the key pair into this region, or correct ec2.keyName",
+        "InvalidInstanceType" => "correct ec2.instanceType or placement.machineType",
+        _ if code.starts_with("InvalidAMIID.") => "correct ec2.image or placement.image",
+        _ => return None,
+    };
+    Some(remedy.into())
+}

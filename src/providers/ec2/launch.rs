@@ -1,0 +1,266 @@
+//! Reads what a create has to know about the instance type, the image and the network, and finds mistakes in them.
+
+use runtime_kit::ErrorClass;
+use serde::Deserialize;
+
+use super::client::{Call, Client};
+use super::config::Region;
+use super::model::Set;
+use super::request::Choice;
+use crate::providers::{Error, InstanceRequest};
+
+pub(super) const IMAGE_REMEDY: &str =
+    "write the ID of an image (ami-…), or OWNER/NAME with the owner's account ID or `self`";
+const SSH_PORT: i32 = 22;
+
+/// How the configuration names an image. A name needs an owner, because anybody can publish an image with any name.
+#[derive(Clone, Copy)]
+pub(super) enum ImageName<'a> {
+    Id(&'a str),
+    /// The newest image whose name matches the pattern, for the architecture of the instance type.
+    Newest {
+        owner: &'a str,
+        pattern: &'a str,
+    },
+}
+
+impl<'a> ImageName<'a> {
+    pub(super) fn parse(text: &'a str) -> Option<Self> {
+        let Some((owner, pattern)) = text.split_once('/') else {
+            return text.starts_with("ami-").then_some(Self::Id(text));
+        };
+        let is_account = owner.len() == 12 && owner.bytes().all(|b| b.is_ascii_digit());
+        let is_owner = is_account || matches!(owner, "self" | "amazon");
+        (is_owner && !pattern.is_empty()).then_some(Self::Newest { owner, pattern })
+    }
+}
+
+pub(super) struct Launch {
+    pub(super) image: Image,
+    pub(super) is_burstable: bool,
+    groups: Vec<Group>,
+}
+
+impl Launch {
+    pub(super) async fn read(client: &Client, choice: &Choice<'_>) -> Result<Self, Error> {
+        let (region, name) = (&choice.region.name, choice.instance_type);
+        let call = Call::new("DescribeInstanceTypes").with("InstanceType.1", name);
+        let what = format!("read the instance type {name}");
+        let Types { instance_type_set } = client.call(region, &what, &call).await?;
+        let Some(found) = instance_type_set.item.into_iter().next() else {
+            return Err(invalid(format!(
+                "{region} has no instance type {name}: correct ec2.instanceType or placement.machineType"
+            )));
+        };
+        let architectures = found.processor_info.supported_architectures.item;
+        let image = read_image(client, choice, &architectures).await?;
+        let ids = &choice.region.security_groups;
+        let call = Call::new("DescribeSecurityGroups").with_list("GroupId", ids);
+        let what = "read the security groups";
+        let groups: Groups = client.call(region, what, &call).await?;
+        Ok(Self {
+            image,
+            is_burstable: found.burstable_performance_supported,
+            groups: groups.security_group_info.item,
+        })
+    }
+
+    /// The rules that let TCP in at a public address. A rule whose source is another group applies only to private ones.
+    fn rules(&self) -> impl Iterator<Item = &Rule> {
+        let groups = self.groups.iter();
+        let rules = groups.flat_map(|group| &group.ip_permissions.item);
+        rules.filter(|rule| {
+            matches!(rule.ip_protocol.as_str(), "tcp" | "6" | "-1")
+                && rule.ip_ranges.item.len() + rule.prefix_list_ids.item.len() > 0
+        })
+    }
+
+    /// Checks that the groups open a port, and that they fit the subnets. Each Proxy chooses its port, so
+    /// [`Self::warning`] checks that.
+    pub(super) async fn check_network(
+        &self,
+        client: &Client,
+        region: &Region,
+    ) -> Result<(), Error> {
+        if self
+            .rules()
+            .all(|rule| rule.ports() == (SSH_PORT..=SSH_PORT))
+        {
+            return Err(invalid(self.closed_port("the proxy port")));
+        }
+        let ids: Vec<_> = region.zones.iter().map(|zone| &zone.subnet).collect();
+        let call = Call::new("DescribeSubnets").with_list("SubnetId", &ids);
+        let Subnets { subnet_set } = client.call(&region.name, "read the subnets", &call).await?;
+        for zone in &region.zones {
+            let (id, name) = (&zone.subnet, &zone.name);
+            let subnet = subnet_set.item.iter().find(|each| each.subnet_id == *id);
+            let Some(subnet) = subnet.filter(|subnet| subnet.availability_zone == *name) else {
+                return Err(invalid(format!(
+                    "{id} is not in {name}: name a subnet of that zone in ec2.regions"
+                )));
+            };
+            let vpc = &subnet.vpc_id;
+            if let Some(group) = self.groups.iter().find(|group| group.vpc_id != *vpc) {
+                return Err(invalid(format!(
+                    "{} is not in the network of {id}: name a security group of {vpc} in ec2.regions",
+                    group.group_id
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Says if nobody can reach the proxy of this request, or everybody can use it.
+    pub(super) fn warning(&self, request: &InstanceRequest) -> Option<String> {
+        let port = request.port;
+        let has_port = |rule: &&Rule| rule.ports().contains(&port.into());
+        let rules: Vec<_> = self.rules().filter(has_port).collect();
+        if rules.is_empty() {
+            return Some(self.closed_port(&format!("port {port}")));
+        }
+        let mut sources = rules.iter().flat_map(|rule| &rule.ip_ranges.item);
+        let is_open = sources.any(|source| source.cidr_ip == "0.0.0.0/0");
+        (is_open && request.auth.is_none()).then(|| {
+            format!(
+                "the security groups open port {port} to everybody, and the proxy has no password: set spec.auth, or allow \
+                 only your own addresses"
+            )
+        })
+    }
+
+    fn closed_port(&self, port: &str) -> String {
+        let ids: Vec<_> = self.groups.iter().map(|each| &*each.group_id).collect();
+        format!(
+            "no rule of {} opens {port}: allow it for the public addresses of your crawlers and the operator, with \
+             `aws ec2 authorize-security-group-ingress`",
+            ids.join(" or ")
+        )
+    }
+}
+
+async fn read_image(
+    client: &Client,
+    choice: &Choice<'_>,
+    architectures: &[String],
+) -> Result<Image, Error> {
+    let (region, name) = (&choice.region.name, choice.image);
+    let call = Call::new("DescribeImages").filter("state", &["available"]);
+    let call = match ImageName::parse(name) {
+        Some(ImageName::Id(id)) => call.with("ImageId.1", id),
+        Some(ImageName::Newest { owner, pattern }) => {
+            call.with("Owner.1", owner).filter("name", &[pattern])
+        },
+        None => {
+            return Err(invalid(format!(
+                "placement.image is {name:?}: {IMAGE_REMEDY}"
+            )));
+        },
+    };
+    let call = call.filter("architecture", architectures);
+    let what = format!("look for the image {name}");
+    let Images { images_set } = client.call(region, &what, &call).await?;
+    let images = images_set.item.into_iter();
+    let newest = images.max_by_key(|image| (image.creation_date.clone(), image.image_id.clone()));
+    newest.ok_or_else(|| {
+        invalid(format!(
+            "{region} has no image {name} for {}, which is {}: correct ec2.image or placement.image",
+            choice.instance_type,
+            architectures.join(" or ")
+        ))
+    })
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorClass::Invalid, message)
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Types {
+    instance_type_set: Set<InstanceType>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct InstanceType {
+    #[serde(default)]
+    burstable_performance_supported: bool,
+    processor_info: Processor,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Processor {
+    supported_architectures: Set<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Images {
+    images_set: Set<Image>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_field_names, reason = "these are EC2's names")]
+pub(super) struct Image {
+    pub(super) image_id: String,
+    pub(super) root_device_name: String,
+    creation_date: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Subnets {
+    subnet_set: Set<Subnet>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_field_names, reason = "these are EC2's names")]
+struct Subnet {
+    subnet_id: String,
+    availability_zone: String,
+    vpc_id: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Groups {
+    security_group_info: Set<Group>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[expect(clippy::struct_field_names, reason = "these are EC2's names")]
+struct Group {
+    group_id: String,
+    vpc_id: String,
+    ip_permissions: Set<Rule>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Rule {
+    /// `-1` means all protocols and ports.
+    ip_protocol: String,
+    from_port: i32,
+    to_port: i32,
+    ip_ranges: Set<Source>,
+    prefix_list_ids: Set<Source>,
+}
+
+impl Rule {
+    fn ports(&self) -> std::ops::RangeInclusive<i32> {
+        if self.ip_protocol == "-1" {
+            return 0..=u16::MAX.into();
+        }
+        self.from_port..=self.to_port
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Source {
+    cidr_ip: String,
+}

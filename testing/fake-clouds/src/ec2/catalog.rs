@@ -1,0 +1,228 @@
+//! What the fake account has in every region: instance types, images, subnets and security groups.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::ApiError;
+use super::wire::{items, text};
+
+/// Opens the ports from 1024 to one range of addresses.
+pub const GROUP: &str = "sg-00000000000000001";
+/// Opens every port to everybody.
+pub const OPEN_GROUP: &str = "sg-00000000000000002";
+/// Opens SSH to everybody, and all other ports only to its own members.
+pub const CLOSED_GROUP: &str = "sg-00000000000000003";
+/// Like [`GROUP`], but in another network than the subnets.
+pub const FOREIGN_GROUP: &str = "sg-00000000000000004";
+const VPC: &str = "vpc-00000000000000001";
+
+/// The subnet of a zone that ends with `a`, `b` or `c`.
+pub fn subnet(zone: &str) -> String {
+    let letter = zone.chars().last().unwrap_or_default();
+    format!("subnet-0000000000000000{letter}")
+}
+
+pub(super) fn subnets(region: &str) -> Vec<Value> {
+    let zones = ['a', 'b', 'c'].map(|letter| format!("{region}{letter}"));
+    let each =
+        |zone: &String| json!({"subnetId": subnet(zone), "availabilityZone": zone, "vpcId": VPC});
+    zones.iter().map(each).collect()
+}
+
+pub(super) fn groups() -> Vec<Value> {
+    let everybody = json!([{"cidrIp": "0.0.0.0/0"}]);
+    let high_ports = json!([{
+        "ipProtocol": "tcp", "fromPort": 1024, "toPort": 65535,
+        "groups": [], "ipRanges": [{"cidrIp": "203.0.113.0/24"}], "prefixListIds": [],
+    }]);
+    let all = json!([{"ipProtocol": "-1", "ipRanges": everybody}]);
+    let ssh = json!([
+        {"ipProtocol": "tcp", "fromPort": 22, "toPort": 22, "ipRanges": everybody},
+        {"ipProtocol": "icmp", "fromPort": -1, "toPort": -1, "ipRanges": everybody},
+        {"ipProtocol": "-1", "groups": [{"groupId": CLOSED_GROUP}], "ipRanges": []},
+    ]);
+    let group =
+        |id, vpc, rules: &Value| json!({"groupId": id, "vpcId": vpc, "ipPermissions": rules});
+    vec![
+        group(GROUP, VPC, &high_ports),
+        group(OPEN_GROUP, VPC, &all),
+        group(CLOSED_GROUP, VPC, &ssh),
+        group(FOREIGN_GROUP, "vpc-00000000000000002", &high_ports),
+    ]
+}
+
+pub(super) fn instance_types() -> Vec<Value> {
+    let each = |(name, architecture): (&str, &str)| {
+        json!({
+            "instanceType": name, "burstablePerformanceSupported": name.starts_with('t'),
+            "processorInfo": {"supportedArchitectures": [architecture]},
+        })
+    };
+    let types = [
+        ("t4g.nano", "arm64"),
+        ("t4g.small", "arm64"),
+        ("t3.nano", "x86_64"),
+        ("c7g.medium", "arm64"),
+    ];
+    types.map(each).into()
+}
+
+/// The newest images are the wrong ones: one has backports, and a stranger has published the other.
+pub(super) fn images() -> Vec<Value> {
+    let each = |(number, owner, name, month): (u8, &str, &str, u8)| {
+        json!({
+            "imageId": format!("ami-0000000000000000{number}"), "imageOwnerId": owner,
+            "name": format!("debian-12-{name}-20260{month}01-1"), "imageState": "available",
+            "architecture": if name.ends_with("arm64") { "arm64" } else { "x86_64" },
+            "creationDate": format!("2026-0{month}-01T12:00:00.000Z"), "rootDeviceName": "/dev/xvda",
+        })
+    };
+    let debian = "136693071363";
+    let images = [
+        (1, debian, "arm64", 1),
+        (2, debian, "arm64", 3),
+        (3, debian, "arm64", 2),
+        (4, debian, "amd64", 4),
+        (5, debian, "backports-arm64", 5),
+        (6, "444455556666", "arm64", 6),
+    ];
+    images.map(each).into()
+}
+
+/// Returns the things with these values in `field`, or all if there are none. An unknown value is the error `code`.
+pub(super) fn select(
+    all: Vec<Value>,
+    field: &str,
+    wanted: &[Value],
+    code: &str,
+) -> Result<Vec<Value>, ApiError> {
+    if wanted.is_empty() {
+        return Ok(all);
+    }
+    let find = |id: &Value| {
+        let found = all.iter().find(|each| each[field] == *id).cloned();
+        found.ok_or_else(|| ApiError::new(400, code, format!("'{}' does not exist", text(id))))
+    };
+    wanted.iter().map(find).collect()
+}
+
+/// Keeps the images or instances that match all filters of a request.
+pub(super) fn filter(mut all: Vec<Value>, request: &Value) -> Result<Vec<Value>, ApiError> {
+    for filter in items(&request["Filter"]) {
+        let name = text(&filter["Name"]);
+        let unknown = || ApiError::invalid(format!("The filter '{name}' is invalid"));
+        properties(&Value::Null, name).ok_or_else(unknown)?;
+        let patterns = items(&filter["Value"]).iter();
+        let patterns: Vec<_> = patterns.map(|pattern| text(pattern).as_bytes()).collect();
+        let is_match = |value: &str| patterns.iter().any(|each| matches(each, value.as_bytes()));
+        all.retain(|each| properties(each, name).into_iter().flatten().any(is_match));
+    }
+    Ok(all)
+}
+
+fn properties<'a>(thing: &'a Value, filter: &str) -> Option<Vec<&'a str>> {
+    let tags = items(&thing["tagSet"]).iter();
+    if let Some(key) = filter.strip_prefix("tag:") {
+        let tags = tags.filter(|tag| tag["key"] == key);
+        return Some(tags.map(|tag| text(&tag["value"])).collect());
+    }
+    Some(match filter {
+        "tag-key" => tags.map(|tag| text(&tag["key"])).collect(),
+        "instance-state-name" => vec![text(&thing["instanceState"]["name"])],
+        "state" => vec![text(&thing["imageState"])],
+        "name" | "architecture" => vec![text(&thing[filter])],
+        _ => return None,
+    })
+}
+
+/// In a filter, `*` matches any characters, and `?` matches one or none.
+fn matches(pattern: &[u8], value: &[u8]) -> bool {
+    let shorter = value.get(1..);
+    match pattern {
+        [] => value.is_empty(),
+        [b'*', rest @ ..] => matches(rest, value) || shorter.is_some_and(|v| matches(pattern, v)),
+        [b'?', rest @ ..] => matches(rest, value) || shorter.is_some_and(|v| matches(rest, v)),
+        [first, rest @ ..] => {
+            value.first() == Some(first) && shorter.is_some_and(|v| matches(rest, v))
+        },
+    }
+}
+
+/// Checks the parameters of `RunInstances` against the account, and returns the zone.
+pub(super) fn check_launch(region: &str, request: &Value) -> Result<String, ApiError> {
+    let one = |all, field, id: &Value, code| {
+        let found = select(all, field, std::slice::from_ref(id), code)?;
+        Ok::<_, ApiError>(found.into_iter().next().unwrap_or_default())
+    };
+    let interface = &request["NetworkInterface"][0];
+    let kind = one(
+        instance_types(),
+        "instanceType",
+        &request["InstanceType"],
+        "InvalidParameterValue",
+    )?;
+    let image = one(
+        images(),
+        "imageId",
+        &request["ImageId"],
+        "InvalidAMIID.NotFound",
+    )?;
+    let subnet = one(
+        subnets(region),
+        "subnetId",
+        &interface["SubnetId"],
+        "InvalidSubnetID.NotFound",
+    )?;
+    let groups = select(
+        groups(),
+        "groupId",
+        items(&interface["SecurityGroupId"]),
+        "InvalidGroup.NotFound",
+    )?;
+    let zone = &request["Placement"]["AvailabilityZone"];
+    let user_data = STANDARD.decode(text(&request["UserData"]));
+    let has_credits = !request["CreditSpecification"].is_null();
+    let tags_spot_request = items(&request["TagSpecification"])
+        .iter()
+        .any(|each| each["ResourceType"] == "spot-instances-request");
+    for (is_wrong, message) in [
+        (
+            request["MinCount"] != "1" || request["MaxCount"] != "1",
+            "this fake launches one instance at a time",
+        ),
+        (
+            kind["processorInfo"]["supportedArchitectures"][0] != image["architecture"],
+            "the image has another architecture",
+        ),
+        (
+            !zone.is_null() && *zone != subnet["availabilityZone"],
+            "the subnet is in another availability zone",
+        ),
+        (
+            groups.iter().any(|group| group["vpcId"] != subnet["vpcId"]),
+            "the group and the subnet belong to different networks",
+        ),
+        (
+            !user_data.is_ok_and(|bytes| bytes.len() <= 16_384),
+            "user data is limited to 16384 bytes, in base64",
+        ),
+        (
+            text(&request["ClientToken"]).len() > 64,
+            "the client token is too long",
+        ),
+        (
+            has_credits && kind["burstablePerformanceSupported"] == false,
+            "the instance type has no credits",
+        ),
+        (
+            tags_spot_request && request["InstanceMarketOptions"].is_null(),
+            "there is no spot request to tag",
+        ),
+    ] {
+        if is_wrong {
+            return Err(ApiError::invalid(message));
+        }
+    }
+    Ok(text(&subnet["availabilityZone"]).to_owned())
+}

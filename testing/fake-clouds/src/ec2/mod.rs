@@ -1,0 +1,456 @@
+//! A fake EC2 for all regions, with the actions that the provider `ec2` uses. It also stands in for STS and the Pod Identity
+//! agent. It checks who has signed a request, but not the signature; the tests with moto do that.
+//!
+//! | request | effect |
+//! |---|---|
+//! | `POST /` | the API, and STS |
+//! | `GET /v1/credentials` | the Pod Identity agent |
+//! | `PUT /fake/script` | a [`Script`]: changes settings and faults |
+//! | `PUT /fake/denied` | JSON array: the actions that the policy does not allow |
+//! | `POST /fake/interrupt?instance=ID` | takes a spot instance back |
+//! | `POST /fake/stop?instance=ID` | stops an instance |
+//! | `POST /fake/forget?instance=ID` | forgets a terminated instance, as EC2 does after an hour |
+//! | `GET /fake/created` | all instances with their requests, including terminated ones |
+//! | `GET /fake/calls` | number of calls of each action, without dry runs |
+//! | `GET /fake/violations` | requests and responses that violate the model |
+
+mod catalog;
+mod state;
+mod wire;
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::Method as Verb;
+use parking_lot::Mutex;
+use runtime_kit::Clock;
+use serde_json::{Value, json};
+
+pub use self::catalog::{CLOSED_GROUP, FOREIGN_GROUP, GROUP, OPEN_GROUP, subnet};
+use self::catalog::{filter, select};
+use self::state::State;
+use self::wire::{items, text};
+use crate::faults::{self, InjectedError, Op, OperationError, Script};
+use crate::journal::Journal;
+use crate::now::Now;
+use crate::proxies::Proxies;
+use crate::serve::{Answer, Fake, Outcome, Request};
+
+const MODEL: &str = include_str!("../../data/ec2.json");
+/// The only permanent access key of the account.
+pub const ACCESS_KEY: &str = "fake-key";
+const NO_INSTANCE: &str = "InvalidInstanceID.NotFound";
+
+#[derive(Debug)]
+pub struct Ec2 {
+    model: Value,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+    journal: Journal,
+    proxies: Option<Proxies>,
+}
+
+struct Call {
+    action: String,
+    region: String,
+    parameters: Value,
+}
+
+#[derive(Debug)]
+struct ApiError {
+    status: u16,
+    code: String,
+    message: String,
+}
+
+impl ApiError {
+    fn new(status: u16, code: &str, message: impl Into<String>) -> Self {
+        Self {
+            status,
+            code: code.into(),
+            message: message.into(),
+        }
+    }
+
+    fn invalid(message: impl Into<String>) -> Self {
+        Self::new(400, "InvalidParameterValue", message)
+    }
+
+    fn unauthorized() -> Self {
+        Self::new(
+            403,
+            "UnauthorizedOperation",
+            "You are not authorized to perform this operation.",
+        )
+    }
+
+    fn answer(&self) -> Answer {
+        let error = json!({"Error": {"Code": self.code, "Message": self.message}});
+        xml(
+            self.status,
+            "Response",
+            "",
+            &json!({"Errors": error, "RequestID": "fake"}),
+        )
+    }
+}
+
+fn xml(status: u16, root: &str, attributes: &str, content: &Value) -> Answer {
+    let content = wire::to_xml(content);
+    let head = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
+    Answer::xml(
+        status,
+        format!("{head}\n<{root}{attributes}>{content}</{root}>"),
+    )
+}
+
+impl Ec2 {
+    pub fn new(
+        script: Script,
+        proxies: Option<Proxies>,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self, serde_json::Error> {
+        Ok(Self {
+            model: serde_json::from_str(MODEL)?,
+            clock,
+            state: Mutex::new(State::new(script)),
+            journal: Journal::default(),
+            proxies,
+        })
+    }
+
+    /// From now on, issues credentials only for this token of a pod, and for this many seconds.
+    pub fn trust_token(&self, token: &str, seconds: u64) {
+        self.state.lock().trusted = Some((token.into(), seconds));
+    }
+
+    /// How often temporary credentials were issued.
+    pub fn count_sessions(&self) -> usize {
+        self.state.lock().sessions.len()
+    }
+
+    fn now(&self) -> Now {
+        Now::of(&*self.clock)
+    }
+
+    /// Answers a request to STS or to the Pod Identity agent. Returns `None` for other requests.
+    fn issue_credentials(&self, request: &Request) -> Option<Answer> {
+        let form = wire::parse_form(&request.text).ok()?;
+        let is_sts = form["Action"] == "AssumeRoleWithWebIdentity";
+        let (token, token_field) = match request.path.as_str() {
+            "/" if is_sts => (text(&form["WebIdentityToken"]), "SessionToken"),
+            "/v1/credentials" => (header(request, "authorization"), "Token"),
+            _ => return None,
+        };
+        let Some((number, expires)) = self.state.lock().open_session(token, self.now()) else {
+            let error = json!({"Error": {"Code": "AccessDenied", "Message": "Not authorized"}});
+            return Some(xml(403, "ErrorResponse", "", &error));
+        };
+        let issued = json!({
+            "AccessKeyId": format!("temporary-{number}"), "SecretAccessKey": "secret",
+            token_field: number.to_string(), "Expiration": expires,
+        });
+        if !is_sts {
+            return Some(Answer::json(200, &issued));
+        }
+        let result = json!({"AssumeRoleWithWebIdentityResult": {"Credentials": issued}});
+        Some(xml(200, "AssumeRoleWithWebIdentityResponse", "", &result))
+    }
+
+    /// Returns the region for which the request is signed.
+    fn authenticate(&self, request: &Request) -> Option<String> {
+        let scope =
+            header(request, "authorization").strip_prefix("AWS4-HMAC-SHA256 Credential=")?;
+        let [key, _date, region, "ec2", _] = scope.split('/').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let is_valid = match header(request, "x-amz-security-token").parse::<usize>() {
+            Ok(number) => {
+                let expires = *self.state.lock().sessions.get(number)?;
+                key == format!("temporary-{number}") && self.clock.now() < expires
+            },
+            Err(_) => key == ACCESS_KEY,
+        };
+        is_valid.then(|| region.into())
+    }
+
+    fn parse(&self, request: &Request) -> Result<Call, ApiError> {
+        let refused = || ApiError::new(401, "AuthFailure", "The access credentials are not valid");
+        let region = self.authenticate(request).ok_or_else(refused)?;
+        let violated = |what: String| {
+            self.journal.record_violation(format!("request: {what}"));
+            ApiError::new(400, "UnknownParameter", what)
+        };
+        let mut parameters = wire::parse_form(&request.text).map_err(violated)?;
+        let mut take = |name| parameters.as_object_mut()?.shift_remove(name);
+        let action = text(&take("Action").unwrap_or_default()).to_owned();
+        if take("Version").unwrap_or_default() != "2016-11-15" || request.verb != Verb::POST {
+            return Err(violated("it is no POST for the version 2016-11-15".into()));
+        }
+        wire::check(&self.model[&action], &parameters, &action).map_err(violated)?;
+        if self.state.lock().denied.contains(&action) {
+            return Err(ApiError::unauthorized());
+        }
+        Ok(Call {
+            action,
+            region,
+            parameters,
+        })
+    }
+
+    async fn carry_out(
+        &self,
+        call: &Call,
+        failure: Option<OperationError>,
+    ) -> Result<Value, ApiError> {
+        let (region, request) = (&call.region, &call.parameters);
+        let listed = |name: &str| items(&request[name]);
+        Ok(match call.action.as_str() {
+            "RunInstances" => self.launch(call, failure).await?,
+            "DescribeInstances" => self.describe(call)?,
+            "TerminateInstances" => {
+                let id = &request["InstanceId"][0];
+                let before = self.find_own(region, id)?;
+                self.end(text(id), "Client.UserInitiatedShutdown").await;
+                let after = self.find_own(region, id)?;
+                let (before, after) = (&before["instanceState"], &after["instanceState"]);
+                json!({"instancesSet": [{"instanceId": id, "previousState": before, "currentState": after}]})
+            },
+            "GetConsoleOutput" => {
+                let id = &request["InstanceId"];
+                self.find_own(region, id)?;
+                json!({"instanceId": id, "output": STANDARD.encode("Cloud-init finished\n")})
+            },
+            "DescribeImages" => {
+                let mut images = select(
+                    catalog::images(),
+                    "imageId",
+                    listed("ImageId"),
+                    "InvalidAMIID.NotFound",
+                )?;
+                let owners = listed("Owner");
+                images.retain(|image| owners.is_empty() || owners.contains(&image["imageOwnerId"]));
+                json!({"imagesSet": filter(images, request)?})
+            },
+            "DescribeInstanceTypes" => {
+                let (all, wanted) = (catalog::instance_types(), listed("InstanceType"));
+                json!({"instanceTypeSet": select(all, "instanceType", wanted, "InvalidInstanceType")?})
+            },
+            "DescribeSubnets" => {
+                let (all, wanted) = (catalog::subnets(region), listed("SubnetId"));
+                json!({"subnetSet": select(all, "subnetId", wanted, "InvalidSubnetID.NotFound")?})
+            },
+            _ => {
+                let (all, wanted) = (catalog::groups(), listed("GroupId"));
+                json!({"securityGroupInfo": select(all, "groupId", wanted, "InvalidGroup.NotFound")?})
+            },
+        })
+    }
+
+    /// Finds an instance for an action that the documented policy allows only with a tag. An unknown instance has none.
+    fn find_own(&self, region: &str, id: &Value) -> Result<Value, ApiError> {
+        let visible = self.state.lock().visible(region, self.now());
+        let found = visible.into_iter().find(|each| each["instanceId"] == *id);
+        found.ok_or_else(ApiError::unauthorized)
+    }
+
+    async fn launch(
+        &self,
+        call: &Call,
+        failure: Option<OperationError>,
+    ) -> Result<Value, ApiError> {
+        let (region, request, now) = (&call.region, &call.parameters, self.now());
+        let zone = catalog::check_launch(region, request)?;
+        let (instance, is_new) =
+            self.state
+                .lock()
+                .launch((region, &zone), request, failure, now)?;
+        if let Some(proxies) = &self.proxies
+            && is_new
+            && instance.failure.is_none()
+        {
+            let mut labels = instance.tags();
+            labels.remove("Name");
+            self.set_address(&instance.id, None);
+            let address = proxies.start(&zone, &instance.id, labels).await;
+            let address = address.map_err(|what| ApiError::new(500, "InternalError", what))?;
+            self.set_address(&instance.id, Some(address));
+        }
+        let mut shown = instance.show(&self.state.lock().setup.settings, now);
+        if is_new {
+            shown["instanceState"] = json!({"code": 0, "name": "pending"});
+            shown["stateReason"] = json!({"code": "pending", "message": "pending"});
+            shown["ipAddress"] = Value::Null;
+        }
+        Ok(json!({"instancesSet": [shown]}))
+    }
+
+    fn set_address(&self, id: &str, address: Option<String>) {
+        if let Some(instance) = self.state.lock().instance(id) {
+            instance.address = address;
+        }
+    }
+
+    async fn end(&self, id: &str, reason: &str) {
+        let zone = self.state.lock().instance(id).and_then(|instance| {
+            instance
+                .end(reason, self.now())
+                .then(|| instance.zone.clone())
+        });
+        if let Some((proxies, zone)) = self.proxies.as_ref().zip(zone) {
+            proxies.stop(&zone, id).await;
+        }
+    }
+
+    fn describe(&self, call: &Call) -> Result<Value, ApiError> {
+        let request = &call.parameters;
+        let ids = items(&request["InstanceId"]);
+        let size = text(&request["MaxResults"]).parse::<usize>().ok();
+        if size.is_some_and(|size| !ids.is_empty() || !(5..=1_000).contains(&size)) {
+            return Err(ApiError::invalid(
+                "MaxResults must be from 5 to 1000, and excludes instance IDs",
+            ));
+        }
+        let state = self.state.lock();
+        let visible = state.visible(&call.region, self.now());
+        let mut found = filter(select(visible, "instanceId", ids, NO_INSTANCE)?, request)?;
+        // A token is the ID of the last instance on the page before.
+        found.retain(|each| text(&each["instanceId"]) > text(&request["NextToken"]));
+        let longest = usize::try_from(state.setup.settings.page_size).unwrap_or(usize::MAX);
+        let size = size.map_or(usize::MAX, |size| size.min(longest));
+        let has_more = found.len() > size;
+        found.truncate(size);
+        let next = found
+            .last()
+            .filter(|_| has_more)
+            .map(|last| &last["instanceId"]);
+        let reservations: Vec<_> = found
+            .iter()
+            .map(|each| json!({"instancesSet": [each]}))
+            .collect();
+        Ok(json!({"reservationSet": reservations, "nextToken": next}))
+    }
+
+    fn answer(&self, action: &str, result: Result<Value, ApiError>) -> Answer {
+        let root = format!("{action}Response");
+        match result {
+            Ok(body) => {
+                if let Err(what) = wire::check(&self.model[&root], &body, &root) {
+                    self.journal.record_violation(format!("response: {what}"));
+                }
+                xml(
+                    200,
+                    &root,
+                    r#" xmlns="http://ec2.amazonaws.com/doc/2016-11-15/""#,
+                    &body,
+                )
+            },
+            Err(error) => error.answer(),
+        }
+    }
+
+    /// The kind and the zone of a call, for the faults of a script.
+    fn classify(&self, call: &Call) -> (Op, String) {
+        let id = text(&call.parameters["InstanceId"][0]);
+        let zone = self.state.lock().instance(id).map(|each| each.zone.clone());
+        let op = match call.action.as_str() {
+            "RunInstances" => {
+                let zone = text(&call.parameters["Placement"]["AvailabilityZone"]);
+                return (Op::Create, zone.into());
+            },
+            "TerminateInstances" => Op::Delete,
+            "DescribeInstances" if id.is_empty() => Op::List,
+            "DescribeInstances" => Op::Get,
+            "GetConsoleOutput" => Op::Console,
+            _ => Op::Operation,
+        };
+        (op, zone.unwrap_or_else(|| call.region.clone()))
+    }
+
+    async fn handle_test_request(&self, request: &Request) -> Result<Answer, String> {
+        let id = request.query.iter().find(|(key, _)| key == "instance");
+        let id = id.map(|(_, id)| id.as_str()).unwrap_or_default();
+        let instance = self.state.lock().instance(id).cloned();
+        let is_spot = |request: &Value| request["InstanceMarketOptions"]["MarketType"] == "spot";
+        match (&request.verb, request.path.as_str(), instance) {
+            (&Verb::PUT, "/fake/script", _) => {
+                let script = Script::read(&request.text).map_err(|error| error.to_string())?;
+                self.state.lock().setup.apply(script);
+            },
+            (&Verb::PUT, "/fake/denied", _) => {
+                let denied = serde_json::from_str(&request.text);
+                self.state.lock().denied = denied.map_err(|error| error.to_string())?;
+            },
+            (&Verb::POST, "/fake/interrupt", Some(instance)) if is_spot(&instance.request) => {
+                self.end(id, "Server.SpotInstanceTermination").await;
+            },
+            (&Verb::POST, "/fake/stop", Some(_)) => {
+                if let Some(instance) = self.state.lock().instance(id) {
+                    instance.is_stopped = true;
+                }
+            },
+            (&Verb::POST, "/fake/forget", Some(_)) => {
+                self.state.lock().forgotten.insert(id.into());
+            },
+            (&Verb::GET, "/fake/created", _) => {
+                let state = self.state.lock();
+                let started = state.instances.iter().filter(|each| each.failure.is_none());
+                return Ok(Answer::json(
+                    200,
+                    &started.map(state::Instance::record).collect(),
+                ));
+            },
+            (_, _, _) => {
+                let unknown = || "there is no such path, or no such instance for it".into();
+                return self.journal.answer(request).ok_or_else(unknown);
+            },
+        }
+        Ok(Answer::json(200, &json!({})))
+    }
+}
+
+impl Fake for Ec2 {
+    async fn handle(&self, request: Request) -> Outcome {
+        if request.path.starts_with("/fake/") {
+            let answer = self.handle_test_request(&request).await;
+            let wrong = |what| Answer::json(400, &json!({"error": what}));
+            return Outcome::Answer(answer.unwrap_or_else(wrong));
+        }
+        if let Some(answer) = self.issue_credentials(&request) {
+            return Outcome::Answer(answer);
+        }
+        let call = match self.parse(&request) {
+            Ok(call) => call,
+            Err(error) => return Outcome::Answer(error.answer()),
+        };
+        if call.parameters["DryRun"] == "true" {
+            let is_launch = call.action == "RunInstances";
+            let checked = is_launch.then(|| catalog::check_launch(&call.region, &call.parameters));
+            let allowed = || ApiError::new(412, "DryRunOperation", "Request would have succeeded.");
+            return Outcome::Answer(
+                checked
+                    .and_then(Result::err)
+                    .unwrap_or_else(allowed)
+                    .answer(),
+            );
+        }
+        self.journal.record_call(&call.action);
+        let (op, zone) = self.classify(&call);
+        let fault = self.state.lock().setup.take_fault(op, &zone);
+        let carry_out =
+            async |failure| self.answer(&call.action, self.carry_out(&call, failure).await);
+        // EC2 sends no `Retry-After`.
+        let refuse = |error: InjectedError| {
+            ApiError::new(error.status, &error.reason, error.message).answer()
+        };
+        faults::run_with_fault(fault, &*self.clock, carry_out, refuse).await
+    }
+}
+
+fn header<'a>(request: &'a Request, name: &str) -> &'a str {
+    let value = request.headers.get(name);
+    value
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
+}

@@ -1,0 +1,203 @@
+//! The instances of the fake EC2. Their state is computed from stored times when it is read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::ApiError;
+use super::wire::{items, text};
+use crate::faults::{ActiveScript, OperationError, Script, Settings};
+use crate::now::Now;
+
+#[derive(Clone, Debug)]
+pub(super) struct Instance {
+    pub(super) id: String,
+    pub(super) region: String,
+    pub(super) zone: String,
+    pub(super) request: Value,
+    /// `None` after it has been given back.
+    pub(super) address: Option<String>,
+    pub(super) is_stopped: bool,
+    launched: Now,
+    /// When it began to shut down, and the code of the reason.
+    ended: Option<(Now, String)>,
+    /// It was accepted, but will be terminated before it runs.
+    pub(super) failure: Option<OperationError>,
+}
+
+impl Instance {
+    pub(super) fn tags(&self) -> BTreeMap<String, String> {
+        let all = items(&self.request["TagSpecification"]).iter();
+        let own = all.filter(|each| each["ResourceType"] == "instance");
+        let tags = own.flat_map(|each| items(&each["Tag"]));
+        let pair = |tag: &Value| (text(&tag["Key"]).into(), text(&tag["Value"]).into());
+        tags.map(pair).collect()
+    }
+
+    pub(super) fn state(&self, settings: &Settings, now: Now) -> (u8, &'static str) {
+        let is_booted = self.launched.elapsed + settings.boot() <= now.elapsed;
+        match &self.ended {
+            Some((at, _)) if now.elapsed < at.elapsed + settings.stop() => (32, "shutting-down"),
+            Some(_) => (48, "terminated"),
+            None if self.is_stopped => (80, "stopped"),
+            None if !is_booted => (0, "pending"),
+            None if self.failure.is_some() => (48, "terminated"),
+            None => (16, "running"),
+        }
+    }
+
+    pub(super) fn is_visible(&self, settings: &Settings, now: Now) -> bool {
+        self.launched.elapsed + settings.reads_lag() <= now.elapsed
+    }
+
+    /// Begins to shut down. Returns false if it has begun before.
+    pub(super) fn end(&mut self, reason: &str, now: Now) -> bool {
+        let is_first = self.ended.is_none();
+        self.ended.get_or_insert_with(|| (now, reason.into()));
+        is_first
+    }
+
+    /// The instance as the API shows it.
+    pub(super) fn show(&self, settings: &Settings, now: Now) -> Value {
+        let (code, name) = self.state(settings, now);
+        let reason = match (&self.failure, &self.ended) {
+            (Some(failure), _) if name == "terminated" => Some((&*failure.code, &*failure.message)),
+            (_, Some((_, code))) => Some((&**code, &**code)),
+            (_, None) => None,
+        };
+        let tags = self.tags().into_iter();
+        let tags: Vec<_> = tags
+            .map(|(key, value)| json!({"key": key, "value": value}))
+            .collect();
+        json!({
+            "instanceId": self.id,
+            "imageId": self.request["ImageId"],
+            "instanceState": {"code": code, "name": name},
+            "stateReason": reason.map(|(code, message)| json!({"code": code, "message": message})),
+            "instanceType": self.request["InstanceType"],
+            "launchTime": format!("{:.3}", self.launched.wall),
+            "placement": {"availabilityZone": self.zone},
+            "privateIpAddress": "172.31.0.5",
+            "ipAddress": self.address.as_ref().filter(|_| name == "running"),
+            "clientToken": self.request["ClientToken"],
+            "tagSet": tags,
+        })
+    }
+
+    /// The instance as `/fake/created` shows it.
+    pub(super) fn record(&self) -> Value {
+        let mut labels = self.tags();
+        json!({
+            "id": self.id, "name": labels.remove("Name"), "zone": self.zone, "labels": labels,
+            "created": self.launched.wall, "deleted": self.ended.as_ref().map(|(at, _)| at.wall),
+            "request": self.request,
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) setup: ActiveScript,
+    /// The oldest comes first. Terminated instances stay until a test removes them.
+    pub(super) instances: Vec<Instance>,
+    /// The instances that EC2 no longer knows.
+    pub(super) forgotten: BTreeSet<String>,
+    /// The actions that the policy does not allow.
+    pub(super) denied: Vec<String>,
+    /// The pod's token for which credentials are issued, and for how many seconds.
+    pub(super) trusted: Option<(String, u64)>,
+    /// When the temporary credentials with the number of each index expire.
+    pub(super) sessions: Vec<Timestamp>,
+}
+
+impl State {
+    pub(super) fn new(script: Script) -> Self {
+        Self {
+            setup: ActiveScript::new(script),
+            instances: Vec::new(),
+            forgotten: BTreeSet::new(),
+            denied: Vec::new(),
+            trusted: None,
+            sessions: Vec::new(),
+        }
+    }
+
+    pub(super) fn instance(&mut self, id: &str) -> Option<&mut Instance> {
+        self.instances.iter_mut().find(|each| each.id == id)
+    }
+
+    /// The instances that reads show in a region.
+    pub(super) fn visible(&self, region: &str, now: Now) -> Vec<Value> {
+        let settings = &self.setup.settings;
+        let visible = self.instances.iter().filter(|each| {
+            each.region == region
+                && each.is_visible(settings, now)
+                && !self.forgotten.contains(&each.id)
+        });
+        visible.map(|each| each.show(settings, now)).collect()
+    }
+
+    /// Returns the instance, and whether it is new. A client token counts for its zone.
+    pub(super) fn launch(
+        &mut self,
+        (region, zone): (&str, &str),
+        request: &Value,
+        failure: Option<OperationError>,
+        now: Now,
+    ) -> Result<(Instance, bool), ApiError> {
+        let settings = &mut self.setup.settings;
+        let token = &request["ClientToken"];
+        let has_token =
+            |each: &&Instance| each.zone == zone && each.request["ClientToken"] == *token;
+        if let Some(earlier) = self
+            .instances
+            .iter()
+            .find(has_token)
+            .filter(|_| !token.is_null())
+        {
+            let code = if earlier.request != *request {
+                "IdempotentParameterMismatch"
+            } else if earlier.state(settings, now).1 == "terminated" {
+                "IdempotentInstanceTerminated"
+            } else {
+                return Ok((earlier.clone(), false));
+            };
+            return Err(ApiError::new(
+                400,
+                code,
+                "The client token has been used before.",
+            ));
+        }
+        for instance in &mut self.instances {
+            if instance.state(settings, now).1 == "terminated" {
+                settings.addresses.extend(instance.address.take());
+            }
+        }
+        let number = self.instances.len();
+        let fresh = || format!("198.18.{}.{}", number / 250, number % 250 + 1);
+        let is_public = request["NetworkInterface"][0]["AssociatePublicIpAddress"] == "true";
+        let instance = Instance {
+            id: format!("i-{:017x}", 0xabc_0000 + number),
+            region: region.into(),
+            zone: zone.into(),
+            request: request.clone(),
+            address: is_public.then(|| settings.addresses.pop().unwrap_or_else(fresh)),
+            is_stopped: false,
+            launched: now,
+            ended: None,
+            failure,
+        };
+        self.instances.push(instance.clone());
+        Ok((instance, true))
+    }
+
+    /// Issues temporary credentials for a pod's token, and returns their number and their end.
+    pub(super) fn open_session(&mut self, token: &str, now: Now) -> Option<(usize, Timestamp)> {
+        let (_, seconds) = self.trusted.as_ref().filter(|(known, _)| known == token)?;
+        let expires = now.wall + Duration::from_secs(*seconds);
+        self.sessions.push(expires);
+        Some((self.sessions.len() - 1, expires))
+    }
+}
