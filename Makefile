@@ -68,6 +68,10 @@ gcp-smoke: ## Create, lease and delete a proxy in your project of Google Cloud (
 digitalocean-smoke: ## The same in your team at DigitalOcean
 	@./hack/cloud-smoke.sh digitalocean
 
+.PHONY: ec2-smoke
+ec2-smoke: ## The same in your account of AWS
+	@./hack/cloud-smoke.sh ec2
+
 .PHONY: hetzner-smoke
 hetzner-smoke: ## The same in your project of Hetzner Cloud
 	@./hack/cloud-smoke.sh hetzner

@@ -5,6 +5,7 @@
 #   HCLOUD_TOKEN=TOKEN cloud-smoke.sh hetzner
 #   DIGITALOCEAN_TOKEN=TOKEN SSH_KEY=ID cloud-smoke.sh digitalocean
 #   PROJECT=PROJECT cloud-smoke.sh gcp
+#   ZONE=ZONE SUBNET=ID SECURITY_GROUP=ID cloud-smoke.sh ec2
 #
 # Asks first, because the instance costs money. Deletes it in any case, also after Ctrl-C.
 # docs/providers/gcp.md and docs/providers/hetzner.md explain the other variables.
@@ -16,7 +17,7 @@ readonly dir=target/smoke-$cloud
 . hack/local-system.sh
 
 endpoint=${ENDPOINT:+"endpoint: $ENDPOINT"}
-[[ ${SMOKE_IMAGE:-} =~ ^[A-Za-z0-9._:/-]*$ ]] || fail "SMOKE_IMAGE is not the name, number or path of an image"
+[[ ${SMOKE_IMAGE:-} =~ ^[A-Za-z0-9._:/*?-]*$ ]] || fail "SMOKE_IMAGE is not the name, number or path of an image"
 image=${SMOKE_IMAGE:+"image: '$SMOKE_IMAGE'"}
 case $cloud in
     hetzner)
@@ -36,6 +37,16 @@ case $cloud in
         config="{tokenFile: $PWD/$dir/token, regions: [$zone], sshKeys: ['$SSH_KEY'], $endpoint}"
         by_hand="doctl compute droplet list --tag-name crawl-proxy"
         ;;
+    ec2)
+        [[ -n ${ZONE:-} && -n ${SUBNET:-} && -n ${SECURITY_GROUP:-} ]] ||
+            fail "set ZONE, SUBNET to a public subnet in it, and SECURITY_GROUP to a group that opens port 3128 for this machine"
+        zone=$ZONE
+        # An instance of type t4g.nano with its disk and an IPv4 address. Each second after the first minute is billed.
+        price=${PRICE_PER_HOUR:-0.011} currency=USD billed_seconds=1
+        region="{name: ${zone%?}, securityGroups: [$SECURITY_GROUP], zones: [{name: $zone, subnet: $SUBNET}]}"
+        config="{credentialsFile: ${AWS_SHARED_CREDENTIALS_FILE:-$HOME/.aws/credentials}, regions: [$region], $endpoint}"
+        by_hand="aws ec2 describe-instances --region ${zone%?} --filters Name=tag:crawl-name,Values=smoke"
+        ;;
     gcp)
         [ -n "${PROJECT:-}" ] || fail "set PROJECT to the ID of your project"
         zone=${ZONE:-europe-west1-b}
@@ -45,7 +56,7 @@ case $cloud in
         config="{project: $PROJECT, zones: [$zone], networkTags: [crawl-proxy], $credentials $endpoint}"
         by_hand="gcloud compute instances list --project $PROJECT --filter labels.crawl-name=smoke"
         ;;
-    *) fail "usage: cloud-smoke.sh digitalocean|gcp|hetzner" ;;
+    *) fail "usage: cloud-smoke.sh ec2|digitalocean|gcp|hetzner" ;;
 esac
 
 # Exists while there may be an instance, and has the time of its creation.
