@@ -3,8 +3,8 @@
 
 Usage: "$(hack/python.sh botocore)/python" hack/extract-ec2-model.py > testing/fake-clouds/data/ec2.json
 
-Requests and responses become trees with the names that are used on the wire. A list is `{"item": ELEMENT}`, and a leaf is
-the name of a type or the values of an enumeration.
+Requests and responses become trees with the names that are used on the wire. A list is `{"item": ELEMENT}`, and a leaf
+is the name of a type or the values of an enumeration.
 """
 
 import gzip

@@ -8,6 +8,7 @@ use kube::Api;
 use serde_json::json;
 
 use crate::support::fake_cloud::FakeCloud;
+use crate::support::fake_ec2;
 use crate::support::fake_gce::{FakeGce, key_file};
 use crate::support::{
     Environment, create, kubectl, patch, proxy, ready, reason, replaced, wait_until,
@@ -262,8 +263,12 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
     let clouds = [
         FakeCloud::start("hetzner", &[]).await,
         FakeCloud::start("gce", &[]).await,
+        FakeCloud::start("ec2", &[]).await,
     ];
-    for (cloud, reason) in clouds.iter().zip(["unavailable", "backendError"]) {
+    for (cloud, reason) in clouds
+        .iter()
+        .zip(["unavailable", "backendError", "Unavailable"])
+    {
         let message = format!("cannot take '{PASSWORD}'");
         let fault = json!({"type": "refuse", "status": 503, "reason": reason, "message": message});
         let rule = json!({"op": "create", "times": 2, "fault": fault});
@@ -275,7 +280,10 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
         path
     };
     let key = key_file("key-1");
+    let mut ec2 = fake_ec2::account("ec2", &clouds[2].url, env.cluster.dir());
+    ec2["ec2"]["consistencyDelaySeconds"] = 1.into();
     let providers = json!({"providers": [
+        ec2,
         {"name": "local", "type": "mock", "mock": {"url": format!("http://{}", env.cloud.address)}},
         {"name": "hetzner", "type": "hetzner", "hetzner": {
             "tokenFile": file("unseen-token", TOKEN), "locations": ["fsn1"],
@@ -291,7 +299,7 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
     let (proxies, secrets) = (env.proxies(), secrets(&env));
     create(&secrets, &secret_for_instances("mine", PASSWORD)).await;
     create(&proxies, &proxy("local", with_generated_credentials())).await;
-    for provider in ["hetzner", "gcp"] {
+    for provider in ["hetzner", "gcp", "ec2"] {
         let spec = ProxySpec {
             provider: Some(provider.into()),
             auth: Some(Auth {
@@ -319,6 +327,7 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
     let hidden = [
         TOKEN.to_owned(),
         key_line,
+        fake_ec2::SECRET_KEY.into(),
         PASSWORD.into(),
         BASE64.encode(PASSWORD.as_bytes()),
         BASE64.encode(format!("{username}:{password}").as_bytes()),

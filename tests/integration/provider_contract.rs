@@ -1,10 +1,15 @@
 //! Tests that all providers keep the contract of the trait `Provider`. Real providers run against
 //! fake clouds.
 
+mod digitalocean;
+mod earlier_trait;
+mod ec2;
+mod ec2_moto;
 mod gcp;
 mod hetzner;
 mod mock;
-mod suite;
+mod prism;
+pub(crate) mod suite;
 
 /// Creates one test for each function of the suite.
 macro_rules! contract {
@@ -32,7 +37,7 @@ macro_rules! contracts {
                 a_repeated_create_returns_the_same_instance,
                 a_repeat_after_a_lost_reply_creates_no_second_instance,
                 a_repeat_after_a_timeout_creates_no_second_instance,
-                a_foreign_instance_with_the_same_name_is_a_conflict,
+                a_foreign_instance_with_the_same_name_is_never_adopted,
                 deleting_an_instance_twice_succeeds,
                 a_replacement_has_another_id,
                 a_list_has_all_zones_and_matches_all_tags,
@@ -53,7 +58,9 @@ macro_rules! contracts {
 contracts! {
     contract_mock, crate::provider_contract::mock::MockFixture;
     contract_gcp, crate::provider_contract::gcp::GcpFixture;
+    contract_digitalocean, crate::provider_contract::digitalocean::DigitalOceanFixture;
     contract_hetzner, crate::provider_contract::hetzner::HetznerFixture;
+    contract_ec2, crate::provider_contract::ec2::Ec2Fixture;
 }
 
 macro_rules! fake_contracts {
@@ -63,8 +70,8 @@ macro_rules! fake_contracts {
                 $module, $fixture:
                 two_instances_with_the_same_address_are_different,
                 a_404_page_does_not_mean_that_an_instance_is_deleted,
-                a_request_that_arrives_late_creates_no_second_instance,
-                concurrent_creates_create_one_instance,
+                the_instance_of_a_lost_reply_is_found_although_reads_lag,
+                a_create_that_may_have_succeeded_is_transient,
                 a_list_is_read_to_its_last_page,
                 an_instance_survives_a_restart_of_the_operator,
                 an_instance_can_be_a_real_proxy,
@@ -75,5 +82,26 @@ macro_rules! fake_contracts {
 
 fake_contracts! {
     contract_fake_gce, crate::provider_contract::gcp::GcpFixture;
+    contract_fake_digitalocean, crate::provider_contract::digitalocean::DigitalOceanFixture;
     contract_fake_hetzner, crate::provider_contract::hetzner::HetznerFixture;
+    contract_fake_ec2, crate::provider_contract::ec2::Ec2Fixture;
+}
+
+/// For the fixtures with `IDEMPOTENT_CREATE`.
+macro_rules! idempotent_contracts {
+    ($($module:ident, $fixture:path);+ $(;)?) => {
+        $(
+            contract! {
+                $module, $fixture:
+                a_request_that_arrives_late_creates_no_second_instance,
+                concurrent_creates_create_one_instance,
+            }
+        )+
+    };
+}
+
+idempotent_contracts! {
+    contract_idempotent_gce, crate::provider_contract::gcp::GcpFixture;
+    contract_idempotent_hetzner, crate::provider_contract::hetzner::HetznerFixture;
+    contract_idempotent_ec2, crate::provider_contract::ec2::Ec2Fixture;
 }

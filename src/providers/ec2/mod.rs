@@ -44,7 +44,7 @@ struct Ec2 {
     client: Client,
     clock: Arc<dyn Clock>,
     /// By [`Choice::key`], with the time at which each was read.
-    launches: Mutex<HashMap<[String; 3], (Duration, Arc<Launch>)>>,
+    launches: Mutex<HashMap<String, (Duration, Arc<Launch>)>>,
 }
 
 impl Ec2 {

@@ -55,8 +55,8 @@ impl<'a> Choice<'a> {
     }
 
     /// Everything that a [`Launch`] depends on.
-    pub(super) fn key(&self) -> [String; 3] {
-        [self.region.name.as_str(), self.instance_type, self.image].map(str::to_owned)
+    pub(super) fn key(&self) -> String {
+        format!("{} {} {}", self.region.name, self.instance_type, self.image)
     }
 }
 

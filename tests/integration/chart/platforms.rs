@@ -1,5 +1,6 @@
 //! Tests the values that fit the pods to a platform.
 
+use proxy_operator::providers::ProvidersFile;
 use serde_json::{Value, json};
 
 use super::{ETCD, chart, find, printed, render, template};
@@ -103,4 +104,22 @@ async fn kube_apiserver_accepts_the_values_of_the_installation_page() {
         &["create", "--dry-run=server", "-f", file.to_str().unwrap()],
     );
     assert_eq!(created.lines().count(), 4, "{created}");
+}
+
+#[test]
+fn the_values_of_the_ec2_page_give_only_the_operator_a_role() {
+    let mut blocks = code_blocks("docs/providers/ec2.md").into_iter();
+    let (_, values) = blocks.find(|(language, _)| language == "yaml").unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, values).unwrap();
+    let all = printed(template(&chart(), &[]).arg("--values").arg(file.path()));
+    let has_role = ["proxy-operator", "lease-apiserver"].map(|name| {
+        let account = find(&all, "ServiceAccount", name);
+        account["metadata"]["annotations"]["eks.amazonaws.com/role-arn"].is_string()
+    });
+    assert_eq!(has_role, [true, false]);
+    let files = find(&all, "ConfigMap", "proxy-operator")["data"].take();
+    std::fs::write(&file, files["providers.yaml"].as_str().unwrap()).unwrap();
+    let providers = ProvidersFile::read(file.path()).unwrap().providers;
+    assert_eq!(providers[0].type_name, "ec2");
 }

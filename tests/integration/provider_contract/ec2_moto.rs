@@ -1,0 +1,170 @@
+//! Tests the provider `ec2` against moto, an independent imitation of AWS. It checks the wire format and the signatures, and
+//! allows only the actions of the policy in `docs/providers/ec2.md`.
+
+use std::path::Path;
+use std::process::{Child, Command};
+
+use proxy_operator::providers::{GoneCause, InstanceState};
+use runtime_kit::{Classify, ErrorClass};
+use serde_json::{Value, json};
+
+use super::ec2::build_entry;
+use super::suite::{cluster_tag, request, request_in, wait_until_running};
+use crate::docs::code_blocks;
+use crate::support::crawler::python_folder;
+use crate::support::{fake_ec2, repository, wait_for};
+
+pub(super) fn documented_actions() -> Vec<String> {
+    let mut blocks = code_blocks("docs/providers/ec2.md").into_iter();
+    let (_, text) = blocks.find(|(language, _)| language == "json").unwrap();
+    let policy: Value = serde_json::from_str(&text).unwrap();
+    let statements = policy["Statement"].as_array().unwrap().iter();
+    let actions = statements.flat_map(|statement| statement["Action"].as_array().unwrap());
+    actions.map(|each| each.as_str().unwrap().into()).collect()
+}
+
+/// The process ends when this is dropped.
+struct Moto(Child);
+
+impl Drop for Moto {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+/// A program of the Python environment that sees no AWS settings of this machine.
+fn isolated(program: &str, home: &Path) -> Command {
+    let mut command = Command::new(python_folder().join(program));
+    let variables = command.env_clear().env("HOME", home);
+    variables.env("AWS_EC2_METADATA_DISABLED", "true");
+    command
+}
+
+async fn start_moto(dir: &Path) -> (Moto, String) {
+    let image = |id: &str, name: &str, architecture: &str| {
+        json!({
+            "ami_id": id, "name": format!("debian-12-{name}-20260101-1"), "owner_id": "136693071363",
+            "architecture": architecture, "state": "available", "public": true, "description": name,
+            "root_device_type": "ebs", "root_device_name": "/dev/xvda",
+        })
+    };
+    let images = json!([
+        image("ami-000000a1", "arm64", "arm64"),
+        image("ami-000000a2", "amd64", "x86_64"),
+        image("ami-000000a3", "backports-arm64", "arm64"),
+    ]);
+    let (images_file, log) = (dir.join("images.json"), dir.join("moto.log"));
+    std::fs::write(&images_file, images.to_string()).unwrap();
+    let process = isolated("moto_server", dir)
+        .args(["--host", "127.0.0.1", "--port", "0"])
+        .env("MOTO_AMIS_PATH", images_file)
+        .env("MOTO_ENABLE_AMI_VALIDATION", "true")
+        .stdout(std::process::Stdio::null())
+        .stderr(std::fs::File::create(&log).unwrap())
+        .spawn();
+    let moto = Moto(process.unwrap());
+    let url = wait_for("moto to listen", async || {
+        let log = std::fs::read_to_string(&log).unwrap();
+        let (url, _) = log.split_once("Running on ")?.1.split_once('\n')?;
+        Some(url.to_owned())
+    });
+    (moto, url.await)
+}
+
+/// moto loads much on its first calls, which may take longer than the provider waits.
+macro_rules! patiently {
+    ($call:expr) => {
+        wait_for(stringify!($call), async || match $call.await {
+            Err(error) if error.to_string().contains("within") => None,
+            result => Some(result),
+        })
+        .await
+    };
+}
+
+#[tokio::test]
+async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_moto, url) = start_moto(dir.path()).await;
+    let with_boto = |arguments: &[String]| -> Value {
+        let script = repository().join("tests/integration/provider_contract/moto_account.py");
+        let mut python = isolated("python", dir.path());
+        let output = python.arg(script).arg(&url).args(arguments).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice(&output.stdout).unwrap()
+    };
+    let account = with_boto(&documented_actions());
+    let file = dir.path().join("credentials");
+    let store = |secret: &str| {
+        let text = fake_ec2::credentials(account["key"].as_str().unwrap(), secret);
+        std::fs::write(&file, text).unwrap();
+    };
+    let block = json!({"credentialsFile": file, "endpoint": url, "regions": account["regions"]});
+    store("wrong");
+    let provider = build_entry(json!({"name": "under-test", "type": "ec2", "ec2": block})).await;
+    let refused = patiently!(provider.list(&cluster_tag())).unwrap_err();
+    assert_eq!(refused.class(), ErrorClass::Unauthenticated, "{refused:?}");
+    store(account["secret"].as_str().unwrap());
+    patiently!(provider.check()).unwrap();
+
+    let mut spot = request_in("b", "us-east-2b");
+    spot.placement.spot = true;
+    spot.placement.machine_type = Some("t3.nano".into());
+    spot.cloud_init = Some("#cloud-config\n# ü & + ~ ???>>>\n".into());
+    let mut ids = Vec::new();
+    for request in [request("a"), spot.clone()] {
+        let id = patiently!(provider.create(&request)).unwrap().instance.id;
+        assert_eq!(provider.warning(&request), None);
+        let running = wait_until_running(&*provider, &id).await;
+        assert_eq!(
+            (&running.name, &running.tags),
+            (&request.name, &request.tags)
+        );
+        assert!(running.ip.is_some());
+        let listed = patiently!(provider.list(&request.tags)).unwrap();
+        assert!(listed.contains(&running), "{listed:?}");
+        assert!(listed.iter().all(|each| each.name == request.name));
+        assert!(patiently!(provider.console(&id)).unwrap().is_some());
+        assert!(patiently!(provider.operation_error(&id)).unwrap().is_none());
+        ids.push(id);
+    }
+    // With an instance, the check also tries the permission to delete it.
+    patiently!(provider.check()).unwrap();
+    let seen = with_boto(&[]);
+    let wanted = |image, kind, zone, lifecycle: Option<&str>, user_data: Option<String>| {
+        json!([image, kind, zone, lifecycle, user_data, "running"])
+    };
+    assert_eq!(
+        seen["a"],
+        wanted(
+            "ami-000000a1",
+            "t4g.nano",
+            "eu-west-1a",
+            None,
+            request("a").cloud_init
+        )
+    );
+    assert_eq!(
+        seen["b"],
+        wanted(
+            "ami-000000a2",
+            "t3.nano",
+            "us-east-2b",
+            Some("spot"),
+            spot.cloud_init
+        )
+    );
+
+    for id in &ids {
+        patiently!(provider.delete(id)).unwrap();
+        let gone = patiently!(provider.get(id)).unwrap().unwrap();
+        assert_eq!(gone.state, InstanceState::Gone(GoneCause::Other));
+    }
+    let listed = patiently!(provider.list(&cluster_tag())).unwrap();
+    assert!(listed.iter().all(|each| !ids.contains(&each.id)));
+    let unknown = "ec2://eu-west-1/eu-west-1a/i-00000000000000001";
+    assert_eq!(patiently!(provider.get(unknown)).unwrap(), None);
+    patiently!(provider.delete(unknown)).unwrap();
+}
