@@ -393,3 +393,20 @@ fn a_due_rotation_of_credentials_needs_another_instance() {
     seen.auth = ProxyAuth::RotationDue(secret_credentials("1"));
     assert_eq!(compute_drift(&proxy, &seen), Drift::Changed);
 }
+
+#[test]
+fn a_surplus_member_gets_no_new_instance_unless_it_was_taken_out_of_its_pool() {
+    let action = |proxy: &Proxy| {
+        let seen = Observed::empty(ReconcileMode::Managed);
+        plan::plan(ProxyState::new(proxy, &seen, at(0)))
+    };
+    let mut member = proxy();
+    let mark = (names::ANNOTATION_SURPLUS_SINCE.into(), at(0).to_string());
+    member.metadata.annotations = Some([mark].into());
+    assert_eq!(action(&member), Action::Create);
+    let pool = serde_json::json!({
+        "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu", "uid": "1", "controller": true,
+    });
+    member.metadata.owner_references = Some(vec![serde_json::from_value(pool).unwrap()]);
+    assert_eq!(action(&member), Action::Wait);
+}
