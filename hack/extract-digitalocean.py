@@ -103,7 +103,7 @@ def flatten(schema: Node, models: Node, *, inline: bool = False) -> Node:
         flat = [flatten(each, models, inline=True) for each in alternatives]
         # Of the requests and responses for one droplet and for several, the first is for one.
         return flat[0] if "oneOf" in schema and flat[0].get("type") == "object" else {}
-    kept = {key: schema[key] for key in ("type", "pattern", "required", "nullable") if key in schema}
+    kept: Node = {key: schema[key] for key in ("type", "pattern", "required", "nullable") if key in schema}
     if "enum" in schema and schema.get("type") == "string":
         kept["enum"] = schema["enum"]
     if "items" in schema:
