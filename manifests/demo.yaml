@@ -359,6 +359,12 @@ spec:
                     countCooldown:
                       description: "Whether leases count that are refused only because exits rest. New proxies would be banned too. Default: false."
                       type: boolean
+                    inFlightPerReplica:
+                      description: "How many items a replica works on at once, for a MetricProfile with an `inFlightQuery`. The workload does not shrink below the items in progress divided by this number. Default: 1."
+                      format: int32
+                      maximum: 1000000.0
+                      minimum: 1.0
+                      type: integer
                     maxAgeSeconds:
                       default: 60
                       description: >-
@@ -424,6 +430,12 @@ spec:
                     message: countCooldown is only for the type LeaseDemand
                     reason: FieldValueForbidden
                     rule: self.type == 'LeaseDemand' || !has(self.countCooldown)
+                  - fieldPath: .inFlightPerReplica
+                    message: >-
+                      inFlightPerReplica is only for the type Prometheus, with a MetricProfile that
+                      has an inFlightQuery
+                    reason: FieldValueForbidden
+                    rule: self.type == 'Prometheus' || !has(self.inFlightPerReplica)
                 maxItems: 10
                 minItems: 1
                 type: array
@@ -431,7 +443,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               minReplicas:
-                description: The lowest number of replicas.
+                description: "The lowest number of replicas. 0 needs a metric that shows work while no replica runs: a MetricProfile of the kind Backlog with `freshness` and `coverage`, or LeaseDemand for a ProxyPool."
                 format: int32
                 maximum: 100000.0
                 minimum: 0.0
@@ -486,7 +498,7 @@ spec:
                     type: string
                   kind:
                     default: Deployment
-                    description: "The kind of the workload: Deployment, StatefulSet or ProxyPool."
+                    description: "The kind of the workload: Deployment, StatefulSet, ProxyPool, or another kind with a scale subresource that is in the operator's `--scalable-kinds`."
                     maxLength: 63
                     minLength: 1
                     pattern: ^[A-Za-z0-9]+$
@@ -505,9 +517,7 @@ spec:
                   rule: self == oldSelf
               wakeFromZero:
                 default: false
-                description: >-
-                  Whether a workload with 0 replicas is raised to `minReplicas`. Otherwise it
-                  counts as switched off by hand.
+                description: "Whether a workload with 0 replicas is raised to `minReplicas`. Otherwise it counts as switched off by hand. With `minReplicas: 0`, a workload always comes back when there is work."
                 type: boolean
             required:
             - maxReplicas
@@ -520,10 +530,11 @@ spec:
               message: minReplicas may not be above maxReplicas
               rule: self.minReplicas <= self.maxReplicas
             - fieldPath: .minReplicas
-              message: "minReplicas must be at least 1: only a ProxyPool whose metrics all are of type LeaseDemand can be scaled to 0"
+              message: "minReplicas must be at least 1: only a ProxyPool with metrics of the type LeaseDemand, or a workload with a MetricProfile of the kind Backlog, can be scaled to 0"
               rule: >-
                 self.minReplicas >= 1 || (self.targetRef.kind == 'ProxyPool' &&
-                self.metrics.all(m, m.type == 'LeaseDemand'))
+                self.metrics.all(m, m.type == 'LeaseDemand')) || self.metrics.exists(m, m.type == 'Prometheus'
+                && !m.advisory)
             - fieldPath: .onFailure.floorReplicas
               message: onFailure.floorReplicas may not be above maxReplicas
               rule: "!has(self.onFailure) || self.onFailure.floorReplicas <= self.maxReplicas"
@@ -551,8 +562,9 @@ spec:
                 type: integer
               conditions:
                 description: >-
-                  TargetAvailable, MetricsAvailable, MetricsChecked, AbleToScale, ScalingLimited,
-                  LeasesServed, FloorsValid, Degraded, Paused, DryRun, OutOfBounds and Ready.
+                  TargetAvailable, MetricsAvailable, MetricsChecked, AbleToScale,
+                  AbleToScaleToZero, ScalingLimited, LeasesServed, FloorsValid, Degraded, Paused, DryRun,
+                  OutOfBounds and Ready.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -716,7 +728,9 @@ spec:
                 format: int64
                 type: integer
               readyReplicas:
-                description: The ready replicas in the workload's status, if its kind has them.
+                description: >-
+                  The ready replicas in the workload's status, if it is a Deployment, a
+                  StatefulSet or a ProxyPool.
                 format: int32
                 minimum: 0.0
                 type: integer
@@ -854,10 +868,10 @@ spec:
                 minimum: 1.0
                 type: integer
               coverage:
-                description: How to find out whether a part of the replicas is missing in the value.
+                description: "For a metric from other exporters, such as those of a queue or an ingress: how to find out whether some of them are missing in the value."
                 properties:
                   minimum:
-                    description: "The least result of the query: 1 for all replicas, 0.9 for 90 %."
+                    description: "The least result of the query: 1 for all targets, 0.9 for 90 %. If the result is between this and 1, the load is divided by it before replicas are removed."
                     format: double
                     maximum: 1.0
                     minimum: 0.0
@@ -897,8 +911,9 @@ spec:
                   query:
                     description: >-
                       A query of the time of the metric's last sample, in seconds, such as
-                      `min(timestamp(http_requests_total{job="shop"}))`. The time of `up` stays fresh while
-                      scrapes fail.
+                      `max(timestamp(http_requests_total{job="shop"}))`. Without `replicaCoverage`, use `min`, so
+                      that a single old series is noticed. The time of `up` stays fresh while scrapes
+                      fail.
                     maxLength: 4096
                     minLength: 1
                     type: string
@@ -944,6 +959,33 @@ spec:
                 x-kubernetes-validations:
                 - message: the only placeholders are {{namespace}} and {{name}}
                   rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
+              replicaCoverage:
+                description: "For a metric that the workload's own pods export: how to count the pods that are in the value. The operator compares that number with the ready replicas, so it also notices pods that Prometheus does not know."
+                properties:
+                  minimum:
+                    default: 0.6
+                    description: >-
+                      The least fraction of the ready replicas that must be in the value. Below it,
+                      no replicas are removed. Otherwise each missing replica is assumed to have the
+                      average load of the others.
+                    format: double
+                    maximum: 1.0
+                    minimum: 0.0
+                    type: number
+                  query:
+                    description: >-
+                      A query of the number of pods that are in the value, such as `count(sum by
+                      (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and
+                      range as for the load.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: the only placeholders are {{namespace}} and {{name}}
+                      rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
+                required:
+                - query
+                type: object
               source:
                 description: The Prometheus server, by its name in the operator's configuration.
                 maxLength: 63
@@ -1057,7 +1099,7 @@ spec:
                     type: string
                   kind:
                     default: Deployment
-                    description: "The kind of the workload: Deployment, StatefulSet or ProxyPool."
+                    description: "The kind of the workload: Deployment, StatefulSet, ProxyPool, or another kind with a scale subresource that is in the operator's `--scalable-kinds`."
                     maxLength: 63
                     minLength: 1
                     pattern: ^[A-Za-z0-9]+$
@@ -1685,6 +1727,31 @@ spec:
               country:
                 description: The country of the exit, as an ISO 3166 code, if known.
                 type: string
+              createAttempt:
+                description: >-
+                  The last request for an instance. Present only at providers that allow two
+                  instances with the same name, where it prevents a second instance after a lost
+                  response.
+                properties:
+                  number:
+                    description: >-
+                      Counts the requests of this Proxy, from 1. A request that is repeated because
+                      it had no response keeps its number.
+                    format: int32
+                    minimum: 0.0
+                    type: integer
+                  pending:
+                    default: false
+                    description: True until the provider has answered the request or shown its instance.
+                    type: boolean
+                  time:
+                    description: When the request was last sent.
+                    format: date-time
+                    type: string
+                required:
+                - number
+                - time
+                type: object
               credentialsSecret:
                 description: >-
                   The Secret with the user name and password that the proxy accepts now. Absent
@@ -1907,6 +1974,11 @@ spec:
       jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - description: Further members, which go when their leases have ended
+      jsonPath: .status.surplusReplicas
+      name: Surplus
+      priority: 1
+      type: integer
     - description: Which free proxy a lease gets
       jsonPath: .spec.leasePolicy
       name: Policy
@@ -2010,6 +2082,12 @@ spec:
                 required:
                 - listFrom
                 type: object
+              ipv6PrefixLength:
+                description: "With 64, all IPv6 addresses of one /64 count as one exit for cooldowns, `maxLeasesPerTarget` and the pace. Default: 128, so each address is an exit."
+                format: int32
+                maximum: 255.0
+                minimum: 0.0
+                type: integer
               leasePolicy:
                 default: LeastLoaded
                 description: "Which of the free proxies a lease gets: LeastLoaded (the one with the fewest leases) or Pack (the one with the most that has a free slot)."
@@ -2033,8 +2111,8 @@ spec:
                     type: string
                   replicas:
                     description: >-
-                      How many members there may be, including those that are being deleted. The
-                      limit prevents new members and deletes none.
+                      How many members there may be, including those that are surplus or being
+                      deleted. The limit prevents new members and deletes none.
                     format: int32
                     maximum: 100000.0
                     minimum: 0.0
@@ -2056,7 +2134,9 @@ spec:
               placements:
                 description: "Where members run, in order of preference. A new member goes to the first placement that has capacity and is not paused. Default: where the template says."
                 items:
-                  description: A place for members. It overrides `zone` and `spot` of the template's placement.
+                  description: >-
+                    A place for members. It overrides the template's provider, and `zone` and
+                    `spot` of its placement.
                   properties:
                     paused:
                       default: false
@@ -2066,6 +2146,12 @@ spec:
                       description: "The price of an instance per hour, for `limits.pricePerHour`: a decimal number such as \"0.0084\". All prices have the same currency. Default: 0."
                       maxLength: 16
                       pattern: ^[0-9]{1,9}([.][0-9]{1,6})?$
+                      type: string
+                    provider:
+                      description: "The name of a provider in the operator's providers file. Default: that of the template. At another provider, the template's placement does not apply, and members get that provider's defaults."
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     spot:
                       default: false
@@ -2079,6 +2165,20 @@ spec:
                   type: object
                 maxItems: 32
                 type: array
+              replaceBanned:
+                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Default: banned members stay."
+                properties:
+                  minCooldownSeconds:
+                    default: 300
+                    description: >-
+                      A member is replaced if its cooldown will last longer than this, in seconds.
+                      The first cooldown after a ban lasts 10 to 20 minutes, and none lasts longer than a
+                      day.
+                    format: int32
+                    maximum: 86000.0
+                    minimum: 0.0
+                    type: integer
+                type: object
               replicas:
                 default: 1
                 description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled."
@@ -2121,6 +2221,12 @@ spec:
                 - fieldPath: .maxUnavailable
                   message: "maxUnavailable may not be 0 when maxSurge is 0: no member could ever be replaced"
                   rule: "!(string(self.maxSurge) in ['0', '0%'] && string(self.maxUnavailable) in ['0', '0%'])"
+              surplusTimeoutSeconds:
+                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. Default: no limit, so a pool that shrinks revokes no lease."
+                format: int32
+                maximum: 31536000.0
+                minimum: 0.0
+                type: integer
               template:
                 description: >-
                   The template of the members. A change that needs other instances replaces the
@@ -2642,6 +2748,25 @@ spec:
               message: "maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider"
               reason: FieldValueForbidden
               rule: "!has(self.external) || !(has(self.maxAgeSeconds) || has(self.placements) || has(self.limits))"
+            - fieldPath: .surplusTimeoutSeconds
+              message: "surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds"
+              reason: FieldValueForbidden
+              rule: "!has(self.external) || !has(self.surplusTimeoutSeconds)"
+            - fieldPath: .placements
+              message: "a placement cannot name a provider when mode is External: nothing is created"
+              reason: FieldValueForbidden
+              rule: >-
+                self.template.spec.mode != 'External' || !has(self.placements) ||
+                self.placements.all(p, !has(p.provider))
+            - fieldPath: .replaceBanned
+              message: "replaceBanned needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies"
+              reason: FieldValueForbidden
+              rule: "!has(self.replaceBanned) || self.template.spec.mode != 'External'"
+            - fieldPath: .ipv6PrefixLength
+              message: >-
+                ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128,
+                which counts each address
+              rule: "!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]"
             - fieldPath: .template.spec.auth
               message: "auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session"
               reason: FieldValueRequired
@@ -2658,10 +2783,58 @@ spec:
                 description: Members that have been Ready for `strategy.minReadySeconds`.
                 format: int32
                 type: integer
+              banReplacement:
+                description: "With `replaceBanned`: which members are being replaced, and whether earlier replacements have helped. The condition BanReplacement explains it."
+                properties:
+                  members:
+                    description: The names of the members that are being replaced.
+                    items:
+                      type: string
+                    type: array
+                  observedResume:
+                    description: >-
+                      The last value of the annotation `crawl.example.com/resume` that the operator
+                      has acted on.
+                    type: string
+                  sites:
+                    description: >-
+                      The sites whose bans have caused a replacement within a week, and those for
+                      which replacing has stopped.
+                    items:
+                      description: A site whose bans have caused replacements, and whether these have helped.
+                      properties:
+                        lastReplacementTime:
+                          description: When the last replacement began.
+                          format: date-time
+                          type: string
+                        newAfter:
+                          description: Members that were created after this time count as new.
+                          format: date-time
+                          type: string
+                        refused:
+                          description: New members that the site refused at once.
+                          items:
+                            type: string
+                          type: array
+                        reissued:
+                          description: New members that got an address which the site had already banned.
+                          items:
+                            type: string
+                          type: array
+                        site:
+                          description: The registrable domain. Missing for bans that named no site.
+                          type: string
+                      required:
+                      - lastReplacementTime
+                      - newAfter
+                      type: object
+                    type: array
+                type: object
               conditions:
                 description: >-
                   Ready, Progressing, and Withheld while something prevents new members or
-                  replacements. ListValid with `external.listFrom`.
+                  replacements. Shrinking while there are surplus members, and ListValid with
+                  `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -2721,6 +2894,11 @@ spec:
                 description: "Members that the pool should have: `spec.replicas`, or the number of endpoints in its list."
                 format: int32
                 type: integer
+              growsForCooldowns:
+                description: >-
+                  Whether an AutoScaler with `countCooldown` adds members when exits are in
+                  cooldown. A lease that is denied for a cooldown is then told to try again soon.
+                type: boolean
               observedGeneration:
                 description: >-
                   The metadata.generation that this status describes. It is -1 until the operator
@@ -2734,12 +2912,18 @@ spec:
                 type: integer
               replicas:
                 default: 0
-                description: Members that exist and are not being deleted.
+                description: Members that exist, and are neither surplus nor being deleted.
                 format: int32
                 type: integer
               selector:
                 description: The label selector of the members, for the scale subresource.
                 type: string
+              surplusReplicas:
+                description: >-
+                  Members that the pool no longer needs. They get no new leases, and are deleted
+                  when they have none left. The other numbers do not include them.
+                format: int32
+                type: integer
               updatedReplicas:
                 default: 0
                 description: Members that match the template and are not too old.
@@ -3065,6 +3249,10 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxyendpoints]
   verbs: [get, list]
+# For pools with `replaceBanned`, it reads which members are banned.
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasedemands]
+  verbs: [get]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

@@ -22,6 +22,7 @@ ENDED_BY = {
     "OtherExit": EndedBy.NOTHING,
     "RotatingExit": EndedBy.NOTHING,
     "Draining": EndedBy.RECOVERY,
+    "Surplus": EndedBy.RECOVERY,
     "Cordoned": EndedBy.RECOVERY,
     "Unleasable": EndedBy.REPAIR,
     "Unhealthy": EndedBy.RECOVERY,

@@ -7,6 +7,7 @@ export const REMEDIES = new Map([
   ["OtherExit", "The session accepts only its own exit: use waitSeconds to wait for it, or sessionPolicy Preferred without sessionWaits to get another one meanwhile."],
   ["RotatingExit", "A gateway with exit.mode Rotating cannot keep the exit of a session: use another pool, or no session."],
   ["Draining", "Wait for the proxies that replace them. If you drained them yourself, run kubectl px uncordon."],
+  ["Surplus", "Raise the replicas of the pool to use them again. An AutoScaler does that when crawlers need them."],
   ["Cordoned", "Run kubectl px uncordon when the work on them is done."],
   ["Unleasable", "Raise maxLeases, or correct the field that kubectl px doctor names."],
   ["Unhealthy", "Wait if the proxies are new. Otherwise kubectl px doctor PROXY shows why the probes fail."],
