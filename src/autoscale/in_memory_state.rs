@@ -214,6 +214,19 @@ mod tests {
     }
 
     #[test]
+    fn changed_replicas_count_as_overwritten_although_the_kind_names_no_writer() {
+        let metrics = Metrics::register(&Registry::new()).unwrap();
+        for (last_writer, is_overwritten) in [(None, true), (Some(FIELD_MANAGER), false)] {
+            let mut memory = InMemoryState::default();
+            memory.other_writers.record_write(9);
+            let mut found = target(4, 4);
+            found.last_writer = last_writer.map(str::to_owned);
+            let observed = memory.observe_target(&found, Duration::ZERO, &metrics);
+            assert_eq!(observed, is_overwritten, "{last_writer:?}");
+        }
+    }
+
+    #[test]
     fn an_increase_ends_when_all_replicas_are_ready() {
         let registry = Registry::new();
         let metrics = Metrics::register(&registry).unwrap();
