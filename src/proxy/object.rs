@@ -8,7 +8,6 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::attempt;
-use crate::providers::Provider;
 
 pub(super) fn is_deleting(proxy: &Proxy) -> bool {
     proxy.metadata.deletion_timestamp.is_some()
@@ -36,12 +35,17 @@ pub(super) fn is_in_transition(proxy: &Proxy) -> bool {
 
 /// Whether an instance may exist although the provider does not show it: the provider has just
 /// accepted its create, or the response to a create is unknown.
-pub(super) fn may_become_visible(proxy: &Proxy, provider: &dyn Provider, now: Timestamp) -> bool {
+pub(super) fn may_become_visible(
+    proxy: &Proxy,
+    has_unique_names: bool,
+    consistency_delay: Duration,
+    now: Timestamp,
+) -> bool {
     let status = proxy.status.as_ref();
     if provider_id(proxy).is_some() {
         status.is_some_and(|status| status.operation.is_some())
-            || attempt::is_recent(proxy, provider.consistency_delay(), now)
-    } else if provider.has_unique_names() {
+            || attempt::is_recent(proxy, consistency_delay, now)
+    } else if has_unique_names {
         // For a live Proxy the operator repeats the create, which finds the instance by its name.
         is_deleting(proxy) && has_finalizer(proxy)
     } else {

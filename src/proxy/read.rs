@@ -87,11 +87,13 @@ pub(super) async fn read(
             Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
             Some(_) => observed.instance = found,
             None => {
+                let (unique, delay) = (provider.has_unique_names(), provider.consistency_delay());
                 // From the first answer to the last question, so that a slow call cannot shorten the wait.
-                observed.not_visible_yet = object::may_become_visible(proxy, provider, now) && {
-                    let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
-                    asked_at.saturating_sub(since) < provider.consistency_delay()
-                };
+                observed.not_visible_yet = object::may_become_visible(proxy, unique, delay, now)
+                    && {
+                        let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
+                        asked_at.saturating_sub(since) < delay
+                    };
             },
         }
         observed.cloud_init_error =

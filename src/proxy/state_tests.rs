@@ -287,6 +287,7 @@ fn only_an_instance_that_was_never_seen_may_become_visible() {
         status.provider_id = id.map(Into::into);
         status.operation = operation.map(Into::into);
     };
+    let may_become_visible = |proxy: &Proxy| may_become_visible(proxy, true, Duration::ZERO, at(0));
     assert!(!may_become_visible(&proxy), "its create is repeated");
     status(&mut proxy, Some("id"), Some("operation"));
     assert!(may_become_visible(&proxy));

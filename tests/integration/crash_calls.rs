@@ -8,17 +8,20 @@
 
 mod clouds;
 mod relay;
+mod repeating_names;
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use clouds::{Cloud, CloudInstance, Gce, Mock};
+use clouds::{Cloud, Gce, Mock};
 use crawl_api::proxy::Proxy;
 use futures::future::join_all;
 use kube::api::DeleteParams;
 use relay::{Coverage, Relays, Stage};
+use repeating_names::{DigitalOcean, Ec2, RepeatingNames};
 use serde_json::json;
 
+use crate::support::fake_cloud::CloudInstance;
 use crate::support::{Environment, Operator, create, deleted, wait_until};
 
 /// Number of concurrent operators.
@@ -219,7 +222,6 @@ async fn kill_at_every_call<C: Cloud>() -> Arc<Coverage> {
 fn assert_covered(coverage: &Coverage, insert: &str) {
     for (stage, call) in [
         (Stage::Create, "kubernetes PATCH proxies 1 finalizers"),
-        (Stage::Create, "cloud GET instances"),
         (Stage::Create, insert),
         (Stage::Replace, "kubernetes PATCH proxies annotations"),
         (Stage::Replace, "cloud DELETE one instance"),
@@ -237,6 +239,7 @@ fn assert_covered(coverage: &Coverage, insert: &str) {
 async fn a_crash_around_any_call_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<Mock>().await;
     assert_covered(&coverage, "cloud POST instance");
+    assert!(coverage.has_both((0, Stage::Create), "cloud GET instances"));
 }
 
 /// With delayed reads, lost replies and latency.
@@ -244,4 +247,18 @@ async fn a_crash_around_any_call_leads_to_exactly_one_instance() {
 async fn a_crash_around_any_call_to_an_eventually_consistent_cloud_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<Gce>().await;
     assert_covered(&coverage, "cloud POST instances");
+    assert!(coverage.has_both((0, Stage::Create), "cloud GET instances"));
+}
+
+/// DigitalOcean cannot recognise a repeated create, so only the operator prevents a second instance.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_around_any_write_to_digitalocean_leads_to_exactly_one_instance() {
+    let coverage = kill_at_every_call::<RepeatingNames<DigitalOcean>>().await;
+    assert_covered(&coverage, repeating_names::CREATE);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_around_any_write_to_ec2_leads_to_exactly_one_instance() {
+    let coverage = kill_at_every_call::<RepeatingNames<Ec2>>().await;
+    assert_covered(&coverage, repeating_names::CREATE);
 }

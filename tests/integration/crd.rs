@@ -344,6 +344,10 @@ async fn each_validation_rule_accepts_and_refuses_with_a_message() {
             "spec.limits.pricePerHour",
         ),
         (
+            with(json!({"placements": [{"provider": "A_b"}]})),
+            "spec.placements[0].provider",
+        ),
+        (
             with(json!({"placements": [{"pricePerHour": "-1"}]})),
             "spec.placements[0].pricePerHour",
         ),
@@ -400,6 +404,10 @@ async fn a_pool_with_a_list_refuses_what_the_list_decides() {
         (
             listed(json!({"auth": {"secretRef": {"name": "s"}}}), json!({})),
             "template.spec.auth is forbidden with external.listFrom",
+        ),
+        (
+            listed(json!({}), json!({"placements": [{"provider": "a"}]})),
+            "a placement cannot name a provider",
         ),
         (
             listed(json!({}), json!({"maxAgeSeconds": 600})),

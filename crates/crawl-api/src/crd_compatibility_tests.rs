@@ -49,6 +49,7 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
                         .any(|old| old["rule"] == rule["rule"])
                         || relaxes_rule_of_field(old, rule)
                         || needs_new_field(old, rule)
+                        || needs_new_field_of_item(old, rule)
                 };
                 elements(Some(value)).iter().all(known)
             },
@@ -74,6 +75,19 @@ fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let field = rest.and_then(|rest| rest.split_once(") || "));
     field.is_some_and(|(name, _)| {
         name.chars().all(char::is_alphanumeric) && !members(old, "properties").contains_key(name)
+    })
+}
+
+/// Whether a rule of an object is `… || !has(self.LIST) || self.LIST.all(p, !has(p.FIELD))`, where the field is new.
+fn needs_new_field_of_item(old: &Map<String, Value>, rule: &Value) -> bool {
+    let text = rule["rule"].as_str().unwrap();
+    members(old, "properties").iter().any(|(list, schema)| {
+        let before_field = format!(" || !has(self.{list}) || self.{list}.all(p, !has(p.");
+        let rest = text.split_once(&before_field);
+        let field = rest.and_then(|(_, rest)| rest.strip_suffix("))"));
+        field.is_some_and(|name| {
+            name.chars().all(char::is_alphanumeric) && schema["items"]["properties"][name].is_null()
+        })
     })
 }
 

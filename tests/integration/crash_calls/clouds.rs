@@ -1,31 +1,21 @@
 //! The clouds that the crash test uses.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use crawl_api::names;
 use crawl_api::proxy::{Placement, Proxy, ProxySpec};
 use http::Method;
-use jiff::Timestamp;
 use kube::ResourceExt;
 use mock_cloud::model::{CreateInstance, Labels};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::support::fake_cloud::CloudInstance;
 use crate::support::fake_gce::{FakeGce, key_file};
 use crate::support::{Environment, proxy, ready};
 
 /// The operator must not change instances of this cluster.
 const FOREIGN: &str = "another-cluster";
-
-/// An instance that exists or has been deleted.
-#[derive(Clone, Debug)]
-pub(crate) struct CloudInstance {
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) created: Timestamp,
-    /// `None` while it exists.
-    pub(crate) deleted: Option<Timestamp>,
-}
 
 impl CloudInstance {
     pub(crate) fn is_foreign(&self) -> bool {
@@ -43,16 +33,15 @@ pub(crate) trait Cloud: Sized {
     fn address(&self) -> SocketAddr;
     /// The entry in the providers file.
     fn account(&self, url: &str) -> Value;
-    /// Returns a description of a call, or `None` if the operator does not make it.
-    fn describe_call(method: &Method, path: &str) -> Option<String>;
+    /// Returns a description of a call, or `None` if the operator is never killed at it.
+    fn describe_call(method: &Method, path: &str, body: &[u8]) -> Option<String>;
     fn proxy(name: &str) -> Proxy;
     /// A change of the Proxy that replaces its instance.
     fn change() -> Value;
     /// Returns the Proxy when it has reached its final state in this cloud.
     fn settled(proxy: Option<&Proxy>) -> Option<Proxy>;
     async fn inject_faults(&self, number: usize);
-    /// Creates two instances of another cluster. One has the same name as the Proxy's instance, in
-    /// another zone.
+    /// Creates two instances of another cluster. They have the UID of the Proxy in their tags.
     async fn create_foreign_instances(&self, proxy: &Proxy);
     /// Returns all instances of the Proxy, including deleted ones, the oldest first.
     async fn instances_of(&self, proxy: &Proxy) -> Vec<CloudInstance>;
@@ -66,7 +55,7 @@ fn instance_name(uid: &str) -> String {
     format!("proxy-{}", &text[..16])
 }
 
-fn foreign_labels(uid: &str) -> Labels {
+pub(super) fn foreign_labels(uid: &str) -> Labels {
     Labels::from([
         (names::TAG_CLUSTER.to_owned(), FOREIGN.to_owned()),
         (names::TAG_PROXY_UID.to_owned(), uid.to_owned()),
@@ -98,7 +87,7 @@ impl Cloud for Mock {
         json!({"name": "cloud", "type": "mock", "mock": {"url": url, "zone": "here"}})
     }
 
-    fn describe_call(method: &Method, path: &str) -> Option<String> {
+    fn describe_call(method: &Method, path: &str, _: &[u8]) -> Option<String> {
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         let what = match parts.as_slice() {
             ["admin", ..] => return None,
@@ -186,12 +175,7 @@ impl Cloud for Gce {
     }
 
     fn address(&self) -> SocketAddr {
-        self.fake
-            .url
-            .strip_prefix("http://")
-            .unwrap()
-            .parse()
-            .unwrap()
+        self.fake.address()
     }
 
     fn account(&self, url: &str) -> Value {
@@ -209,7 +193,7 @@ impl Cloud for Gce {
         })
     }
 
-    fn describe_call(method: &Method, path: &str) -> Option<String> {
+    fn describe_call(method: &Method, path: &str, _: &[u8]) -> Option<String> {
         let parts: Vec<_> = path.trim_matches('/').split('/').collect();
         let what = match parts.as_slice() {
             ["compute", "v1", "projects", _, "zones", _, what @ ..] => what,
@@ -278,15 +262,9 @@ impl Cloud for Gce {
 
     async fn instances_of(&self, proxy: &Proxy) -> Vec<CloudInstance> {
         let uid = proxy.uid().unwrap();
-        let created = self.fake.created().await;
-        let instances = created.into_iter().map(|entry| CloudInstance {
-            labels: serde_json::from_value(entry["labels"].clone()).unwrap(),
-            created: entry["created"].as_str().unwrap().parse().unwrap(),
-            deleted: entry["deleted"].as_str().map(|time| time.parse().unwrap()),
-        });
+        let mut instances = self.fake.instances().await;
+        instances.retain(|instance| instance.labels[names::TAG_PROXY_UID] == uid);
         instances
-            .filter(|instance| instance.labels[names::TAG_PROXY_UID] == uid)
-            .collect()
     }
 
     async fn check(&self) {

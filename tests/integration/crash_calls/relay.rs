@@ -133,6 +133,7 @@ impl Relays {
             conditions(status),
             status["providerID"],
             status["operation"],
+            status["createAttempt"],
             status["endpoint"],
             status["drainVersion"],
             status["observedGeneration"],
@@ -208,6 +209,8 @@ fn describe_kubernetes_call(
             let text = list
                 .iter()
                 .map(|(type_, reason)| format!("{type_}/{reason}"));
+            let is_pending = body["status"]["createAttempt"]["pending"] == true;
+            let text = text.chain(is_pending.then(|| "pending".to_owned()));
             text.collect::<Vec<_>>().join(" ")
         },
         ("PATCH", "proxies") => {
@@ -308,7 +311,7 @@ pub(crate) async fn relay_kubernetes(env: &Environment, relays: &Arc<Relays>) ->
 /// Forwards requests to the cloud at `address`.
 pub(crate) async fn relay_cloud(
     address: SocketAddr,
-    describe: fn(&Method, &str) -> Option<String>,
+    describe: fn(&Method, &str, &[u8]) -> Option<String>,
     relays: &Arc<Relays>,
 ) -> SocketAddr {
     let relays = Arc::clone(relays);
@@ -318,7 +321,7 @@ pub(crate) async fn relay_cloud(
         let (client, relays) = (client.clone(), Arc::clone(&relays));
         async move {
             let path = parts.uri.path_and_query().unwrap().as_str();
-            let call = describe(&parts.method, parts.uri.path());
+            let call = describe(&parts.method, parts.uri.path(), &body);
             let mut request = Request::builder()
                 .method(parts.method.clone())
                 .uri(format!("http://{address}{path}"));

@@ -1,6 +1,8 @@
 //! Runs a fake cloud as a process.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -10,9 +12,29 @@ use http::Method;
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
-use serde_json::Value;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::support::program;
+
+/// An instance that exists or has been deleted.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct CloudInstance {
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) created: Timestamp,
+    /// `None` while it exists.
+    pub(crate) deleted: Option<Timestamp>,
+}
+
+/// Lifts the rate limits of an entry of the providers file, and shortens its consistency delay.
+pub(crate) fn without_limits(mut account: Value, delay_seconds: u64) -> Value {
+    let block = account["type"].as_str().unwrap().to_owned();
+    account[block]["consistencyDelaySeconds"] = json!(delay_seconds);
+    account["callsPerHour"] = json!(10_000_000);
+    account["createsPerMinute"] = json!(100_000);
+    account
+}
 
 /// The process ends when this is dropped.
 pub(crate) struct FakeCloud {
@@ -48,6 +70,10 @@ impl FakeCloud {
             cloud,
             url,
         }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.url.strip_prefix("http://").unwrap().parse().unwrap()
     }
 
     /// Calls a path below `/fake/`.
@@ -88,6 +114,11 @@ impl FakeCloud {
     pub(crate) async fn created(&self) -> Vec<Value> {
         let created = self.call(Method::GET, "created", String::new()).await;
         created.as_array().unwrap().clone()
+    }
+
+    /// Returns all instances, including deleted ones, the oldest first.
+    pub(crate) async fn instances(&self) -> Vec<CloudInstance> {
+        serde_json::from_value(self.created().await.into()).unwrap()
     }
 
     /// Counts the calls of a method.

@@ -60,8 +60,12 @@ fn check_account(view: &ProviderView) -> Finding {
     let subject = format!("account of {name}");
     if let Some(error) = error {
         let message = format!("{account}: {}: {}", error.reason, error.message);
-        return Finding::new(Level::Fail, subject, message)
-            .remedy(provisioning_remedy(&error.reason));
+        let remedy = if error.reason == crawl_api::conditions::REASON_INVALID_SPEC {
+            "change the provider's settings or its account as the message says"
+        } else {
+            provisioning_remedy(&error.reason)
+        };
+        return Finding::new(Level::Fail, subject, message).remedy(remedy);
     }
     let mut message = format!("{account} accepts the credentials");
     if let Some(left) = calls_left {

@@ -1,0 +1,205 @@
+//! The life of one pool on the fakes of EC2 and DigitalOcean, while its operator is killed at random.
+//! No Proxy may ever have two instances, and both clouds must be empty at the end.
+//!
+//! The variable `CRASH_SEED` chooses other moments for the kills.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::{conditions as c, names};
+use fake_clouds::faults::Script;
+use http::Method;
+use kube::ResourceExt;
+use kube::api::{DeleteParams, ListParams};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use crate::support::fake_cloud::{CloudInstance, FakeCloud, without_limits};
+use crate::support::{
+    Environment, Operator, ban_member, cluster_with_lease_apiserver, create, fake_digitalocean,
+    fake_ec2, patch, pool_spec, provider_id, ready, repository,
+};
+
+/// The time for one step, including the starts of several operators.
+const PATIENCE: Duration = Duration::from_mins(5);
+const KILLS_PER_STEP: usize = 3;
+const FLAGS: [&str; 4] = [
+    "--no-leader-elect",
+    "--gc-allow-namespaced",
+    "--gc-interval=1s",
+    "--quota-retry=1h",
+];
+
+async fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let found = devcluster::wait_for(what, PATIENCE, async || Ok(check().await)).await;
+    found.unwrap()
+}
+
+/// Runs the operator, and replaces it at random moments.
+struct Killer<'a> {
+    env: &'a Environment,
+    operator: Operator,
+    random: StdRng,
+    kills: usize,
+}
+
+impl Killer<'_> {
+    /// Counts the passes of the present operator over Proxies that are not just running.
+    fn count_busy_passes(&self) -> usize {
+        let log = self.operator.process.log();
+        let passes = log.split("proxy::controller: decided action=").skip(1);
+        let busy = passes.filter(|action| !action.starts_with("PublishEndpoint"));
+        busy.count()
+    }
+
+    /// Kills the operator a few times while it works towards `goal`. The moments depend on its
+    /// progress and not on the time, so that a slow machine sees the same kinds of interruption.
+    async fn disturb<T>(&mut self, goal: impl Future<Output = T>) -> T {
+        let mut goal = pin!(goal);
+        for _ in 0..KILLS_PER_STEP {
+            let passes = self.count_busy_passes() + self.random.random_range(1..=4);
+            let reached = wait_for("the operator to work", async || {
+                (self.count_busy_passes() >= passes).then_some(())
+            });
+            tokio::select! {
+                found = &mut goal => return found,
+                () = reached => {},
+            }
+            let pause = Duration::from_millis(self.random.random_range(0..150));
+            tokio::time::sleep(pause).await;
+            self.operator.process.kill9().unwrap();
+            self.kills += 1;
+            self.operator = self.env.operator_with(&FLAGS);
+        }
+        goal.await
+    }
+}
+
+/// Reads lag behind, and a create takes long enough for a kill to fall into it. `first` are faults
+/// that come before that.
+async fn set_faults(fake: &FakeCloud, first: &[Value]) {
+    let slow = json!({"op": "create", "fault": {"type": "delay", "milliseconds": 150}});
+    let faults = [first, &[slow]].concat();
+    let settings = json!({"readsLagMilliseconds": 700});
+    fake.apply(json!({"settings": settings, "faults": faults}))
+        .await;
+}
+
+/// The fault with which EC2 has no capacity in a zone any more.
+fn stockout(zone: &str) -> Value {
+    let script = repository().join("testing/fake-clouds/scripts/ec2/stockout.yaml");
+    let script = Script::read(&std::fs::read_to_string(script).unwrap()).unwrap();
+    json!({"op": "create", "zone": zone, "fault": script.faults[0].fault})
+}
+
+/// Waits until the pool has exactly `count` members, which are all ready and pass `check`.
+async fn members(env: &Environment, count: usize, check: impl Fn(&Proxy) -> bool) -> Vec<Proxy> {
+    wait_for(&format!("{count} ready members"), async || {
+        let all = env.proxies().list(&ListParams::default()).await.unwrap();
+        let is_done = |member| ready(Some(member)).is_some() && check(member);
+        (all.items.len() == count && all.iter().all(is_done)).then(|| all.items.clone())
+    })
+    .await
+}
+
+fn count_at(provider: &str, members: &[Proxy]) -> usize {
+    let is_there = |member: &&Proxy| member.spec.provider.as_deref() == Some(provider);
+    members.iter().filter(is_there).count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_on_two_clouds_neither_doubles_nor_leaks_instances_while_the_operator_is_killed() {
+    let mut env = Environment::on(cluster_with_lease_apiserver().await, "two-clouds").await;
+    let mut spec = pool_spec(2);
+    let port = spec.template.spec.port.to_string();
+    let ec2 = FakeCloud::start("ec2", &["--proxy-port", &port]).await;
+    let ocean = FakeCloud::start("digitalocean", &["--proxy-port", &port]).await;
+    let folder = tempfile::tempdir().unwrap();
+    let accounts = [
+        fake_ec2::account("aws", &ec2.url, folder.path()),
+        fake_digitalocean::account("ocean", &ocean.url, folder.path()),
+    ];
+    let providers = folder.path().join("providers.yaml");
+    let text = json!({"providers": accounts.map(|account| without_limits(account, 2))});
+    std::fs::write(&providers, text.to_string()).unwrap();
+    env.set_flag("--providers-config", providers.to_str().unwrap());
+    let lost_reply = [json!({"op": "create", "times": 1, "fault": {"type": "lostReply"}})];
+    set_faults(&ec2, &lost_reply).await;
+    set_faults(&ocean, &lost_reply).await;
+    let seed = std::env::var("CRASH_SEED").map_or(40, |seed| seed.parse().unwrap());
+    let mut killer = Killer {
+        env: &env,
+        operator: env.operator_with(&FLAGS),
+        random: StdRng::seed_from_u64(seed),
+        kills: 0,
+    };
+
+    // The pool comes up in its first placement.
+    spec.template.spec.provider = Some("aws".into());
+    spec.strategy.min_ready_seconds = 0;
+    spec.replace_banned = Some(serde_json::from_value(json!({})).unwrap());
+    let placements = json!([
+        {"zone": fake_ec2::ZONES[0], "spot": true},
+        {"provider": "ocean", "zone": fake_digitalocean::ZONES[1]},
+    ]);
+    spec.placements = serde_json::from_value(placements).unwrap();
+    create(&env.pools(), &ProxyPool::new("eu", spec)).await;
+    let first = killer.disturb(members(&env, 2, |_| true)).await;
+    assert_eq!(count_at("aws", &first), 2);
+
+    // EC2 takes a spot instance back.
+    let victim = ec2.created().await.remove(0);
+    let victim_id = victim["id"].as_str().unwrap();
+    let path = format!("interrupt?instance={victim_id}");
+    ec2.call(Method::POST, &path, String::new()).await;
+    let has_another = |member: &Proxy| !provider_id(member).ends_with(victim_id);
+    let second = killer.disturb(members(&env, 2, has_another)).await;
+    let preempted = victim["labels"][names::TAG_PROXY_UID].as_str().unwrap();
+    let mut second = second.into_iter();
+    let member = second.find(|member| member.uid().unwrap() == preempted);
+    let failures = member.unwrap().status.unwrap().instance_failures;
+    let reasons: Vec<_> = failures.iter().map(|failure| &failure.reason).collect();
+    assert_eq!(reasons, [c::REASON_PREEMPTED]);
+
+    // The zone has no capacity left, so the pool grows in the other cloud.
+    set_faults(&ec2, &[stockout(fake_ec2::ZONES[0])]).await;
+    patch(&env.pools(), "eu", json!({"spec": {"replicas": 3}})).await;
+    let third = killer.disturb(members(&env, 3, |_| true)).await;
+    assert_eq!((count_at("aws", &third), count_at("ocean", &third)), (2, 1));
+
+    // A site bans a member, and the pool replaces it.
+    let banned = ban_member(&env.client, env.namespace, "eu", "shop.example.com").await;
+    let is_another = |member: &Proxy| member.name_any() != banned;
+    let fourth = killer.disturb(members(&env, 3, is_another)).await;
+    let is_new = |member: &&Proxy| third.iter().all(|old| old.uid() != member.uid());
+    let new: Vec<_> = fourth.iter().filter(is_new).cloned().collect();
+    assert_eq!((new.len(), count_at("ocean", &new)), (1, 1));
+
+    let params = DeleteParams::default();
+    env.pools().delete("eu", &params).await.unwrap();
+    killer.disturb(members(&env, 0, |_| true)).await;
+
+    assert!(killer.kills > 0);
+    let mut by_proxy = BTreeMap::<_, Vec<CloudInstance>>::new();
+    for fake in [&ec2, &ocean] {
+        assert_eq!(fake.violations().await, json!([]));
+        for instance in fake.instances().await {
+            assert!(instance.deleted.is_some(), "leaked: {instance:?}");
+            let uid = instance.labels[names::TAG_PROXY_UID].clone();
+            by_proxy.entry(uid).or_default().push(instance);
+        }
+    }
+    for (uid, instances) in &by_proxy {
+        let expected = if uid == preempted { 2 } else { 1 };
+        assert_eq!(instances.len(), expected, "doubled: {instances:?}");
+    }
+    wait_for("the tags of the droplets to be deleted", async || {
+        let tags = ocean.call(Method::GET, "tags", String::new()).await;
+        (!tags.to_string().contains("crawl-instance:")).then_some(())
+    })
+    .await;
+}
