@@ -8,7 +8,6 @@ use lease_apiserver::allocator::testing;
 use serde_json::{Value, json};
 
 use super::{Caller, Server};
-use crate::lease;
 
 const CRAWLER: Caller = Caller::named("crawler");
 const OWNER: &str = "fleet";
@@ -81,10 +80,8 @@ impl Pool {
     async fn lease(&self, namespace: &str, name: &str, mut spec: Value) -> Option<String> {
         spec["poolRef"] = json!({"namespace": OWNER, "name": "eu"});
         spec["ttlSeconds"] = json!(3600);
-        match self
-            .post(namespace, "proxyleases", lease(name, &spec))
-            .await
-        {
+        let lease = json!({"metadata": {"name": name}, "spec": spec});
+        match self.post(namespace, "proxyleases", lease).await {
             Ok(made) => Some(made["status"]["exitIP"].as_str().unwrap().to_owned()),
             Err(status) => {
                 assert_eq!(status["code"], 409, "{status}");
