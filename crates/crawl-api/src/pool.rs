@@ -121,7 +121,7 @@ pub enum LeasePolicy {
         .message("maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider")
         .reason(Reason::FieldValueForbidden)
         .field_path(".external"),
-    validation = Rule::new("!has(self.external) || !has(self.surplusTimeoutSeconds)")
+    validation = Rule::new("!has(self.surplusTimeoutSeconds) || !has(self.external)")
         .message("surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds")
         .reason(Reason::FieldValueForbidden)
         .field_path(".surplusTimeoutSeconds"),
