@@ -83,7 +83,8 @@ pub struct MetricProfileSpec {
             .message("the only placeholders are {{namespace}} and {{name}}")
     )]
     pub in_flight_query: Option<String>,
-    /// For the kind Backlog: the time within which the queue should be empty, in seconds.
+    /// For the kind Backlog: the time within which the queue should be empty, in seconds. If it is longer than the AutoScaler's
+    /// `scaleDownStabilizationSeconds`, replicas are removed as the queue shrinks, and the last items take longer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 86_400))]
     pub clear_seconds: Option<u32>,
