@@ -6,6 +6,8 @@ mod environment;
 #[path = "../../../benches/common/external_metrics.rs"]
 pub(crate) mod external_metrics;
 pub(crate) mod fake_cloud;
+pub(crate) mod fake_digitalocean;
+pub(crate) mod fake_ec2;
 pub(crate) mod fake_gce;
 pub(crate) mod fake_hetzner;
 pub(crate) mod isolated_network;
