@@ -75,9 +75,9 @@ fn every_error_has_file_line_and_remedy() {
         ),
         (
             "unknown type with its block",
-            "providers:\n- name: a\n  type: ec2\n  ec2: {region: r}\n",
+            "providers:\n- name: a\n  type: azure\n  azure: {region: r}\n",
             3,
-            "unknown type \"ec2\"",
+            "unknown type \"azure\"",
             "use one of: mock, gcp",
         ),
         (
@@ -140,9 +140,9 @@ fn every_error_has_file_line_and_remedy() {
         ),
         (
             "wrong type block",
-            "providers:\n- name: a\n  type: mock\n  ec2: {region: r}\n",
+            "providers:\n- name: a\n  type: mock\n  azure: {region: r}\n",
             4,
-            "ec2",
+            "azure",
             "correct or remove the key",
         ),
         (
