@@ -73,11 +73,13 @@ class Extract:
                 kept[key] = {code: {"description": "", **self.copy(each, file)} for code, each in value.items()}
             elif key == "example":
                 is_prose = isinstance(value, str) and len(value) > MAX_EXAMPLE_LENGTH
-                # Prism answers with the example every time, so a list with a next page would never end.
                 if not is_prose and '"next"' not in json.dumps(value):
                     kept[key] = value
             elif key not in PROSE:
                 kept[key] = self.copy(value, file)
+        # Prism answers with the example every time, so no example has a next page. The list would never end.
+        if "pages" in kept.get("properties", {}):
+            kept["example"] = {}
         return kept
 
     def follow(self, reference: str, file: Path) -> Any:

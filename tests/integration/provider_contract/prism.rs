@@ -14,6 +14,9 @@ use crate::provider_contract::digitalocean::build_for;
 use crate::provider_contract::suite::{cluster_tag, request};
 use crate::support::{repository, wait_for};
 
+/// Prism needs several seconds of processor time to start.
+const TIMEOUT: Duration = Duration::from_mins(10);
+
 /// The process ends when this is dropped.
 struct Prism(Child);
 
@@ -50,7 +53,7 @@ async fn start_prism(log: &Path) -> (Prism, String) {
         .spawn();
     let mut prism = Prism(process.unwrap());
     let listening = Regex::new(r"listening on (http://127\.0\.0\.1:\d+)\s").unwrap();
-    let url = devcluster::wait_for("Prism to listen", Duration::from_mins(10), async || {
+    let url = devcluster::wait_for("Prism to listen", TIMEOUT, async || {
         let text = std::fs::read_to_string(log).unwrap();
         assert!(prism.0.try_wait().unwrap().is_none(), "{text}");
         Ok(listening.captures(&text).map(|found| found[1].to_owned()))
@@ -62,11 +65,12 @@ async fn start_prism(log: &Path) -> (Prism, String) {
 /// Repeats a call that timed out, because Prism compiles its validators during the first requests.
 macro_rules! answered {
     ($call:expr) => {
-        wait_for("Prism to answer", async || match $call.await {
-            Err(error) if is_late(&error) => None,
-            answer => Some(answer),
+        devcluster::wait_for("Prism to answer", TIMEOUT, async || match $call.await {
+            Err(error) if is_late(&error) => Ok(None),
+            answer => Ok(Some(answer)),
         })
         .await
+        .unwrap()
     };
 }
 
@@ -111,6 +115,8 @@ async fn prism_accepts_every_request_and_its_responses_can_be_read() {
     );
     // Prism does validate: it refuses the check's attempts to create and delete a droplet.
     wait_for("Prism to log the invalid requests", async || {
+        // The check does not report it if one of these attempts times out.
+        provider.check().await.unwrap_err();
         let text = std::fs::read_to_string(&log).unwrap();
         let refusals = [
             "must have required property 'size'",
