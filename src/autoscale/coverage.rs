@@ -48,16 +48,12 @@ struct Poll {
     at: Duration,
     replicas: f64,
     ready: f64,
-    /// The factor by which the value was too low, not counting replicas that started or left.
-    shortfall: f64,
 }
 
 /// What a small gap means for a value.
 struct Gap {
     /// The load may be this many times the value.
     factor: f64,
-    /// The part of that factor that is not explained by replicas that started or left.
-    shortfall: f64,
     note: Option<String>,
 }
 
@@ -73,33 +69,29 @@ impl CoverageHistory {
         if pods.is_some_and(|pods| (pods.found - ready).abs() < ROUNDING_ERROR) {
             self.confirmed = ready;
         }
-        // A value describes the load of this period.
+        // The value describes the load of this period. A rate ends with the last sample, which VictoriaMetrics delays.
         let measured = if value.range.is_zero() {
             value.max_age
         } else {
-            value.range
+            let age = Duration::try_from_secs_f64(value.age.unwrap_or_default());
+            value
+                .range
+                .saturating_add(age.unwrap_or_default().min(value.max_age))
         };
         let gaps = [
             self.judge_targets(&coverage),
             self.judge_pods(&coverage, measured, now),
         ];
-        let (mut factor, mut shortfall) = (1.0_f64, 1.0_f64);
+        let mut factor = 1.0_f64;
         for gap in gaps.into_iter().flatten() {
             match gap {
                 Ok(gap) => {
                     factor = factor.max(gap.factor);
-                    shortfall = shortfall.max(gap.shortfall);
                     value.note = gap.note;
                 },
                 Err(problem) => return value.mark_incomplete(problem),
             }
         }
-        if let Some(poll) = self.polls.back_mut() {
-            poll.shortfall = shortfall;
-        }
-        // The rate of a replica that is back stays too low until its gap has left the range.
-        let earlier = self.within(value.range, now).map(|poll| poll.shortfall);
-        let factor = earlier.fold(factor, f64::max);
         let load = self.correct(reading.load, factor, &coverage, metric);
         if let Ok(reading) = &mut value.sample {
             reading.load = load;
@@ -121,15 +113,8 @@ impl CoverageHistory {
             at: now,
             replicas: target.replicas.into(),
             ready: ready.into(),
-            shortfall: 1.0,
         });
         ready.into()
-    }
-
-    fn within(&self, period: Duration, now: Duration) -> impl Iterator<Item = &Poll> {
-        self.polls
-            .iter()
-            .filter(move |poll| now <= poll.at + period)
     }
 
     /// The lowest and the highest number of all recent polls.
@@ -160,7 +145,6 @@ impl CoverageHistory {
         }
         Some(Ok(Gap {
             factor: 1.0 / found,
-            shortfall: expected / found,
             note: None,
         }))
     }
@@ -187,12 +171,10 @@ impl CoverageHistory {
             )));
         }
         // While the value was measured, the load may have been spread over more replicas than now.
-        let ready = self.within(measured, now).map(|poll| poll.ready);
-        let most = ready.fold(0.0, f64::max).min(limit);
-        let ratio = |pods: f64| if pods > found { pods / found } else { 1.0 };
+        let polls = self.polls.iter().filter(|poll| now <= poll.at + measured);
+        let most = polls.map(|poll| poll.ready).fold(0.0, f64::max).min(limit);
         Some(Ok(Gap {
-            factor: ratio(most),
-            shortfall: ratio(expected),
+            factor: if most > found { most / found } else { 1.0 },
             note: (found < expected)
                 .then(|| format!("{counts}, so the load of the others is estimated")),
         }))

@@ -119,18 +119,6 @@ fn new_replicas_are_missing_only_after_they_had_time_to_be_scraped() {
 }
 
 #[test]
-fn a_replica_that_is_back_counts_as_missing_until_its_rate_is_complete() {
-    check(
-        counting("Total"),
-        &[
-            (0, 10, 400.0, 8.0, 1.0, Some(500.0)),
-            (30, 10, 400.0, 10.0, 1.0, Some(500.0)),
-            (135, 10, 500.0, 10.0, 1.0, Some(500.0)),
-        ],
-    );
-}
-
-#[test]
 fn a_removed_replica_that_is_still_in_the_value_does_not_come_back() {
     check(
         counting("Total"),

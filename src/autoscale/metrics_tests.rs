@@ -132,7 +132,9 @@ fn a_backlog_counts_arrivals_waiting_items_and_those_in_progress() {
         in_flight: Some(value(120.0)),
         ..answers(value(600.0))
     };
-    assert_eq!(interpret(answers, &backlog), Ok((17.0, true)));
+    // Without replicas, none is kept for being busy.
+    let load = interpret_for(answers, &backlog, &target(0, 0), &json!({}));
+    assert_eq!(load, Ok((17.0, true)));
 }
 
 #[test]

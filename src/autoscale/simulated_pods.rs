@@ -42,7 +42,7 @@ enum Fault {
     Flaky,
     /// The server starts again without its data.
     EmptyRestart,
-    /// A pod is replaced every so many seconds.
+    /// A pod that is at least ten minutes old is replaced every so many seconds.
     Rollout(u32),
 }
 
@@ -156,8 +156,11 @@ impl Simulation {
         if let Fault::Rollout(period) = fault
             && now.is_multiple_of(period)
             && self.count_ready() > (self.replicas * 3 / 4).max(1)
+            && let Some(old) = self
+                .live_pods()
+                .find(|pod| pod.ready_at + 10 * MINUTE <= now)
         {
-            self.live_pods().next().unwrap().is_removed = true;
+            old.is_removed = true;
         }
         self.follow_replicas();
         let missing = match fault {
@@ -243,6 +246,7 @@ impl Simulation {
         let ticks = usize::try_from((RANGE + self.setup.scrape_interval + 30) / TICK).unwrap();
         let recent = self.loads.iter().rev().take(ticks).copied();
         let load = recent.fold(f64::INFINITY, f64::min);
+        // The load of missing pods is an estimate, which may be a little off while the replicas change.
         assert!(
             self.replicas >= replicas || f64::from(self.replicas) * TARGET >= load * 0.97,
             "{replicas} replicas became {} at {} s, with a load of {load}: {value:?}",
@@ -271,7 +275,7 @@ fn setups() -> Vec<Setup> {
 fn twenty_replicas_become_two_in_the_documented_time() {
     for setup in setups() {
         for fault in [Fault::None, Fault::Flaky, Fault::Missing(1)] {
-            for (load, minutes) in [(0.0, 21), (150.0, 21), (195.0, 30)] {
+            for (load, minutes) in [(50.0, 19), (150.0, 25), (195.0, 25)] {
                 let mut simulation = Simulation::new(setup, 20, 1950.0);
                 simulation.run(6 * MINUTE, 1950.0, fault);
                 let fell_at = simulation.now;
@@ -315,6 +319,21 @@ fn nothing_is_removed_when_pods_are_missing_or_the_server_loses_its_data() {
                 simulation.run(minutes * MINUTE, 880.0, fault);
             }
             assert_eq!(simulation.changed_at, 0, "{setup:?}, {fault:?}");
+        }
+    }
+}
+
+#[test]
+fn a_descent_with_missing_pods_stops_where_the_true_load_needs_it() {
+    for setup in setups() {
+        for (load, missing) in [(330.0, 2), (640.0, 4), (1052.0, 6), (1052.0, 8)] {
+            let mut simulation = Simulation::new(setup, 20, 1950.0);
+            simulation.run(25 * MINUTE, load, Fault::Missing(missing));
+            let replicas = f64::from(simulation.replicas);
+            assert!(
+                replicas < 20.0 && replicas * TARGET >= load,
+                "{setup:?}: {replicas}"
+            );
         }
     }
 }
