@@ -128,13 +128,13 @@ fn a_backlog_counts_arrivals_waiting_items_and_those_in_progress() {
         "kind": "Backlog", "arrivalQuery": "a", "clearSeconds": 60, "inFlightQuery": "f",
     }));
     let answers = Responses {
-        arrival: Some(value(5.0)),
+        arrival: Some(value(1500.0)),
         in_flight: Some(value(120.0)),
         ..answers(value(600.0))
     };
     // Without replicas, none is kept for being busy.
     let load = interpret_for(answers, &backlog, &target(0, 0), &json!({}));
-    assert_eq!(load, Ok((17.0, true)));
+    assert_eq!(load, Ok((1512.0, true)));
 }
 
 #[test]
