@@ -38,6 +38,10 @@ test-stress: ## Run all tests several times on busy cores (TIMES=5)
 test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver
 	@TEST_OUTAGE_SECONDS=300 ./hack/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
 
+.PHONY: test-crashes
+test-crashes: control-plane ## Kill the operator at more moments than `make test` does, on the fakes of EC2 and DigitalOcean
+	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored crash_
+
 .PHONY: test-autoscaler
 test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (25 minutes)
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics redis-server prometheus-redis-exporter

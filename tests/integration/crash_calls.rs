@@ -258,6 +258,7 @@ async fn a_crash_around_any_write_to_digitalocean_leads_to_exactly_one_instance(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "it checks the same code of the operator as the test above; `make test-crashes` runs it"]
 async fn a_crash_around_any_write_to_ec2_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<RepeatingNames<Ec2>>().await;
     assert_covered(&coverage, repeating_names::CREATE);
