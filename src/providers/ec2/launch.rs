@@ -207,6 +207,30 @@ pub(super) struct Image {
     pub(super) image_id: String,
     pub(super) root_device_name: String,
     creation_date: String,
+    #[serde(default)]
+    block_device_mapping: Set<Disk>,
+}
+
+impl Image {
+    /// In GiB.
+    pub(super) fn root_size(&self) -> Option<u32> {
+        let mut disks = self.block_device_mapping.item.iter();
+        let root = disks.find(|disk| disk.device_name == self.root_device_name)?;
+        root.ebs.as_ref()?.volume_size
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Disk {
+    device_name: String,
+    ebs: Option<Volume>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Volume {
+    volume_size: Option<u32>,
 }
 
 #[derive(Deserialize)]

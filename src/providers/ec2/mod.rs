@@ -104,7 +104,8 @@ impl Ec2 {
         let request = request::for_dry_run(region);
         let choice = Choice::of(&self.config, &request)?;
         let any_instance = Call::new("DescribeInstances")
-            .with("MaxResults", 5)
+            .with("MaxResults", 50)
+            .filter("instance-state-name", &EXISTING)
             .filter("tag-key", &[names::TAG_CLUSTER]);
         let name = &region.name;
         let listed = self.client.call(name, "list the instances", &any_instance);
@@ -116,7 +117,7 @@ impl Ec2 {
             .dry_run(name, "create instances", create)
             .await?;
         // A policy allows these only for instances with our tag, so they can be tried only when there is one.
-        if let Some(instance) = listed.into_instances().find(|each| !each.is_gone()) {
+        if let Some(instance) = listed.into_instances().next() {
             let id = &instance.instance_id;
             let delete = Call::new("TerminateInstances").with("InstanceId.1", id);
             self.client

@@ -111,6 +111,7 @@ pub(super) fn build(
         // An image may ask to keep its disk, which would then cost money for ever.
         .with("BlockDeviceMapping.1.DeviceName", &launch.image.root_device_name)
         .with("BlockDeviceMapping.1.Ebs.DeleteOnTermination", true)
+        .with_optional("BlockDeviceMapping.1.Ebs.VolumeSize", launch.image.root_size())
         // The metadata service has the user data, so it must not answer a plain request that comes through the proxy.
         .with("MetadataOptions.HttpTokens", "required")
         .with("MetadataOptions.HttpPutResponseHopLimit", 1)

@@ -211,7 +211,9 @@ async fn a_create_request_has_the_configuration_and_the_placement() {
             "DeviceIndex": "0", "SubnetId": subnet(ZONES[1]), "SecurityGroupId": [GROUP],
             "AssociatePublicIpAddress": "true", "DeleteOnTermination": "true",
         }],
-        "BlockDeviceMapping": [{"DeviceName": "/dev/xvda", "Ebs": {"DeleteOnTermination": "true"}}],
+        "BlockDeviceMapping": [
+            {"DeviceName": "/dev/xvda", "Ebs": {"DeleteOnTermination": "true", "VolumeSize": "8"}},
+        ],
         "MetadataOptions": {"HttpTokens": "required", "HttpPutResponseHopLimit": "1"},
         "UserData": BASE64.encode(request.cloud_init.unwrap().as_bytes()),
         "TagSpecification": tagged.map(|kind| json!({"ResourceType": kind, "Tag": tags})),

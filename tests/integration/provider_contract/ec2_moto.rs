@@ -3,16 +3,17 @@
 
 use std::path::Path;
 use std::process::{Child, Command};
+use std::time::Duration;
 
-use proxy_operator::providers::{GoneCause, InstanceState};
+use proxy_operator::providers::{Error, GoneCause, InstanceState};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 
 use super::ec2::build_entry;
-use super::suite::{cluster_tag, request, request_in, wait_until_running};
+use super::suite::{cluster_tag, request, request_in};
 use crate::docs::code_blocks;
 use crate::support::crawler::python_folder;
-use crate::support::{fake_ec2, repository, wait_for};
+use crate::support::{fake_ec2, repository};
 
 pub(super) fn documented_actions() -> Vec<String> {
     let mut blocks = code_blocks("docs/providers/ec2.md").into_iter();
@@ -64,23 +65,29 @@ async fn start_moto(dir: &Path) -> (Moto, String) {
         .stderr(std::fs::File::create(&log).unwrap())
         .spawn();
     let moto = Moto(process.unwrap());
-    let url = wait_for("moto to listen", async || {
+    let url = devcluster::wait_for("moto to listen", Duration::from_mins(5), async || {
         let log = std::fs::read_to_string(&log).unwrap();
-        let (url, _) = log.split_once("Running on ")?.1.split_once('\n')?;
-        Some(url.to_owned())
+        let line = log
+            .split_once("Running on ")
+            .and_then(|(_, rest)| rest.split_once('\n'));
+        Ok(line.map(|(url, _)| url.to_owned()))
     });
-    (moto, url.await)
+    (moto, url.await.unwrap())
 }
 
-/// moto loads much on its first calls, which may take longer than the provider waits.
-macro_rules! patiently {
-    ($call:expr) => {
-        wait_for(stringify!($call), async || match $call.await {
-            Err(error) if error.to_string().contains("within") => None,
-            result => Some(result),
-        })
-        .await
-    };
+/// Repeats a call as the controllers do. moto loads much on its first calls, which may take longer than the provider waits.
+async fn patiently<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    for _ in 0..30 {
+        match call().await {
+            Err(error)
+                if [ErrorClass::Transient, ErrorClass::RateLimited].contains(&error.class()) =>
+            {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            },
+            result => return result,
+        }
+    }
+    call().await
 }
 
 #[tokio::test]
@@ -104,10 +111,12 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
     let block = json!({"credentialsFile": file, "endpoint": url, "regions": account["regions"]});
     store("wrong");
     let provider = build_entry(json!({"name": "under-test", "type": "ec2", "ec2": block})).await;
-    let refused = patiently!(provider.list(&cluster_tag())).unwrap_err();
+    let refused = patiently(async || provider.list(&cluster_tag()).await)
+        .await
+        .unwrap_err();
     assert_eq!(refused.class(), ErrorClass::Unauthenticated, "{refused:?}");
     store(account["secret"].as_str().unwrap());
-    patiently!(provider.check()).unwrap();
+    patiently(|| provider.check()).await.unwrap();
 
     let mut spot = request_in("b", "us-east-2b");
     spot.placement.spot = true;
@@ -115,56 +124,50 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
     spot.cloud_init = Some("#cloud-config\n# ü & + ~ ???>>>\n".into());
     let mut ids = Vec::new();
     for request in [request("a"), spot.clone()] {
-        let id = patiently!(provider.create(&request)).unwrap().instance.id;
+        let id = patiently(|| provider.create(&request))
+            .await
+            .unwrap()
+            .instance
+            .id;
         assert_eq!(provider.warning(&request), None);
-        let running = wait_until_running(&*provider, &id).await;
+        let running = patiently(|| provider.get(&id)).await.unwrap().unwrap();
         assert_eq!(
             (&running.name, &running.tags),
             (&request.name, &request.tags)
         );
         assert!(running.ip.is_some());
-        let listed = patiently!(provider.list(&request.tags)).unwrap();
+        let listed = patiently(|| provider.list(&request.tags)).await.unwrap();
         assert!(listed.contains(&running), "{listed:?}");
         assert!(listed.iter().all(|each| each.name == request.name));
-        assert!(patiently!(provider.console(&id)).unwrap().is_some());
-        assert!(patiently!(provider.operation_error(&id)).unwrap().is_none());
+        assert!(patiently(|| provider.console(&id)).await.unwrap().is_some());
+        assert!(
+            patiently(|| provider.operation_error(&id))
+                .await
+                .unwrap()
+                .is_none()
+        );
         ids.push(id);
     }
     // With an instance, the check also tries the permission to delete it.
-    patiently!(provider.check()).unwrap();
+    patiently(|| provider.check()).await.unwrap();
     let seen = with_boto(&[]);
-    let wanted = |image, kind, zone, lifecycle: Option<&str>, user_data: Option<String>| {
-        json!([image, kind, zone, lifecycle, user_data, "running"])
-    };
-    assert_eq!(
-        seen["a"],
-        wanted(
-            "ami-000000a1",
-            "t4g.nano",
-            "eu-west-1a",
-            None,
-            request("a").cloud_init
-        )
-    );
-    assert_eq!(
-        seen["b"],
-        wanted(
-            "ami-000000a2",
-            "t3.nano",
-            "us-east-2b",
-            Some("spot"),
-            spot.cloud_init
-        )
-    );
+    let (plain, unusual) = (request("a").cloud_init, spot.cloud_init);
+    let wanted = json!({
+        "a": ["ami-000000a1", "t4g.nano", "eu-west-1a", null, plain, "running"],
+        "b": ["ami-000000a2", "t3.nano", "us-east-2b", "spot", unusual, "running"],
+    });
+    assert_eq!(seen, wanted);
 
     for id in &ids {
-        patiently!(provider.delete(id)).unwrap();
-        let gone = patiently!(provider.get(id)).unwrap().unwrap();
+        patiently(|| provider.delete(id)).await.unwrap();
+        let gone = patiently(|| provider.get(id)).await.unwrap().unwrap();
         assert_eq!(gone.state, InstanceState::Gone(GoneCause::Other));
     }
-    let listed = patiently!(provider.list(&cluster_tag())).unwrap();
+    let listed = patiently(async || provider.list(&cluster_tag()).await)
+        .await
+        .unwrap();
     assert!(listed.iter().all(|each| !ids.contains(&each.id)));
     let unknown = "ec2://eu-west-1/eu-west-1a/i-00000000000000001";
-    assert_eq!(patiently!(provider.get(unknown)).unwrap(), None);
-    patiently!(provider.delete(unknown)).unwrap();
+    assert_eq!(patiently(|| provider.get(unknown)).await.unwrap(), None);
+    patiently(|| provider.delete(unknown)).await.unwrap();
 }

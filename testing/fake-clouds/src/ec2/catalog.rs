@@ -76,6 +76,10 @@ pub(super) fn images() -> Vec<Value> {
             "name": format!("debian-12-{name}-20260{month}01-1"), "imageState": "available",
             "architecture": if name.ends_with("arm64") { "arm64" } else { "x86_64" },
             "creationDate": format!("2026-0{month}-01T12:00:00.000Z"), "rootDeviceName": "/dev/xvda",
+            "blockDeviceMapping": [
+                {"deviceName": "/dev/sdb", "virtualName": "ephemeral0"},
+                {"deviceName": "/dev/xvda", "ebs": {"volumeSize": 8}},
+            ],
         })
     };
     let debian = "136693071363";
