@@ -165,14 +165,20 @@ impl CoverageHistory {
         let (settled, _) = self.extremes(|poll| poll.ready);
         let expected = settled.min(limit);
         let counts = format!("only {found} of {expected} replicas are in the value");
-        if found + ROUNDING_ERROR < minimum * expected {
+        // While the value was measured, the load may have been spread over more replicas than now.
+        let polls = self.polls.iter().filter(|poll| now <= poll.at + measured);
+        let most = polls.map(|poll| poll.ready).fold(0.0, f64::max).min(limit);
+        // Removed pods stay in the count for a while, and could hide how large a gap of three or more pods is.
+        let compared = if found + 2.0 < expected {
+            most
+        } else {
+            expected
+        };
+        if found + ROUNDING_ERROR < minimum * compared {
             return Some(Err(format!(
                 "{counts}: Prometheus does not scrape the others, or they lack the metric"
             )));
         }
-        // While the value was measured, the load may have been spread over more replicas than now.
-        let polls = self.polls.iter().filter(|poll| now <= poll.at + measured);
-        let most = polls.map(|poll| poll.ready).fold(0.0, f64::max).min(limit);
         Some(Ok(Gap {
             factor: if most > found { most / found } else { 1.0 },
             note: (found < expected)

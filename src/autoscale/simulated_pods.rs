@@ -326,9 +326,16 @@ fn nothing_is_removed_when_pods_are_missing_or_the_server_loses_its_data() {
 #[test]
 fn a_descent_with_missing_pods_stops_where_the_true_load_needs_it() {
     for setup in setups() {
-        for (load, missing) in [(330.0, 2), (640.0, 4), (1052.0, 6), (1052.0, 8)] {
+        // In the last case, the pods go missing just when the descent begins.
+        for (load, missing, before) in [
+            (330.0, 2, 0),
+            (640.0, 4, 0),
+            (1052.0, 6, 0),
+            (1052.0, 8, 485),
+        ] {
             let mut simulation = Simulation::new(setup, 20, 1950.0);
-            simulation.run(25 * MINUTE, load, Fault::Missing(missing));
+            simulation.run(before, load, Fault::EmptyRestart);
+            simulation.run(20 * MINUTE, load, Fault::Missing(missing));
             let replicas = f64::from(simulation.replicas);
             assert!(
                 replicas < 20.0 && replicas * TARGET >= load,
