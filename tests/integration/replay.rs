@@ -163,14 +163,15 @@ fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figur
 #[test]
 fn no_tuned_window_is_shorter_than_the_range_of_the_query() {
     let dir = tempfile::tempdir().unwrap();
-    // Short windows are best for a load that falls at once and rises slowly.
-    let load = write_load(&dir, 240, |minute| 300 + minute % 60 * 40);
+    // For this load, a window of 60 s would be the best.
+    let peak = |minute: u32| minute.min(20) * 100 * u32::from(minute < 30);
+    let load = write_load(&dir, 240, |minute| 300 + peak(minute % 60));
     let example = repository().join("examples/replay/metric-profile.yaml");
     let example = std::fs::read_to_string(example).unwrap();
     let profile = dir.path().join("profile.yaml");
-    std::fs::write(&profile, example.replace("[1m]", "[7m]")).unwrap();
+    std::fs::write(&profile, example.replace("[1m]", "[150s]")).unwrap();
     for flags in [
-        ["--rate-window", "7m"],
+        ["--rate-window", "150s"],
         ["--profile", profile.to_str().unwrap()],
     ] {
         let tune = [
@@ -186,7 +187,7 @@ fn no_tuned_window_is_shorter_than_the_range_of_the_query() {
             row(&text, "  scaleDownStabilizationSeconds:"),
             row(hpa, "    stabilizationWindowSeconds:"),
         ];
-        assert!(ok && windows.iter().all(|row| row[0] >= 420.0), "{text}");
+        assert!(ok && windows.iter().all(|row| row[0] >= 150.0), "{text}");
     }
 }
 
