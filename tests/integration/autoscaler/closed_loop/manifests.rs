@@ -100,7 +100,8 @@ impl Manifests {
         spec["dryRun"] = json!(false);
     }
 
-    /// Shortens all times. The range and the age of samples stay long enough to bridge a stall of the machine.
+    /// Shortens all times, and halves the number of steps down. The range and the age of samples stay long enough to
+    /// bridge a stall of the machine.
     pub(super) fn shorten(&mut self) {
         let text = self.profile.to_string();
         let query = self.profile["spec"]["query"].as_str().unwrap();
@@ -112,5 +113,6 @@ impl Manifests {
         spec["pollIntervalSeconds"] = json!(5);
         spec["behavior"]["scaleDownStabilizationSeconds"] = json!(20);
         spec["behavior"]["scaleDownMinIntervalSeconds"] = json!(0);
+        spec["behavior"]["scaleDownMaxStep"] = json!("25%");
     }
 }

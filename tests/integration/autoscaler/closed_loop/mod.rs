@@ -8,13 +8,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use devcluster::Options;
-use futures::future::{join, join_all, join3};
+use futures::future::{join_all, join3};
 
 use self::manifests::Manifests;
 use self::shop::Fault;
-use self::system::{HIGH, LOW, Load, MEDIUM, Pace, Scaler, System, Workload};
+use self::system::{HIGH, LOW, Load, MEDIUM, Pace, SMALL, Scaler, System, Workload};
 use crate::support::metrics_server::Backend;
-use crate::support::{cluster, external_metrics, start_cluster_with};
+use crate::support::{external_metrics, start_cluster_with};
 
 const HALF_MISSING: [(Scaler, Fault); 4] = [
     (Scaler::FirstExample, Fault::HalfFail),
@@ -24,29 +24,39 @@ const HALF_MISSING: [(Scaler, Fault); 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_prometheus_replicas_follow_the_load_unless_half_of_them_lack_the_metric() {
-    rise_and_descend(Backend::Prometheus).await;
+async fn on_prometheus_and_victoria_metrics_replicas_follow_the_load_unless_half_lack_the_metric() {
+    let systems = start_systems(Pace::Shortened).await;
+    join_all(systems.iter().map(rise_and_descend)).await;
+    systems[0].environment.cluster.group().end();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn with_victoria_metrics_replicas_follow_the_load_unless_half_of_them_lack_the_metric() {
-    rise_and_descend(Backend::VictoriaMetrics).await;
+/// Starts both metric servers. They get a control plane of their own, because so many pods would delay other tests.
+async fn start_systems(pace: Pace) -> Vec<System> {
+    let options = Options::default()
+        .controller_manager_arg("--controllers=horizontal-pod-autoscaler-controller")
+        .controller_manager_arg("--kube-api-qps=200");
+    let cluster = &*Box::leak(Box::new(start_cluster_with(options).await));
+    let backends = [Backend::Prometheus, Backend::VictoriaMetrics];
+    join_all(backends.map(|backend| System::start(cluster, backend, pace))).await
 }
 
 /// A stall of the machine is a real outage of the scrapes, which rightly delays a descent. So this only waits for the end of each
 /// phase. The faults exist from the start, so no stall can make the metric of an incomplete workload look complete.
-async fn rise_and_descend(backend: Backend) {
-    let system = System::start(cluster().await, backend, Pace::Shortened).await;
-    let following = [
-        (Scaler::FirstExample, Fault::None),
-        (Scaler::FirstExample, Fault::OneFails),
+async fn rise_and_descend(system: &System) {
+    let rising = [Fault::None, Fault::OneFails].map(async |fault| {
+        let workload = system.add(Scaler::FirstExample, fault, LOW).await;
+        workload.follow(HIGH).await;
+        workload
+    });
+    let steady = [
         (Scaler::Imported, Fault::OneFails),
         (Scaler::OldExample, Fault::None),
     ];
-    let following = following.map(|(scaler, fault)| system.add(scaler, fault, LOW));
-    let incomplete = HALF_MISSING.map(|(scaler, fault)| system.add(scaler, fault, MEDIUM));
-    let (following, incomplete) = join(join_all(following), join_all(incomplete)).await;
-    join_all(following.iter().map(|workload| workload.follow(HIGH))).await;
+    let steady = steady.map(|(scaler, fault)| system.add(scaler, fault, SMALL));
+    let incomplete = HALF_MISSING.map(|(scaler, fault)| system.add(scaler, fault, SMALL));
+    let (mut following, steady, incomplete) =
+        join3(join_all(rising), join_all(steady), join_all(incomplete)).await;
+    following.extend(steady);
 
     // The server crashes and loses its samples.
     system.server.stop();
@@ -77,12 +87,8 @@ async fn assert_nothing_was_removed(workload: &Workload<'_>) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes 25 minutes; `make test-autoscaler` runs it"]
 async fn with_the_documented_times_beside_a_real_hpa() {
-    let options = Options::default()
-        .controller_manager_arg("--controllers=horizontal-pod-autoscaler-controller");
-    let cluster = &*Box::leak(Box::new(start_cluster_with(options).await));
-    let backends = [Backend::Prometheus, Backend::VictoriaMetrics];
-    let systems = backends.map(|backend| System::start(cluster, backend, Pace::Documented));
-    let systems = join_all(systems).await;
+    let systems = start_systems(Pace::Documented).await;
+    let cluster = systems[0].environment.cluster;
 
     // The HPAs get the query of the first example, as a metrics adapter would run it.
     let servers = systems

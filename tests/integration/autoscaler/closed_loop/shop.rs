@@ -179,7 +179,7 @@ impl Kubelet {
         let mut listed = Vec::new();
         loop {
             // Pods also change as time passes, and the watch repeats what fails.
-            drop(timeout(Duration::from_millis(500), events.next()).await);
+            drop(timeout(Duration::from_secs(1), events.next()).await);
             let pods = store.state();
             let running = pods
                 .iter()

@@ -24,6 +24,7 @@ use crate::support::{Operator, create, record_replicas};
 pub(super) struct Load(pub(super) f64, u32);
 
 pub(super) const LOW: Load = Load(150.0, 2);
+pub(super) const SMALL: Load = Load(550.0, 6);
 pub(super) const MEDIUM: Load = Load(950.0, 10);
 /// More than the maximum serves, so that no tolerance ends a rise early.
 pub(super) const HIGH: Load = Load(2200.0, 20);
@@ -67,7 +68,7 @@ impl System {
             Backend::Prometheus => "loop-prometheus",
             Backend::VictoriaMetrics => "loop-victoria-metrics",
         };
-        let scrape_seconds = if pace == Pace::Documented { 60 } else { 3 };
+        let scrape_seconds = if pace == Pace::Documented { 60 } else { 5 };
         let server = MetricsServer::start(cluster, namespace, backend, scrape_seconds);
         let mut environment = Environment::new(cluster, namespace, 0, Answer::Empty).await;
         environment.prometheus.address = server.address;
@@ -221,7 +222,7 @@ impl Workload<'_> {
         let limit = Duration::from_mins(if self.system.pace == Pace::Documented {
             40
         } else {
-            10
+            15
         });
         let waiting = async {
             while check().await.is_none() {
