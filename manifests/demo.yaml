@@ -862,7 +862,7 @@ spec:
                 - message: the only placeholders are {{namespace}} and {{name}}
                   rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
               clearSeconds:
-                description: "For the kind Backlog: the time within which the queue should be empty, in seconds."
+                description: "For the kind Backlog: the time within which the queue should be empty, in seconds. If it is longer than the AutoScaler's `scaleDownStabilizationSeconds`, replicas are removed as the queue shrinks, and the last items take longer."
                 format: int32
                 maximum: 86400.0
                 minimum: 1.0
@@ -2751,7 +2751,7 @@ spec:
             - fieldPath: .surplusTimeoutSeconds
               message: "surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds"
               reason: FieldValueForbidden
-              rule: "!has(self.external) || !has(self.surplusTimeoutSeconds)"
+              rule: "!has(self.surplusTimeoutSeconds) || !has(self.external)"
             - fieldPath: .placements
               message: "a placement cannot name a provider when mode is External: nothing is created"
               reason: FieldValueForbidden

@@ -102,7 +102,7 @@ spec:
                 - message: the only placeholders are {{namespace}} and {{name}}
                   rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
               clearSeconds:
-                description: "For the kind Backlog: the time within which the queue should be empty, in seconds."
+                description: "For the kind Backlog: the time within which the queue should be empty, in seconds. If it is longer than the AutoScaler's `scaleDownStabilizationSeconds`, replicas are removed as the queue shrinks, and the last items take longer."
                 format: int32
                 maximum: 86400.0
                 minimum: 1.0

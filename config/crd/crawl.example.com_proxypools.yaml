@@ -814,7 +814,7 @@ spec:
             - fieldPath: .surplusTimeoutSeconds
               message: "surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds"
               reason: FieldValueForbidden
-              rule: "!has(self.external) || !has(self.surplusTimeoutSeconds)"
+              rule: "!has(self.surplusTimeoutSeconds) || !has(self.external)"
             - fieldPath: .placements
               message: "a placement cannot name a provider when mode is External: nothing is created"
               reason: FieldValueForbidden
