@@ -46,7 +46,7 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
                 let known = |rule: &Value| {
                     elements(before)
                         .iter()
-                        .any(|old| old["rule"] == rule["rule"])
+                        .any(|old| old["rule"] == rule["rule"] || adds_alternative(old, rule))
                         || relaxes_rule_of_field(old, rule)
                         || needs_new_field(old, rule)
                         || needs_new_field_of_item(old, rule)
@@ -69,11 +69,22 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
     breaks
 }
 
-/// Whether a rule of an object is `!has(self.FIELD) || …`, where the field is new.
+/// Whether a rule is `OLD || …`. A `?` would bind less tightly than the `||`.
+fn adds_alternative(old: &Value, rule: &Value) -> bool {
+    let start = format!("{} || ", old["rule"].as_str().unwrap());
+    let rest = rule["rule"].as_str().unwrap().strip_prefix(&start);
+    rest.is_some_and(|rest| !rest.contains('?'))
+}
+
+/// Whether a rule of an object is `!has(self.FIELD) || …` or `… || !has(self.FIELD)`, where the field is new.
 fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
-    let rest = rule["rule"].as_str().unwrap().strip_prefix("!has(self.");
-    let field = rest.and_then(|rest| rest.split_once(") || "));
-    field.is_some_and(|(name, _)| {
+    let text = rule["rule"].as_str().unwrap();
+    let rest = text.strip_prefix("!has(self.");
+    let first = rest.and_then(|rest| Some(rest.split_once(") || ")?.0));
+    let rest = text.rsplit_once(" || !has(self.");
+    let last = rest.and_then(|(_, rest)| rest.strip_suffix(')'));
+    let last = last.filter(|_| !text.contains('?'));
+    first.into_iter().chain(last).any(|name| {
         name.chars().all(char::is_alphanumeric) && !members(old, "properties").contains_key(name)
     })
 }
@@ -200,4 +211,22 @@ fn only_changes_that_break_objects_are_found() {
         find_breaks("spec", &optional, &object(&json!({"type": "object"}))),
         ["spec.field is gone"]
     );
+}
+
+#[test]
+fn a_rule_may_get_an_alternative_or_restrict_a_new_field() {
+    let schema = |rule: &str| {
+        let rules = json!([{"rule": rule}]);
+        object(&json!({"properties": {"old": {}}, "x-kubernetes-validations": rules}))
+    };
+    for (rule, is_break) in [
+        ("self.old > 1 || self.old == 0", false),
+        ("self.old > 5 || !has(self.new)", false),
+        ("self.old > 1 && self.old < 5", true),
+        ("self.old > 1 || true ? false : true", true),
+        ("self.old > 5 || !has(self.old)", true),
+    ] {
+        let breaks = find_breaks("spec", &schema("self.old > 1"), &schema(rule));
+        assert_eq!(!breaks.is_empty(), is_break, "{rule}");
+    }
 }
