@@ -17,7 +17,9 @@ use super::naming::{identity_tags, instance_name, tag_value};
 use super::observed::{self, Observed, ReconcileMode};
 use super::secrets::{self, ProxyAuth};
 use super::{cloud_init_errors, instance, object};
-use crate::providers::{Instance, InstanceRequest, InstanceState, Lookup, Provider, Tags};
+use crate::providers::{
+    CallRefused, Instance, InstanceRequest, InstanceState, Lookup, Provider, Tags,
+};
 use crate::spec_hash;
 
 /// Asks the lease API for the progress of a drain, if there is one.
@@ -172,7 +174,15 @@ async fn read_instance(
         // is changed.
         let tags = Tags::from([(names::TAG_CLUSTER.to_owned(), cluster_id.clone())]);
         let max_age = max_cache_age(ctx, proxy);
-        return Ok(match provider.get_cached(id, &tags, max_age).await? {
+        let lookup = match provider.get_cached(id, &tags, max_age).await {
+            // Creates can use up the account's calls for minutes. A starting instance then queues with them, or no
+            // member of a large pool would get its address before the last one is created.
+            Err(error) if proxy.endpoint().is_none() && is_account_limit(&error) => {
+                Lookup::Fresh(provider.get(id).await?)
+            },
+            lookup => lookup?,
+        };
+        return Ok(match lookup {
             Lookup::Fresh(instance) => instance,
             Lookup::Cached(instance)
                 if instance::matches_status(proxy, observed, &instance, now) =>
@@ -193,6 +203,12 @@ async fn read_instance(
         .into_iter()
         .filter(|instance| !matches!(instance.state, InstanceState::Gone(_)))
         .min_by_key(|instance| (instance.created, instance.id.clone())))
+}
+
+/// Whether the operator held a call back because the account has too few left.
+fn is_account_limit(error: &dyn std::error::Error) -> bool {
+    let refused = error.source().and_then(|source| source.downcast_ref());
+    matches!(refused, Some(CallRefused::AccountLimit { .. }))
 }
 
 /// Shorter than the time between two passes, so that no pass sees the list of the one before.

@@ -465,3 +465,37 @@ async fn a_thousand_proxies_cost_one_list_a_minute() {
     let allowed = polls * (PROXIES.div_ceil(PAGE) + 1);
     assert!((polls..=allowed).contains(&made), "{made}");
 }
+
+#[tokio::test]
+async fn only_a_starting_instance_is_read_with_the_calls_that_are_reserved_for_creates() {
+    for is_starting in [false, true] {
+        let (client, server, cloud, _) = settled().await;
+        let mut proxy = Proxy::clone(&server.read("p"));
+        if is_starting {
+            proxy.status.get_or_insert_default().endpoint = None;
+        }
+        let clock: Arc<dyn Clock> = Arc::new(cloud.clock.clone());
+        let limits = providers::Limits {
+            calls: providers::Rate::new(5_000, Duration::from_hours(1), 140),
+            creates: None,
+        };
+        let limiter = providers::RateLimiter::new("team", limits, Arc::clone(&clock));
+        while limiter.take(providers::Priority::Low, None).is_ok() {}
+        let requests = providers::RequestMetrics::register(&Registry::new()).unwrap();
+        let inner: Arc<dyn Provider> = Arc::<Cloud>::clone(&cloud);
+        let metered = providers::Middleware::new("local".into(), inner, requests, clock, limiter);
+        let proxy = Arc::new(proxy);
+        let proxies = store(std::slice::from_ref(&proxy));
+        let ctx = start_on(
+            &client,
+            &cloud.clock,
+            Arc::new(metered),
+            proxies,
+            store(&[]),
+        );
+        let before = cloud.reads.load(Ordering::Relaxed);
+        let _next = reconcile(proxy, ctx).await;
+        let reads = cloud.reads.load(Ordering::Relaxed) - before;
+        assert_eq!(reads, usize::from(is_starting));
+    }
+}
