@@ -13,18 +13,21 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::providers::{BuildContext, Limits, Provider, RateLimiter, Tags};
 
-fn build(endpoint: &str, variables: &[(&str, &str)]) -> Result<Arc<dyn Provider>, Error> {
+fn config(endpoint: &str) -> Ec2Config {
     let zones = json!([{"name": "eu-west-1a", "subnet": fake::subnet("eu-west-1a")}]);
     let region = json!({"name": "eu-west-1", "securityGroups": [fake::GROUP], "zones": zones});
     let config = json!({"endpoint": endpoint, "regions": [region]});
-    let config: Ec2Config = serde_json::from_value(config).unwrap();
+    serde_json::from_value(config).unwrap()
+}
+
+fn build(endpoint: &str, variables: &[(&str, &str)]) -> Result<Arc<dyn Provider>, Error> {
     let clock = SystemClock::shared();
     let context = BuildContext {
         rate_limiter: RateLimiter::new("test", Limits::default(), Arc::clone(&clock)),
         clock,
     };
     let variables: BTreeMap<_, _> = variables.iter().copied().collect();
-    config.build_with(context, &|name| variables.get(name).map(|&v| v.to_owned()))
+    config(endpoint).build_with(context, &|name| variables.get(name).map(|&v| v.to_owned()))
 }
 
 /// `variables` gets the URL of the fake and the path of the pod's token.
