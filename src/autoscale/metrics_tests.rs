@@ -59,7 +59,6 @@ fn interpret(answers: Responses, profile: &MetricProfile) -> Result<(f64, bool),
     interpret_for(answers, profile, &target(10, 8), &json!({}))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "shorter tests")]
 fn interpret_for(
     answers: Responses,
     profile: &MetricProfile,
