@@ -43,7 +43,7 @@ test-crashes: control-plane ## Kill the operator at more moments than `make test
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored crash_
 
 .PHONY: test-autoscaler
-test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (25 minutes)
+test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (half an hour)
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics redis-server prometheus-redis-exporter
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture with_the_documented_times
 
