@@ -241,7 +241,7 @@ fn every_error_has_file_line_and_remedy() {
             "providers:\n- name: a\n  type: hetzner\n  hetzner: {tokenFile: t, locations: []}\n",
             4,
             "hetzner.locations is empty",
-            "fsn1",
+            "name at least one zone",
         ),
         (
             "hetzner with an unknown key",
