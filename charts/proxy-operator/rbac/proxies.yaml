@@ -23,6 +23,10 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxyendpoints]
   verbs: [get, list]
+# For pools with `replaceBanned`, it reads which members are banned.
+- apiGroups: [leases.crawl.example.com]
+  resources: [leasedemands]
+  verbs: [get]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]
