@@ -1,6 +1,7 @@
 //! Runs examples/redis-workers.yaml with Debian's Redis, its exporter and Prometheus. The test is the kubelet: it runs the
 //! worker's command and a forwarder for each pod.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -347,8 +348,8 @@ impl Kubelet {
                 assert!(exit.success(), "{}: {exit}", process.name());
             }
             for pod in pods {
-                if !running.contains_key(&pod.name_any()) {
-                    running.insert(pod.name_any(), self.start(pod).await);
+                if let Entry::Vacant(entry) = running.entry(pod.name_any()) {
+                    entry.insert(self.start(pod).await);
                 }
             }
         }
