@@ -8,18 +8,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use runtime_kit::logging::{self, LogArgs};
 use runtime_kit::tasks::stop_on_signal;
 use runtime_kit::{Clock, SystemClock};
 use tokio::net::TcpListener;
 
+use crate::digitalocean::DigitalOcean;
+use crate::ec2::Ec2;
 use crate::faults::Script;
 use crate::proxies::Proxies;
 use crate::serve::{self, Fake};
 
+/// The fakes that have no program of their own.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum OtherCloud {
+    Ec2,
+    Digitalocean,
+}
+
 #[derive(Debug, Args)]
 pub struct Options {
+    /// Imitate this cloud instead of the one in the program's name.
+    #[arg(long, value_enum)]
+    cloud: Option<OtherCloud>,
     /// Address of the API. Use loopback only.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
@@ -38,7 +50,14 @@ pub async fn run<F: Fake>(
     options: Options,
     build: impl FnOnce(Script, Option<Proxies>, Arc<dyn Clock>) -> Result<F, serde_json::Error>,
 ) -> ExitCode {
-    match Box::pin(serve_until_stopped(options, build)).await {
+    let served = match options.cloud {
+        None => Box::pin(serve_until_stopped(options, build)).await,
+        Some(OtherCloud::Ec2) => Box::pin(serve_until_stopped(options, Ec2::new)).await,
+        Some(OtherCloud::Digitalocean) => {
+            Box::pin(serve_until_stopped(options, DigitalOcean::new)).await
+        },
+    };
+    match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let error = runtime_kit::chain(error.as_ref());
@@ -59,6 +78,7 @@ async fn serve_until_stopped<F: Fake>(
     build: impl FnOnce(Script, Option<Proxies>, Arc<dyn Clock>) -> Result<F, serde_json::Error>,
 ) -> anyhow::Result<()> {
     let Options {
+        cloud: _,
         listen,
         script,
         proxy_port,

@@ -52,7 +52,12 @@ impl Drop for FakeCloud {
 
 impl FakeCloud {
     pub(crate) async fn start(cloud: &'static str, flags: &[&str]) -> Self {
-        let mut process = Command::new(program(&format!("fake-{cloud}")).await)
+        let (name, selection) = match cloud {
+            "gce" | "hetzner" => (cloud, None),
+            _ => ("hetzner", Some(format!("--cloud={cloud}"))),
+        };
+        let mut process = Command::new(program(&format!("fake-{name}")).await)
+            .args(selection)
             .args(flags)
             .stdout(Stdio::piped())
             .spawn()
