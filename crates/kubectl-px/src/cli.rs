@@ -211,7 +211,7 @@ enum PxCommand {
     /// help.
     #[command(after_help = WHY_EXAMPLES)]
     Why(Box<Why>),
-    /// Create instances again after many were deleted.
+    /// Let the operator continue after it has stopped creating or replacing instances.
     ///
     /// If many instances disappear at once, the operator creates no new ones until you have found out
     /// why and run this command. It also lets a pool replace banned members again after it has stopped.
