@@ -95,7 +95,7 @@ impl MetricsServer {
             .map(|(address, labels)| json!({"targets": [address], "labels": labels}));
         // The server must never read half a file.
         let draft = self.folder().join(format!("{group}.draft"));
-        std::fs::write(&draft, Value::from_iter(entries).to_string()).unwrap();
+        std::fs::write(&draft, entries.collect::<Value>().to_string()).unwrap();
         std::fs::rename(draft, self.folder().join(format!("targets/{group}.json"))).unwrap();
     }
 

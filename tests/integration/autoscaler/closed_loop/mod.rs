@@ -27,7 +27,10 @@ const HALF_MISSING: [(Scaler, Fault); 4] = [
 async fn on_prometheus_and_victoria_metrics_replicas_follow_the_load_unless_half_lack_the_metric() {
     let systems = start_systems(Pace::Shortened).await;
     join_all(systems.iter().map(rise_and_descend)).await;
-    systems[0].environment.cluster.group().end();
+    // The control plane is never dropped, and would use the processors until the last test ends.
+    for process in systems[0].environment.cluster.processes() {
+        process.kill9().unwrap();
+    }
 }
 
 /// Starts both metric servers. They get a control plane of their own, because so many pods would delay other tests.
@@ -111,6 +114,10 @@ async fn with_the_documented_times_beside_a_real_hpa() {
     join_all(systems.iter().map(measure_all)).await;
 }
 
+#[expect(
+    clippy::print_stdout,
+    reason = "the figures are the result of this run"
+)]
 async fn measure_all(system: &System) {
     let cases = [
         (Scaler::FirstExample, Fault::None, LOW, HIGH),
@@ -141,6 +148,10 @@ async fn measure_all(system: &System) {
     }
 }
 
+#[expect(
+    clippy::print_stdout,
+    reason = "the figures are the result of this run"
+)]
 async fn measure(system: &System, scaler: Scaler, fault: Fault, from: Load, to: Load) {
     let workload = system.add(scaler, fault, from).await;
     workload.wait_for_metric(from.0 * 0.92).await;
