@@ -8,7 +8,7 @@ spec:
   leasePolicy: LeastLoaded
   # How many leases for the same target may share an exit IP.
   maxLeasesPerTarget: 1
-  # Other namespaces that may lease from this pool.
+  # Other namespaces that may lease from this pool. With them, no single namespace gets the last tenth of the slots.
   allowedNamespaces:
     names:
     - crawlers

@@ -85,7 +85,7 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let text = px.wait_for("doctor", false, &both).await;
     let cause = text.lines().find(|line| line.contains("SecretForbidden"));
     assert!(cause.unwrap().starts_with("FAIL"), "{text}");
-    let next = "NEXT\nlet both servers use the Secrets of the namespace: kubectl create";
+    let next = "NEXT\nlet both servers use the Secrets of the namespace.";
     px.wait_for("doctor --pool fleet/eu", false, next).await;
 
     // Only lease-apiserver may not read the passwords. A new operator does not wait for its next attempt.

@@ -139,6 +139,11 @@ async fn apply(operation: Operation, flags: &CordonFlags) -> Result<(Session, Ve
             Some(ProxyOutput::Name) => print(&format!("{name}\n"))?,
             Some(ProxyOutput::Json) => {},
         }
+        if operation == Operation::Uncordon && proxy.is_surplus() {
+            print_to_stderr(&format!(
+                "{name} still gets no leases, because its pool has shrunk. Raise the pool's replicas to use it again."
+            ));
+        }
         changed.push(proxy);
     }
     if flags.output == Some(ProxyOutput::Json) {

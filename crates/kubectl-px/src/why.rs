@@ -8,7 +8,7 @@ use crawl_api::text::single_line;
 use kube::Api;
 use kube::api::PostParams;
 
-use crate::doctor::Scope;
+use crate::doctor::{Scope, denial_remedy};
 use crate::error::Error;
 use crate::lease::flags::{SchemeFlag, check_site, scheme};
 use crate::pool_flags::PoolFlags;
@@ -69,7 +69,12 @@ impl Why {
             let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
             Scope::group_of(namespace, Some(&pool.name))
         });
-        print(&render(&status, &limits, group.as_ref()))
+        let asked = Question {
+            namespace: &session.namespace,
+            pool: group,
+            site: self.target.as_deref(),
+        };
+        print(&render(&status, &limits, &asked))
     }
 }
 
@@ -86,7 +91,31 @@ pub(crate) async fn review(
     Ok(answer.await?.status.unwrap_or_default())
 }
 
-fn render(status: &LeaseReviewStatus, limits: &SiteLimits, pool: Option<&Scope>) -> String {
+/// What the user has asked about.
+struct Question<'a> {
+    /// The namespace of the lease.
+    namespace: &'a str,
+    pool: Option<Scope>,
+    site: Option<&'a str>,
+}
+
+/// A remedy that has a command ends with it, so that it can be copied.
+fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
+    if reason == Reason::Unhealthy || reason.ended_by() == EndedBy::Repair {
+        let doctor = pool.doctor_command();
+        return format!("To find the cause and its remedy: {doctor}");
+    }
+    let mut remedy = denial_remedy(reason, pool, site);
+    if let Some(first) = remedy.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    if !remedy.contains(": kubectl ") {
+        remedy.push('.');
+    }
+    remedy
+}
+
+fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
     let rows: Vec<_> = status
         .proxies
         .iter()
@@ -104,18 +133,27 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, pool: Option<&Scope>)
     let free = status.free;
     let mut text = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
     let total = free + excluded;
-    text.extend([format!("\nA lease can get {free} of {total} proxies.\n")]);
+    text.extend([format!("\nA lease can get {free} of {total} proxies")]);
+    // Limits and cooldowns depend on the namespace of the lease.
+    if asked
+        .pool
+        .as_ref()
+        .is_some_and(|pool| pool.namespace != asked.namespace)
+    {
+        text.extend([format!(" when namespace {} asks for it", asked.namespace)]);
+    }
+    text.push_str(".\n");
     for reason in &status.reasons {
         let (reason, proxies, message) =
             (&reason.reason, reason.proxies, single_line(&reason.message));
         text.extend([format!("{proxies} {reason}: {message}\n")]);
         if let Some(reason) = Reason::named(reason) {
-            let remedy = limits.remedy(reason).unwrap_or_else(|| reason.remedy());
-            text.extend([format!("  {remedy}.\n")]);
-            if let Some(pool) = pool.filter(|_| reason.ended_by() == EndedBy::Repair) {
-                let doctor = pool.doctor_command();
-                text.extend([format!("  To find the cause and its remedy: {doctor}\n")]);
-            }
+            let remedy = match (limits.remedy(reason), &asked.pool) {
+                (Some(remedy), _) => format!("{remedy}."),
+                (None, Some(pool)) => remedy_in_pool(reason, pool, asked.site),
+                (None, None) => format!("{}.", reason.remedy()),
+            };
+            text.extend([format!("  {remedy}\n")]);
         }
     }
     let explanation = limits.explain();
@@ -138,6 +176,14 @@ mod tests {
     use super::*;
     use crate::site_limits::tests::site;
 
+    fn question() -> Question<'static> {
+        Question {
+            namespace: "n",
+            pool: Some(Scope::group_of("n", Some("eu"))),
+            site: Some("example.com"),
+        }
+    }
+
     #[test]
     fn each_proxy_has_a_row_and_each_reason_an_explanation() {
         let proxy = |name: &str| json!({"namespace": "n", "name": name, "uid": "u"});
@@ -151,14 +197,15 @@ mod tests {
         });
         let status = serde_json::from_value(status).expect("a status");
         assert_eq!(
-            render(&status, &SiteLimits::default(), None),
+            render(&status, &SiteLimits::default(), &question()),
             "PROXY   VERDICT      UNTIL\n\
              eu-1    Free\n\
              eu-2    InCooldown   2030-01-01T00:00:00Z\n\
              \n\
              A lease can get 1 of 2 proxies.\n\
              1 InCooldown: the exit IP rests\n  \
-             Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive.\n"
+             Wait, and crawl the site more slowly. After wrong reports, end the cooldowns: \
+             kubectl px forgive --pool n/eu --site example.com\n"
         );
     }
 
@@ -171,7 +218,7 @@ mod tests {
             &json!({"maxRequestsPerSecond": 20}),
             &json!({"limitedBy": "Ceiling", "leases": 3, "requestsPerSecond": 19.5}),
         );
-        let text = render(&status, &SiteLimits::of(vec![site]), None);
+        let text = render(&status, &SiteLimits::of(vec![site]), &question());
         let end = "3 AtTargetCapacity: taken\n  \
              Wait for a lease to end. More proxies would not make this crawl faster.\n\
              \n\

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crawl_api::conditions as c;
 use crawl_api::cooldown::{CooldownReason, ProxyCooldown, exits_covering};
+use crawl_api::lease::denial::Reason;
 use crawl_api::names::LABEL_POOL;
 use crawl_api::proxy::{Phase, Proxy};
 use crawl_api::proxy_metrics::RequestTotals;
@@ -170,6 +171,9 @@ impl ProxyRow {
             .and_then(|slots| slots.refusal.as_deref());
         let state = match phase {
             Some(Phase::Ready) | None => refusal.unwrap_or(Phase::Ready.as_str()),
+            Some(Phase::Cordoned) if refusal == Some(Reason::Surplus.name()) => {
+                Reason::Surplus.name()
+            },
             Some(phase) => phase.as_str(),
         };
         state.to_owned()
@@ -226,7 +230,7 @@ fn health(proxy: &Proxy) -> Health {
         .or(unusual)
         .or_else(|| proxy.condition(c::HEALTHY));
     let works = matches!(proxy.phase(), Phase::Ready | Phase::Cordoned);
-    let next = (!works).then(|| next_proxy_step(proxy));
+    let next = (!works || proxy.is_surplus()).then(|| next_proxy_step(proxy));
     Health {
         phase: proxy.phase(),
         condition: condition.cloned(),

@@ -131,7 +131,12 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
 }
 
 fn check_readiness(proxies: &[Proxy]) -> Finding {
-    let not_ready = || proxies.iter().filter(|proxy| proxy.phase() != Phase::Ready);
+    // Nobody expects a surplus member to be ready.
+    let proxies: Vec<_> = proxies.iter().filter(|proxy| !proxy.is_surplus()).collect();
+    let not_ready = || {
+        let all = proxies.iter().copied();
+        all.filter(|proxy| proxy.phase() != Phase::Ready)
+    };
     let ready = proxies.len() - not_ready().count();
     let is_unwanted = |proxy: &&Proxy| !proxy.spec.cordoned && !proxy.is_marked_for_drain();
     let unwanted: Vec<_> = not_ready()
@@ -199,7 +204,9 @@ fn not_provisioned(mut cases: Cases<'_>) -> Finding {
     let (level, remedy) = match cases.message.split_once("; allow it with: ") {
         Some((problem, commands)) => {
             cases.message = problem;
-            let remedy = format!("let both servers use the Secrets of the namespace: {commands}");
+            let remedy = format!(
+                "let both servers use the Secrets of the namespace. The operator then tries again by itself: {commands}"
+            );
             (Level::Fail, remedy)
         },
         None => (Level::Warn, provisioning_remedy(cases.reason).to_owned()),
@@ -232,6 +239,16 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for cases in failing(c::BAN_REPLACEMENT) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::BanReplacement);
         findings.push(finding.remedy(ban_remedy(&cases.first)));
+    }
+    for pool in pools {
+        if let Some(shrinking) = pool.condition(c::SHRINKING) {
+            let message = format!(
+                "{} shrinks, and its {}",
+                Scope::of_pool(pool),
+                shrinking.message
+            );
+            findings.push(Finding::new(Level::Note, "pools", message));
+        }
     }
     for cases in failing(c::ALLOWED_NAMESPACES_VALID) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);

@@ -156,3 +156,17 @@ fn proxies_that_are_not_ready_are_never_ok() {
         [Level::Ok, Level::Note, Level::Warn]
     );
 }
+
+#[test]
+fn a_pool_that_shrinks_is_no_problem() {
+    let mut surplus = proxy("b", Phase::Cordoned, &[]);
+    let since = crawl_api::names::ANNOTATION_SURPLUS_SINCE.to_owned();
+    surplus.metadata.annotations = Some([(since, Timestamp::UNIX_EPOCH.to_string())].into());
+    let owner = json!([{"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu", "uid": "u",
+        "controller": true}]);
+    surplus.metadata.owner_references = serde_json::from_value(owner).expect("an owner");
+    let eu = pool("eu", &[(c::SHRINKING, true, c::REASON_WAITING_FOR_LEASES)]);
+    let findings = check_fleet(&[proxy("a", Phase::Ready, &[]), surplus], &[eu]);
+    assert_eq!(find(&findings, "1 of 1 are ready").level, Level::Ok);
+    assert_eq!(find(&findings, "crawlers/eu shrinks").level, Level::Note);
+}

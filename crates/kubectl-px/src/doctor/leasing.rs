@@ -126,7 +126,10 @@ fn check_denial(
     let reasons = || denial.reasons.iter().copied();
     let has = |shortage| reasons().any(|reason| reason.shortage() == shortage);
     if has(Shortage::InUse) {
-        let message = format!("{who} works, but has no free slot now");
+        let mut message = format!("{who} works, but has no free slot now");
+        if denial.has(Reason::AboveFairShare) {
+            message.push_str(", except those that allowedNamespaces keeps for other namespaces");
+        }
         return Finding::new(Level::Ok, SUBJECT, message);
     }
     // The server checks the site only for proxies that accept leases.

@@ -128,6 +128,11 @@ impl List {
             session.require_namespace().await?;
             let namespace = &session.namespace;
             print_to_stderr(&format!("No proxyleases found in {namespace} namespace."));
+            if pool.is_some() {
+                print_to_stderr(
+                    "Other namespaces may have leases in this pool. Add -A to see them.",
+                );
+            }
         }
         Ok(())
     }

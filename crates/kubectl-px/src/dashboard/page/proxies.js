@@ -3,7 +3,9 @@
 import { h } from "./dom.js";
 import { badge, bar, card, count, empty, filterBox, filtered, fullName, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
 
-const TONES = { Ready: "good", Unhealthy: "bad", Failed: "bad", CredentialsUnavailable: "bad", Cordoned: "plain", Drained: "plain" };
+const TONES = {
+  Ready: "good", Unhealthy: "bad", Failed: "bad", CredentialsUnavailable: "bad", Cordoned: "plain", Drained: "plain", Surplus: "plain",
+};
 const RANKS = { bad: 0, warn: 1, plain: 2, good: 3 };
 
 const state = (proxy) => proxy.state;
