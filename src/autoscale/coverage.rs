@@ -174,7 +174,9 @@ impl CoverageHistory {
         } else {
             expected
         };
-        if found + ROUNDING_ERROR < minimum * compared {
+        // Otherwise one pod that keeps failing would end every descent before the last few replicas.
+        let is_single = minimum < 1.0 && found >= 2.0 && found + 1.0 >= expected;
+        if !is_single && found + ROUNDING_ERROR < minimum * compared {
             return Some(Err(format!(
                 "{counts}: Prometheus does not scrape the others, or they lack the metric"
             )));

@@ -64,6 +64,8 @@ fn a_small_gap_keeps_its_share_and_a_large_one_keeps_everything() {
         (20, 190.0, 19.0, Some(200.0)),
         (3, 100.0, 2.0, Some(150.0)),
         (9, 489.0, 5.0, None),
+        // The missing third may be the busy one.
+        (12, 450.0, 8.0, None),
         (2, 50.0, 1.0, None),
         // The estimate adds no replicas, but the value itself does.
         (10, 950.0, 9.0, Some(1000.0)),

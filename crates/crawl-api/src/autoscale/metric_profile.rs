@@ -196,7 +196,8 @@ pub struct ReplicaCoverage {
     )]
     pub query: String,
     /// The least fraction of the ready replicas that must be in the value. Below it, no replicas are removed. Otherwise each missing
-    /// replica is assumed to have the average load of the others.
+    /// replica is assumed to have the average load of the others. Unless this is 1, a single replica out of three or more may always
+    /// be missing.
     #[serde(default = "default_minimum_of_replicas")]
     #[schemars(range(min = 0, max = 1))]
     pub minimum: f64,
@@ -212,9 +213,8 @@ impl ReplicaCoverage {
     }
 }
 
-/// One of three replicas may be missing, but not half of them.
 fn default_minimum_of_replicas() -> f64 {
-    0.6
+    0.8
 }
 
 impl MetricProfileSpec {
