@@ -60,7 +60,7 @@ pub(super) enum DeletionReason {
     Idle,
     /// They have been surplus for `surplusTimeoutSeconds`.
     Overdue,
-    /// Their placement has no capacity, and another one has.
+    /// They get no instance in their placement, and another one has capacity.
     NoCapacity,
     /// Updated members replace them.
     Outdated,
@@ -216,7 +216,7 @@ fn balance(state: &PoolState, rollout: &Rollout) -> Balance {
     }
 }
 
-/// Members whose placement has no capacity, if another one has.
+/// Members that are stuck in their placement, if another one has capacity.
 fn members_to_relocate(state: &PoolState) -> Vec<Member> {
     let PoolState {
         members,
@@ -227,9 +227,17 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
         return Vec::new();
     }
     let is_exhausted = |index: usize| placements.get(index).is_some_and(|state| state.exhausted);
+    let is_stuck = |member: &&Member| match member.placement {
+        Some(index) => member.relocatable && is_exhausted(index),
+        // Its placement was removed from the pool, for example to correct a wrong zone.
+        None => {
+            member.readiness == Readiness::NeverProvisioned
+                && (member.lacks_capacity || member.failure.is_some())
+        },
+    };
     members
         .iter()
-        .filter(|member| member.relocatable && member.placement.is_some_and(is_exhausted))
+        .filter(is_stuck)
         .take(BATCH)
         .cloned()
         .collect()

@@ -530,6 +530,22 @@ fn a_member_without_capacity_is_replaced_in_another_placement_for_15_minutes() {
 }
 
 #[test]
+fn correcting_a_placement_replaces_only_the_members_that_failed_in_it() {
+    let mut pool = placed(2);
+    let mut refused = member_at(&pool, "refused", 0);
+    set_not_provisioned(&mut refused, conditions::REASON_INVALID_SPEC);
+    let members = [
+        refused,
+        provisioned(member_at(&pool, "fine", 0), Phase::Ready),
+    ];
+    let exhausted = ExhaustedPlacements::default();
+    let next = |pool: &ProxyPool| plan(&state_with_placements(pool, &members, &exhausted, 0).0);
+    assert_eq!(next(&pool), Action::Nothing);
+    pool.spec.placements[0].zone = Some("corrected".into());
+    assert_eq!(names(next(&pool)), ["refused"]);
+}
+
+#[test]
 fn without_another_placement_a_member_waits_for_capacity() {
     let mut pool = placed(1);
     pool.spec.placements.truncate(1);
