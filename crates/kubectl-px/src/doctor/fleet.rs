@@ -27,7 +27,8 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
 pub(super) fn check_provisioning(proxies: &[Proxy]) -> Vec<Finding> {
     let mut findings = check_providers(proxies);
     findings.extend(check_proxies(proxies));
-    findings.retain(|finding| finding.topic <= Topic::NotProvisioned);
+    findings.extend(check_withheld(proxies, &[]));
+    findings.retain(|finding| finding.topic <= Topic::Withheld);
     findings
 }
 
@@ -110,7 +111,10 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
             Some(((), Scope::of_proxy(proxy), provisioned))
         }));
         if problems.is_empty() {
-            let message = format!("no problems with {}", count(members.len(), "proxy"));
+            let message = format!(
+                "{} and no error of the account",
+                count(members.len(), "proxy")
+            );
             findings.push(Finding::new(Level::Ok, subject.clone(), message));
         }
         for cases in problems {

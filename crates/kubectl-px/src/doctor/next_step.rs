@@ -120,7 +120,7 @@ impl NextStep {
     /// Waiting for the members of a pool does not help if they cannot be provisioned. The next step is then the remedy for that.
     pub(crate) fn unless_stuck_on(self, causes: &[Finding]) -> Self {
         match causes.iter().find_map(|cause| cause.remedy.as_ref()) {
-            Some(remedy) if self.action == POOL_GROWS => next(remedy, None),
+            Some(remedy) if self.action == POOL_GROWS || self.is_nothing() => next(remedy, None),
             Some(_) | None => self,
         }
     }

@@ -44,11 +44,12 @@ pub(crate) async fn read(
     let pool: ProxyPool = session.get(name).await?;
     let members = session.list(&members_of(name)).await?.skip_unreadable();
     let leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
-    let next = next_pool_step(&pool).unless_stuck_on(&check_provisioning(&members));
+    let next = next_pool_step(&pool).or_remedy_of(&leases);
+    let next = next.unless_stuck_on(&check_provisioning(&members));
     Ok(PoolState {
         members,
         events: read_events(session, &pool).await,
-        next: next.or_remedy_of(&leases),
+        next,
         leases,
         pool,
     })

@@ -109,7 +109,7 @@ pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -
     let (doctor, uncordon) = (scope.doctor_command(), scope.command("uncordon"));
     match (reason, uncordon) {
         (Reason::Unhealthy, _) => {
-            format!("wait if the proxies are new. Otherwise see why their probes fail: {doctor}")
+            format!("see whether the proxies are still starting, or why they fail: {doctor}")
         },
         (Reason::Unleasable, _) => {
             format!("raise maxLeases, or correct the field that doctor names: {doctor}")
