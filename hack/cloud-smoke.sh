@@ -8,7 +8,7 @@
 #   ZONE=ZONE SUBNET=ID SECURITY_GROUP=ID cloud-smoke.sh ec2
 #
 # Asks first, because the instance costs money. Deletes it in any case, also after Ctrl-C.
-# docs/providers/gcp.md and docs/providers/hetzner.md explain the other variables.
+# The pages in docs/providers explain the other variables.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -114,6 +114,14 @@ read -r -a flags <<<"${OPERATOR_FLAGS:-}"
 start_operator --providers-config "$dir/providers.yaml" "${flags[@]}"
 start_lease_apiserver
 allow_passwords default
+
+step "Wait for the operator's check of the account"
+check_result() { grep -E 'the account (accepts the credentials|cannot be used)' "$dir/logs/proxy-operator.log"; }
+for _ in $(seq 120); do
+    check_result >/dev/null && break
+    sleep 1
+done
+! check_result | grep -F 'cannot be used' || fail "the account cannot be used; the line above has the remedy"
 
 step "Create the instance"
 run kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid.yaml

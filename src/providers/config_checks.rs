@@ -58,6 +58,11 @@ pub(super) fn check_token_file(key: &str, path: &Path) -> Result<(), Problem> {
         let remedy = "name the file that holds the API token";
         return Err((format!("{key} is empty"), remedy));
     }
+    // Other errors would print the path, and so the token.
+    if path.to_string_lossy().starts_with("dop_v1_") {
+        let remedy = "put the token into a file, and name that file";
+        return Err((format!("{key} is a token"), remedy));
+    }
     Ok(())
 }
 

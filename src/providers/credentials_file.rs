@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use runtime_kit::ErrorClass;
 use runtime_kit::reloading_file::ReloadingFile;
+use runtime_kit::{ErrorClass, text_file};
 
 use super::Error;
 
@@ -33,7 +33,7 @@ impl<T: Send + Sync + 'static> CredentialsFile<T> {
         let load = {
             let path = path.to_owned();
             move || {
-                let text = std::fs::read_to_string(&path).map_err(|error| {
+                let file = std::fs::read(&path).map_err(|error| {
                     let message = format!(
                         "cannot read the {what} {}: mount the Secret there, or correct {key}",
                         path.display()
@@ -41,7 +41,7 @@ impl<T: Send + Sync + 'static> CredentialsFile<T> {
                     let error = Error::new(ErrorClass::Unauthenticated, message).caused_by(error);
                     FileError::Unreadable(error)
                 })?;
-                parse(&text).map_err(FileError::Malformed)
+                parse(&text_file::decode(&file)).map_err(FileError::Malformed)
             }
         };
         match ReloadingFile::open(vec![path.to_owned()], load) {

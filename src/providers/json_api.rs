@@ -157,7 +157,11 @@ impl JsonApi {
 /// Builds the header with a token. Returns `None` if the text is not a token.
 fn build_authorization(text: &str) -> Option<HeaderValue> {
     let token = text.trim();
-    if token.is_empty() || !token.bytes().all(|b| b.is_ascii_graphic()) {
+    // A line from an environment file is no token either.
+    let is_plain = token
+        .bytes()
+        .all(|b| b.is_ascii_graphic() && !b"\"'".contains(&b));
+    if token.is_empty() || !is_plain || token.contains("TOKEN=") {
         return None;
     }
     let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok()?;

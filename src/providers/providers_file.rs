@@ -303,7 +303,7 @@ fn describe(error: &serde_saphyr::Error) -> Problem {
     } else if first.contains("missing field") {
         "add the key"
     } else {
-        "see config/providers/mock.yaml"
+        "compare this line with the sample for your cloud in config/providers"
     };
     Problem {
         line,

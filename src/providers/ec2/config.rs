@@ -192,7 +192,7 @@ fn check_region(region: &Region) -> Result<(), Problem> {
     }
     for zone in zones {
         if zone.name == *name || !zone.name.starts_with(name) {
-            let remedy = "name zones of this region, such as eu-west-1a for eu-west-1";
+            let remedy = "name zones of this region, such as eu-west-1a for eu-west-1. A region ends with a digit";
             return problem(&format!("the zone {:?}", zone.name), remedy);
         }
         if !zone.subnet.starts_with("subnet-") {

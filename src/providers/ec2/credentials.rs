@@ -128,24 +128,35 @@ fn find_pod_identity(
 
 /// Reads the profile `default` of a file like `~/.aws/credentials`.
 fn parse_file(text: &str) -> Result<Credential, Error> {
-    let value = |key: &str| {
-        let lines = text.lines().map(str::trim);
-        let profile = lines.skip_while(|line| *line != "[default]").skip(1);
+    let refuse = |problem: &str| {
+        let message = format!(
+            "ec2.credentialsFile {problem}: it needs the line [default], followed by aws_access_key_id = ID and \
+             aws_secret_access_key = SECRET"
+        );
+        Error::new(ErrorClass::Unauthenticated, message)
+    };
+    let lines = || text.lines().map(str::trim);
+    if !lines().any(|line| line == "[default]") {
+        return Err(refuse("has no profile with the name default"));
+    }
+    let optional = |key: &str| {
+        let profile = lines().skip_while(|line| *line != "[default]").skip(1);
         let profile = profile.take_while(|line| !line.starts_with('['));
         let mut pairs = profile.filter_map(|line| line.split_once('='));
-        let value = pairs.find(|(name, _)| name.trim() == key)?.1.trim();
-        (!value.is_empty()).then(|| value.to_owned())
+        let pair = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case(key));
+        match pair.map(|(_, value)| value.trim()) {
+            None | Some("") => Ok(None),
+            Some(value) if value.contains([' ', '\t', '"', '\'']) => Err(refuse(&format!(
+                "has quotes or a comment in the value of {key}"
+            ))),
+            Some(value) => Ok(Some(value.to_owned())),
+        }
     };
-    let key = value("aws_access_key_id").zip(value("aws_secret_access_key"));
-    let Some((access_key_id, secret_access_key)) = key else {
-        let message = "ec2.credentialsFile has no access key: it needs the line [default], followed by \
-            aws_access_key_id = ID and aws_secret_access_key = SECRET";
-        return Err(Error::new(ErrorClass::Unauthenticated, message));
-    };
+    let required = |key: &str| optional(key)?.ok_or_else(|| refuse(&format!("lacks {key}")));
     Ok(Credential {
-        access_key_id,
-        secret_access_key,
-        session_token: value("aws_session_token"),
+        access_key_id: required("aws_access_key_id")?,
+        secret_access_key: required("aws_secret_access_key")?,
+        session_token: optional("aws_session_token")?,
         expires_in: None,
     })
 }

@@ -131,3 +131,24 @@ fn only_the_default_profile_of_a_file_counts() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_file_from_windows_is_read_and_an_error_names_what_is_wrong() {
+    let text = "\u{feff}[default]\r\nAWS_ACCESS_KEY_ID = a\r\naws_secret_access_key = b\r\n";
+    let utf_16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.as_bytes().to_vec(), utf_16] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        let file = CredentialsFile::open(file.path(), "file", "key", parse_file).unwrap();
+        assert_eq!(file.read().await.unwrap().access_key_id, "a");
+    }
+    for (text, problem) in [
+        ("[work]\naws_access_key_id = a", "has no profile"),
+        ("[default]\naws_access_key_id = a", "lacks aws_secret"),
+        ("[default]\naws_access_key_id = a # mine", "or a comment"),
+        ("[default]\naws_access_key_id = \"a\"", "has quotes"),
+    ] {
+        let error = parse_file(text).unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
+    }
+}

@@ -414,6 +414,11 @@ async fn an_invalid_token_is_reported_without_a_call() {
         (Some(""), "does not contain a valid token"),
         (Some("\n"), "does not contain a valid token"),
         (Some("hidden words"), "does not contain a valid token"),
+        (
+            Some("HCLOUD_TOKEN=hidden"),
+            "does not contain a valid token",
+        ),
+        (Some("\"hidden\""), "does not contain a valid token"),
         (Some("hidden\u{7f}"), "does not contain a valid token"),
     ] {
         if let Some(content) = content {
