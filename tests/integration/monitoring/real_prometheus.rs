@@ -253,7 +253,7 @@ async fn the_alerts_use_series_that_exist(prometheus: &Prometheus) {
         labels.extend(["__name__", "job", "instance"].map(String::from));
         assert_eq!(labels, real, "{name}");
     }
-    let metric = Regex::new(r"\b[a-z]+(_[a-z]+){2,}\b[^\x22]").unwrap();
+    let metric = Regex::new(r"\b[a-z]+(_[a-z]+){2,}\b[^\x22(]").unwrap();
     for rule in rules() {
         for used in metric.find_iter(rule["expr"].as_str().unwrap()) {
             let used = &used.as_str()[..used.len() - 1];
