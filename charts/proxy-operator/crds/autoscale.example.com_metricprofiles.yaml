@@ -203,11 +203,12 @@ spec:
                 description: "For a metric that the workload's own pods export: how to count the pods that are in the value. The operator compares that number with the ready replicas, so it also notices pods that Prometheus does not know."
                 properties:
                   minimum:
-                    default: 0.6
+                    default: 0.8
                     description: >-
                       The least fraction of the ready replicas that must be in the value. Below it,
                       no replicas are removed. Otherwise each missing replica is assumed to have the
-                      average load of the others.
+                      average load of the others. Unless this is 1, a single replica out of three or more
+                      may always be missing.
                     format: double
                     maximum: 1.0
                     minimum: 0.0
