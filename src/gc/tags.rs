@@ -10,7 +10,7 @@ use crate::providers::{Error, UnusedTag};
 pub(super) type UnusedTags<'a> = Vec<(&'a str, Vec<UnusedTag>)>;
 
 impl Collector {
-    /// Returns also whether the tags of every provider could be listed.
+    /// Returns the tags that no instance has, and whether the tags of every provider could be listed.
     pub(super) async fn list_unused_tags(&self) -> (UnusedTags<'_>, bool) {
         let (mut found, mut all_listed) = (Vec::new(), true);
         for (provider, account) in self.providers.iter() {
@@ -19,7 +19,10 @@ impl Collector {
             }
             match account.list_unused_tags().await {
                 Ok(tags) => found.push((provider, tags)),
-                Err(error) => all_listed = report(provider, &error),
+                Err(error) => {
+                    log_failure(provider, &error);
+                    all_listed = false;
+                },
             }
         }
         (found, all_listed)
@@ -37,8 +40,9 @@ impl Collector {
                 if is_obsolete(&tag, owned, &self.cluster_id)
                     && let Err(error) = account.delete_tag(&tag.name).await
                 {
-                    // The next search continues with the others.
-                    all_deleted = report(provider, &error);
+                    // The remaining tags of this provider are deleted in the next search for orphans.
+                    log_failure(provider, &error);
+                    all_deleted = false;
                     break;
                 }
             }
@@ -47,15 +51,13 @@ impl Collector {
     }
 }
 
-/// Logs the error, and returns `false`.
-fn report(provider: &str, error: &Error) -> bool {
+fn log_failure(provider: &str, error: &Error) {
     let error = runtime_kit::chain(error).to_string();
     tracing::warn!(
         provider,
         error,
         "cannot delete the tags of deleted instances"
     );
-    false
 }
 
 /// Whether no instance will get the tag any more. The latest tag of an existing Proxy stays, because it may belong

@@ -134,7 +134,7 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
     let mut text = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
     let total = free + excluded;
     text.extend([format!("\nA lease can get {free} of {total} proxies")]);
-    // Limits and cooldowns depend on the namespace of the lease.
+    // Each namespace has its own share and cooldowns, so the answer says which one has asked.
     if asked
         .pool
         .as_ref()

@@ -85,7 +85,7 @@ async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_af
     );
     assert!(banned.len() >= 4, "{banned:?}");
 
-    // The new operator has finished a pass when it has seen the next generation.
+    // The spec changes while no operator runs. Its observedGeneration then shows when the new operator has reconciled the pool.
     fleet.operator = None;
     fleet.kubectl(&[
         "patch",

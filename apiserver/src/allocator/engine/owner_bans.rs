@@ -161,7 +161,7 @@ impl State {
         covering.filter(|cooldown| cooldown.key.namespace == *proxy.namespace_and_name().0)
     }
 
-    /// Who still needs the address of a banned proxy. The leases and sessions of all namespaces count.
+    /// Returns why a banned proxy must stay, if a session or a lease in any namespace still needs its address.
     fn find_need(
         &self,
         id: ProxyId,
