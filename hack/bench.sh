@@ -8,10 +8,10 @@ step=./hack/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
 [ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit
 
-targets=() in_rust=() in_python=() of_image=()
+targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
-        creates) targets+=(--bin lease-apiserver --bin proxy-operator) ;;
+        creates) needs_image=true ;;
         autoscale) targets+=(--bin proxy-operator) ;;
         broad-crawl | hostile-site | rate-limit)
             in_python+=("$bench")
@@ -19,6 +19,7 @@ for bench; do
             ;;
         closed-loop | fleet | forwarder | soak)
             of_image+=("$bench")
+            needs_image=true
             continue
             ;;
         crawl | read | store) ;;
@@ -40,17 +41,20 @@ for bench in "${in_python[@]}"; do
     "$step" "Benchmark $bench" ./hack/with-local-system.sh -m "${module[@]}"
 done
 
-# These measure the programs of the image, or those in the folder BENCH_PROGRAMS. Their own code does little work, so it is
-# built like the tests. In a release build, the test support would enable other features and compile the dependencies again.
-if [ "${#of_image[@]}" -gt 0 ]; then
+# These benchmarks measure the programs of the image, or those in the folder BENCH_PROGRAMS.
+if "$needs_image"; then
     programs=${BENCH_PROGRAMS:-${CARGO_TARGET_DIR:-target}/bench/programs}
     [ -n "${BENCH_PROGRAMS:-}" ] || install_programs "$programs" "${image_programs[@]}"
-    ulimit -n hard
-    for bench in "${of_image[@]}"; do
-        "$step" "Benchmark $bench" env BENCH_PROGRAMS="$(realpath "$programs")" \
-            cargo bench "${flags[@]}" --workspace --profile dev --bench "$bench"
-    done
+    BENCH_PROGRAMS=$(realpath "$programs")
+    export BENCH_PROGRAMS
 fi
+ulimit -n hard
+
+# The code of these does little work, so it is built like the tests. In a release build, the test support would enable other
+# features and compile the dependencies again.
+for bench in "${of_image[@]}"; do
+    "$step" "Benchmark $bench" cargo bench "${flags[@]}" --workspace --profile dev --bench "$bench"
+done
 [ "${#in_rust[@]}" -gt 0 ] || exit 0
 
 # Always select the same packages. With others, cargo enables other features and compiles the dependencies
