@@ -96,12 +96,17 @@ fn stockout(zone: &str) -> Value {
 
 /// Waits until the pool has exactly `count` members, which are all ready and pass `check`.
 async fn members(env: &Environment, count: usize, check: impl Fn(&Proxy) -> bool) -> Vec<Proxy> {
-    wait_for(&format!("{count} ready members"), async || {
-        let all = env.proxies().list(&ListParams::default()).await.unwrap();
+    let (what, mut all) = (format!("{count} ready members"), Vec::new());
+    let waited = devcluster::wait_for(&what, PATIENCE, async || {
+        let list = env.proxies().list(&ListParams::default()).await;
+        all = list.unwrap().items;
         let is_done = |member| ready(Some(member)).is_some() && check(member);
-        (all.items.len() == count && all.iter().all(is_done)).then(|| all.items.clone())
+        Ok((all.len() == count && all.iter().all(is_done)).then_some(()))
     })
-    .await
+    .await;
+    let statuses: Vec<_> = all.iter().map(|member| json!(member.status)).collect();
+    assert!(waited.is_ok(), "{waited:?}: {}", json!(statuses));
+    all
 }
 
 fn count_at(provider: &str, members: &[Proxy]) -> usize {

@@ -178,9 +178,10 @@ async fn connection(stream: TcpStream, fake: Arc<impl Fake>) {
         let fake = Arc::clone(&fake);
         async move {
             let request = read(request).await.map_err(|_| Dropped)?;
-            match fake.handle(request).await {
-                Outcome::Answer(answer) => Ok(answer.into_response()),
-                Outcome::Drop => Err(Dropped),
+            // hyper drops this future when the client disconnects, but a cloud finishes a call that it has received.
+            match tokio::spawn(async move { fake.handle(request).await }).await {
+                Ok(Outcome::Answer(answer)) => Ok(answer.into_response()),
+                Ok(Outcome::Drop) | Err(_) => Err(Dropped),
             }
         }
     });
@@ -206,4 +207,39 @@ async fn read(request: http::Request<Incoming>) -> Result<Request, hyper::Error>
         body: serde_json::from_str(&text).ok(),
         text,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::sync::{mpsc, oneshot};
+
+    use super::*;
+
+    /// Hands out a channel for each call, and ends the call when it gets the outcome there.
+    struct Stepped(mpsc::UnboundedSender<oneshot::Sender<Outcome>>);
+
+    impl Fake for Stepped {
+        async fn handle(&self, _: Request) -> Outcome {
+            let (finish, outcome) = oneshot::channel();
+            self.0.send(finish).unwrap();
+            outcome.await.unwrap()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_call_goes_on_after_its_client_has_disconnected() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let (begun, mut calls) = mpsc::unbounded_channel();
+        let served = tokio::spawn(connection(stream, Arc::new(Stepped(begun))));
+        client.write_all(b"POST / HTTP/1.1\r\n\r\n").await.unwrap();
+        let finish = calls.recv().await.unwrap();
+        client.shutdown().await.unwrap();
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        served.await.unwrap();
+        assert!(finish.send(Outcome::Drop).is_ok(), "the call was cancelled");
+    }
 }
