@@ -45,6 +45,8 @@ secretNamespaces: []
 operator:
   # One replica does the work. The others take over if it fails.
   replicas: 2
+  # Export about 13 time series for each proxy. The alerts and the Grafana dashboard work without them, see docs/metrics.md.
+  perProxyMetrics: true
   # More flags, see proxy-operator --help.
   extraArgs: []
   # Volumes for the files that these flags name.

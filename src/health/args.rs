@@ -50,6 +50,10 @@ pub struct Args {
     /// half of them.
     #[arg(long, value_name = "NUMBER", default_value_t = MAX_PROBES, value_parser = clap::value_parser!(u16).range(2..))]
     pub max_concurrent_probes: u16,
+    /// Export no metrics for single proxies, which are about 13 time series for each. The metrics
+    /// of pools stay, and the alerts and the Grafana dashboard need only those.
+    #[arg(long)]
+    pub no_per_proxy_metrics: bool,
 }
 
 /// Half of the usual limit of 1,024 open files.
@@ -65,6 +69,7 @@ impl Default for Args {
             geoip_db: Vec::new(),
             allow_proxy_cidrs: Vec::new(),
             max_concurrent_probes: MAX_PROBES,
+            no_per_proxy_metrics: false,
         }
     }
 }
@@ -109,6 +114,7 @@ pub(super) struct Settings {
     pub(super) geoip: Option<Arc<GeoIp>>,
     pub(super) allowed_addresses: AllowedAddresses,
     pub(super) max_concurrent_probes: u16,
+    pub(super) per_proxy_metrics: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -135,6 +141,7 @@ impl Args {
             geoip_db,
             allow_proxy_cidrs,
             max_concurrent_probes,
+            no_per_proxy_metrics,
         } = self;
         let system = load_system_authorities();
         Ok(Settings {
@@ -146,6 +153,7 @@ impl Args {
             geoip: GeoIp::open(&geoip_db)?,
             allowed_addresses: AllowedAddresses::public_and(allow_proxy_cidrs),
             max_concurrent_probes,
+            per_proxy_metrics: !no_per_proxy_metrics,
         })
     }
 }

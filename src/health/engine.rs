@@ -64,7 +64,9 @@ impl Engine {
             geoip,
             allowed_addresses,
             max_concurrent_probes,
+            per_proxy_metrics,
         } = args.load()?;
+        let metrics = Metrics::register(metrics, Arc::clone(&clock), per_proxy_metrics)?;
         let prober = Prober::new(
             tls,
             allowed_addresses,
@@ -74,7 +76,7 @@ impl Engine {
         );
         let (changes, receiver) = mpsc::channel(capacity);
         let probe_loops = ProbeLoops {
-            proxies: MonitoredProxies::new(changes, Metrics::register(metrics)?),
+            proxies: MonitoredProxies::new(changes, metrics),
             slots: ProbeSlots::new(max_concurrent_probes),
             direct_prober: DirectProber::new(prober.clone(), Arc::clone(&clock)),
             prober,
@@ -102,8 +104,13 @@ impl Engine {
     /// call this. A changed endpoint drops the verdict. Changed credentials or another health check
     /// keep the verdict, reset the counters, and cause a probe within 30 seconds.
     pub fn upsert(&self, proxy: MonitoredProxy) {
+        self.upsert_in_pool(proxy, None);
+    }
+
+    /// Like [`Self::upsert`], with the name of the pool in whose metrics the probes count.
+    pub(crate) fn upsert_in_pool(&self, proxy: MonitoredProxy, pool: Option<&str>) {
         let now = self.probe_loops.clock.now();
-        self.probe_loops.proxies.upsert(proxy, now);
+        self.probe_loops.proxies.upsert(proxy, pool, now);
     }
 
     /// Stops probing a proxy and removes its metrics.

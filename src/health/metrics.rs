@@ -1,47 +1,88 @@
-//! Metrics of the health engine. The series of a proxy are removed together with it.
+//! Metrics of the health engine. Each pool has series for the probes of all its members, and so do the
+//! Proxies of a namespace that have no pool. Each proxy also has series of its own, unless they are turned off.
+//!
+//! The series are built from plain numbers at each scrape. The vectors of the library would keep a copy of the
+//! help text and of all labels for every proxy.
 
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions::REASON_PROBE_SUCCEEDED;
-use jiff::Timestamp;
-use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry,
-};
+use crawl_api::proxy::Proxy;
+use kube::runtime::reflector::ObjectRef;
+use parking_lot::Mutex;
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
+use prometheus::{Histogram, HistogramOpts, Registry};
+use runtime_kit::Clock;
 
-use super::probe_outcome::{PROBE_RESULTS, ProbeFailure, ProbeOutcome};
-use super::types::MonitoredProxy;
+use super::probe_outcome::{ProbeFailure, ProbeOutcome};
+use super::thresholds::ProbeTime;
+use crate::metrics::probes::{PoolSeries, ProbeCounts, ProbeFamilies, ProxySeries};
+
+/// A proxy that has refused its credentials counts as refusing for at least this long, so that one which refuses
+/// only some probes raises the alert too.
+const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(5);
+/// A proxy counts as unprobed if no probe has ended for longer than this.
+const UNPROBED_AFTER: Duration = Duration::from_mins(10);
 
 pub(super) struct Metrics {
-    probes: IntCounterVec,
-    seconds: HistogramVec,
-    last: IntGaugeVec,
+    shared: Arc<Shared>,
     lag: Histogram,
+    per_proxy: bool,
+}
+
+struct Shared {
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Only pools that have members.
+    pools: HashMap<Arc<PoolKey>, Pool>,
+    /// The id of the latest member.
+    last_id: u64,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct PoolKey {
+    namespace: String,
+    /// Empty for Proxies without a pool.
+    name: String,
+}
+
+#[derive(Default)]
+struct Pool {
+    /// Includes the probes of former members, because a counter must not fall.
+    counts: ProbeCounts,
+    members: HashMap<u64, Member>,
+}
+
+/// The times are those of the monotonic clock.
+struct Member {
+    /// When the last probe ended. Before the first one, it is when the proxy was added.
+    probed_at: Duration,
+    refused_at: Option<Duration>,
+    /// `None` if single proxies have no series. A scrape shares it, so that it holds the lock only briefly.
+    series: Option<Arc<ProxySeries>>,
+}
+
+/// Counts the probes of one proxy. Dropping it removes the series of the proxy, and those of its pool if it was
+/// the last member.
+pub(super) struct ProxyMetrics {
+    shared: Arc<Shared>,
+    pool: Arc<PoolKey>,
+    id: u64,
 }
 
 impl Metrics {
-    pub(super) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let probes = IntCounterVec::new(
-            Opts::new(
-                "proxy_operator_probes_total",
-                "Probes through a proxy, by result: ProbeSucceeded or the reason of the failure.",
-            ),
-            &["namespace", "name", "result"],
-        )?;
-        let seconds = HistogramVec::new(
-            HistogramOpts::new(
-                "proxy_operator_probe_seconds",
-                "How long successful probes through a proxy took.",
-            )
-            .buckets(vec![0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0]),
-            &["namespace", "name"],
-        )?;
-        let last = IntGaugeVec::new(
-            Opts::new(
-                "proxy_operator_proxy_last_probe_timestamp_seconds",
-                "When the last probe through a proxy ended, as Unix time.",
-            ),
-            &["namespace", "name"],
-        )?;
+    pub(super) fn register(
+        registry: &Registry,
+        clock: Arc<dyn Clock>,
+        per_proxy: bool,
+    ) -> Result<Self, prometheus::Error> {
         let lag = Histogram::with_opts(
             HistogramOpts::new(
                 "proxy_operator_probe_lag_seconds",
@@ -52,15 +93,19 @@ impl Metrics {
                 30.0, 60.0,
             ]),
         )?;
-        registry.register(Box::new(probes.clone()))?;
-        registry.register(Box::new(seconds.clone()))?;
-        registry.register(Box::new(last.clone()))?;
+        let shared = Arc::new(Shared {
+            clock,
+            state: Mutex::default(),
+        });
         registry.register(Box::new(lag.clone()))?;
+        registry.register(Box::new(ProbeCollector {
+            shared: Arc::clone(&shared),
+            families: ProbeFamilies::new()?,
+        }))?;
         Ok(Self {
-            probes,
-            seconds,
-            last,
+            shared,
             lag,
+            per_proxy,
         })
     }
 
@@ -68,46 +113,144 @@ impl Metrics {
         self.lag.observe(lag.as_secs_f64());
     }
 
-    pub(super) fn probe_ended(
-        &self,
-        proxy: &MonitoredProxy,
-        outcome: &ProbeOutcome,
-        ended: Timestamp,
-    ) {
-        let [namespace, name] = labels(proxy);
-        self.last
-            .with_label_values(&[namespace, name])
-            .set(ended.as_second());
-        if let ProbeOutcome::Succeeded { latency, .. } = outcome {
-            self.seconds
-                .with_label_values(&[namespace, name])
-                .observe(latency.as_secs_f64());
+    pub(super) fn add(&self, proxy: &ObjectRef<Proxy>, pool: Option<&str>) -> ProxyMetrics {
+        let namespace = proxy.namespace.as_deref().unwrap_or_default();
+        let member = Member {
+            probed_at: self.shared.clock.elapsed(),
+            refused_at: None,
+            series: self
+                .per_proxy
+                .then(|| Arc::new(ProxySeries::new(namespace, &proxy.name))),
+        };
+        let mut state = self.shared.state.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        ProxyMetrics {
+            shared: Arc::clone(&self.shared),
+            pool: state.insert(namespace, pool.unwrap_or_default(), id, member),
+            id,
         }
+    }
+}
+
+impl ProxyMetrics {
+    /// Counts the next probes for this pool. A proxy changes its pool when it is adopted or orphaned.
+    pub(super) fn set_pool(&mut self, pool: Option<&str>) {
+        let pool = pool.unwrap_or_default();
+        if self.pool.name == pool {
+            return;
+        }
+        let mut state = self.shared.state.lock();
+        if let Some(member) = state.remove(&self.pool, self.id) {
+            self.pool = state.insert(&self.pool.namespace, pool, self.id, member);
+        }
+    }
+
+    pub(super) fn probe_ended(&self, outcome: &ProbeOutcome, ended: ProbeTime) {
         let failure = outcome.failure();
         let result = failure.map_or(REASON_PROBE_SUCCEEDED, ProbeFailure::reason);
-        self.probes
-            .with_label_values(&[namespace, name, result])
-            .inc();
-    }
-
-    pub(super) fn remove(&self, proxy: &MonitoredProxy) {
-        let [namespace, name] = labels(proxy);
-        // The library returns an error if a series does not exist.
-        let _absent = self
-            .seconds
-            .remove_label_values(&[namespace, name])
-            .is_err();
-        let _absent = self.last.remove_label_values(&[namespace, name]).is_err();
-        for result in PROBE_RESULTS {
-            let _absent = self
-                .probes
-                .remove_label_values(&[namespace, name, result])
-                .is_err();
+        let latency = if let ProbeOutcome::Succeeded { latency, .. } = outcome {
+            Some(*latency)
+        } else {
+            None
+        };
+        let mut state = self.shared.state.lock();
+        let Some(pool) = state.pools.get_mut(&self.pool) else {
+            return;
+        };
+        pool.counts.add(result, latency);
+        let Some(member) = pool.members.get_mut(&self.id) else {
+            return;
+        };
+        member.probed_at = ended.monotonic;
+        if failure == Some(&ProbeFailure::ProxyAuth) {
+            member.refused_at = Some(ended.monotonic);
+        }
+        if let Some(series) = member.series.as_mut().map(Arc::make_mut) {
+            series.counts.add(result, latency);
+            series.last_probe = Some(ended.wall);
         }
     }
 }
 
-fn labels(proxy: &MonitoredProxy) -> [&str; 2] {
-    let namespace = proxy.proxy.namespace.as_deref().unwrap_or_default();
-    [namespace, &proxy.proxy.name]
+impl Drop for ProxyMetrics {
+    fn drop(&mut self) {
+        self.shared.state.lock().remove(&self.pool, self.id);
+    }
 }
+
+impl State {
+    /// Returns the key of the pool, which all its members share.
+    fn insert(&mut self, namespace: &str, pool: &str, id: u64, member: Member) -> Arc<PoolKey> {
+        let pool = self.pools.entry(Arc::new(PoolKey {
+            namespace: namespace.into(),
+            name: pool.into(),
+        }));
+        let key = Arc::clone(pool.key());
+        pool.or_default().members.insert(id, member);
+        key
+    }
+
+    fn remove(&mut self, pool: &PoolKey, id: u64) -> Option<Member> {
+        let members = &mut self.pools.get_mut(pool)?.members;
+        let member = members.remove(&id);
+        if members.is_empty() {
+            self.pools.remove(pool);
+        }
+        member
+    }
+}
+
+impl Member {
+    /// A refusal counts until the next probe, which comes more than five minutes later.
+    fn refuses_credentials(&self, now: Duration) -> bool {
+        self.refused_at
+            .is_some_and(|at| at == self.probed_at || now.saturating_sub(at) <= REFUSAL_COUNTS_FOR)
+    }
+
+    fn is_unprobed(&self, now: Duration) -> bool {
+        now.saturating_sub(self.probed_at) > UNPROBED_AFTER
+    }
+}
+
+struct ProbeCollector {
+    shared: Arc<Shared>,
+    families: ProbeFamilies,
+}
+
+impl Collector for ProbeCollector {
+    fn desc(&self) -> Vec<&Desc> {
+        self.families.desc()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let now = self.shared.clock.elapsed();
+        let (mut pools, mut proxies) = (Vec::new(), Vec::new());
+        for (key, Pool { counts, members }) in &self.shared.state.lock().pools {
+            let count = |applies: fn(&Member, Duration) -> bool| {
+                members.values().filter(|it| applies(it, now)).count()
+            };
+            pools.push(PoolSeries {
+                namespace: key.namespace.clone(),
+                pool: key.name.clone(),
+                counts: counts.clone(),
+                refusing: count(Member::refuses_credentials),
+                unprobed: count(Member::is_unprobed),
+            });
+            let members = members.iter();
+            proxies.extend(members.filter_map(|(id, member)| Some((*id, member.series.clone()?))));
+        }
+        // A Proxy may be added before its deleted namesake is removed. Prometheus accepts each series only once,
+        // so the later one wins.
+        proxies.sort_unstable_by_key(|(id, _)| *id);
+        let mut by_name = BTreeMap::new();
+        for (_, series) in &proxies {
+            by_name.insert((&series.namespace, &series.name), &**series);
+        }
+        self.families.build(&pools, by_name.into_values())
+    }
+}
+
+#[cfg(test)]
+#[path = "metrics_tests.rs"]
+mod tests;

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use super::client_reports::ReportOverride;
-use super::metrics::Metrics;
+use super::metrics::{Metrics, ProxyMetrics};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 use super::schedule::next_due;
 use super::thresholds::{ProbeHistory, ProbeTime, Thresholds};
@@ -55,6 +55,7 @@ struct Entry {
     probes_started: usize,
     has_probe_loop: bool,
     signals: ProbeLoopSignals,
+    metrics: ProxyMetrics,
 }
 
 /// Wakes and stops the probe loop of one proxy.
@@ -81,7 +82,7 @@ pub(super) struct FinishedProbe {
 }
 
 impl Entry {
-    fn new(proxy: MonitoredProxy, now: Timestamp) -> Self {
+    fn new(proxy: MonitoredProxy, metrics: ProxyMetrics, now: Timestamp) -> Self {
         let history = match proxy.initial_verdict.clone() {
             Some(verdict) => ProbeHistory::starting_from(verdict),
             None => ProbeHistory::new(now),
@@ -95,6 +96,7 @@ impl Entry {
             probes_started: 0,
             has_probe_loop: false,
             signals: ProbeLoopSignals::default(),
+            metrics,
             proxy,
         }
     }
@@ -115,14 +117,16 @@ impl MonitoredProxies {
     }
 
     /// See [`super::Engine::upsert`].
-    pub(super) fn upsert(&self, proxy: MonitoredProxy, now: Timestamp) {
+    pub(super) fn upsert(&self, proxy: MonitoredProxy, pool: Option<&str>, now: Timestamp) {
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(&proxy.uid) else {
-            entries.insert(proxy.uid.clone(), Entry::new(proxy, now));
+            let metrics = self.metrics.add(&proxy.proxy, pool);
+            entries.insert(proxy.uid.clone(), Entry::new(proxy, metrics, now));
             drop(entries);
             self.added.notify_one();
             return;
         };
+        entry.metrics.set_pool(pool);
         if entry.proxy.endpoint != proxy.endpoint || entry.proxy.exit != proxy.exit {
             entry.history = ProbeHistory::new(now);
             entry.published = entry.history.verdict().clone();
@@ -148,7 +152,6 @@ impl MonitoredProxies {
         let removed = self.entries.lock().remove(uid);
         if let Some(entry) = removed {
             entry.signals.removed.cancel();
-            self.metrics.remove(&entry.proxy);
         }
     }
 
@@ -233,7 +236,7 @@ impl MonitoredProxies {
         if let Some(failure) = outcome.failure() {
             tracing::debug!(proxy = %entry.proxy.proxy, uid, reason = failure.reason(), %failure, "probe failed");
         }
-        self.metrics.probe_ended(&entry.proxy, &outcome, ended.wall);
+        entry.metrics.probe_ended(&outcome, ended);
         if let Some(url) = url {
             entry
                 .report_override

@@ -184,25 +184,3 @@ impl ProbeFailure {
         )
     }
 }
-
-/// All values of the label `result` of `proxy_operator_probes_total`.
-pub(crate) const PROBE_RESULTS: [&str; 18] = [
-    reasons::REASON_PROBE_SUCCEEDED,
-    reasons::REASON_CONNECTION_REFUSED,
-    reasons::REASON_CONNECT_TIMEOUT,
-    reasons::REASON_CONNECT_ABORTED,
-    reasons::REASON_CONNECT_FAILED,
-    reasons::REASON_ADDRESS_NOT_ALLOWED,
-    reasons::REASON_PROXY_AUTH_FAILED,
-    reasons::REASON_TARGET_UNREACHABLE,
-    reasons::REASON_TLS_INTERCEPTED,
-    reasons::REASON_TLS_FAILED,
-    reasons::REASON_PROXY_TLS_FAILED,
-    reasons::REASON_PROBE_TIMED_OUT,
-    reasons::REASON_UNEXPECTED_STATUS,
-    reasons::REASON_UNEXPECTED_CONTENT,
-    reasons::REASON_WRONG_EXIT_IP,
-    reasons::REASON_EXIT_IP_IS_OWN,
-    reasons::REASON_GEO_MISMATCH,
-    reasons::REASON_INVALID_HEALTH_CHECK,
-];

@@ -1,6 +1,7 @@
-//! Metrics of the controllers and their objects. Health checks, provider calls and garbage collection
-//! have their metrics in their own modules.
+//! Metrics of the controllers and their objects. Provider calls and garbage collection have their
+//! metrics in their own modules, and the health engine counts its probes itself.
 
+pub(crate) mod probes;
 mod proxies;
 mod reconcile;
 mod replacements;

@@ -40,7 +40,7 @@ pub(super) fn update_probes(
     if !accepted && credentials.is_none() {
         return;
     }
-    ctx.health.upsert(MonitoredProxy {
+    let monitored = MonitoredProxy {
         uid,
         proxy: ObjectRef::from_obj(proxy),
         endpoint,
@@ -52,7 +52,9 @@ pub(super) fn update_probes(
         report_override_limit: Duration::from_secs(u64::from(proxy.spec.unhealthy_timeout_seconds)),
         health_check: proxy.spec.health_check.clone(),
         initial_verdict: verdict_in(status),
-    });
+    };
+    let pool = proxy.pool().map(|pool| pool.name.as_str());
+    ctx.health.upsert_in_pool(monitored, pool);
 }
 
 /// After this time without a success, the reason is ProbeNeverSucceeded. It points to a problem

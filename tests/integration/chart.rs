@@ -31,6 +31,7 @@ const VALUES: &[(&str, &str, &[&str])] = &[
     ("providerCredentialsSecret", r#""other""#, &[]),
     ("secretNamespaces", r#"["other"]"#, &[]),
     ("operator.replicas", "3", &[]),
+    ("operator.perProxyMetrics", "false", &[]),
     ("namespaces", r#"["other"]"#, &[]),
     ("operator.extraArgs", r#"["--dry-run"]"#, &[]),
     ("operator.extraVolumes", VOLUMES, &[]),
@@ -215,6 +216,7 @@ fn wrong_values_are_refused_with_their_names() {
     for (value, named) in [
         ("operator.replica=2", "replica"),
         ("operator.replicas=0", "replicas"),
+        (r#"operator.perProxyMetrics="off""#, "perProxyMetrics"),
         (r#"image.repository="example.com:5000/a:1""#, "image.tag"),
         ("hostNetwork=true", "leaseApiserver.hostNetwork"),
         ("securityContext.runAsUser=1", "podSecurityContext"),

@@ -88,7 +88,7 @@ groups:
       summary: The cloud refuses the credentials of provider {{ $labels.provider }}. Its instances cannot be replaced.
       runbook_url: docs/operations.md#cloudcredentialsrefused
   - alert: ProxyCredentialsRefused
-    expr: count by (namespace) (increase(proxy_operator_probes_total{result="ProxyAuthFailed"}[5m]) > 0)
+    expr: sum by (namespace) (max by (namespace, pool) (proxy_operator_pool_credentials_refused_proxies)) > 0
     for: 10m
     labels: {severity: warning}
     annotations:
@@ -111,7 +111,7 @@ groups:
       summary: "{{ $value }} instances of provider {{ $labels.provider }} cost money and belong to no Proxy."
       runbook_url: docs/operations.md#proxyinstancesorphaned
   - alert: ProxyProbesStalled
-    expr: count by (namespace) (time() - proxy_operator_proxy_last_probe_timestamp_seconds > 600)
+    expr: sum by (namespace) (max by (namespace, pool) (proxy_operator_pool_unprobed_proxies)) > 0
     for: 5m
     labels: {severity: warning}
     annotations:

@@ -88,6 +88,9 @@ spec:
         {{- else if not .Values.autoscaler.enabled }}
         - --controllers=proxies
         {{- end }}
+        {{- if eq (toString .Values.operator.perProxyMetrics) "false" }}
+        - --no-per-proxy-metrics
+        {{- end }}
         {{- if $providers }}
         - --providers-config=/etc/proxy-operator/providers.yaml
         {{- end }}

@@ -266,7 +266,8 @@ async fn a_removed_proxy_is_no_longer_probed_and_has_no_metrics() {
             .filter(|metric| !metric.get_label().is_empty())
             .count()
     };
-    assert_eq!(series(&harness), 3);
+    // Three are its own, and four are those of the Proxies without a pool.
+    assert_eq!(series(&harness), 7);
     harness.engine.remove("one");
     assert_eq!((harness.engine.verdict("one"), series(&harness)), (None, 0));
     until(async || harness.clock.sleepers() == 0).await;

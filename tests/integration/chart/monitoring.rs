@@ -1,5 +1,7 @@
 //! Tests the objects with the alerts and the dashboard.
 
+use clap::Parser;
+use proxy_operator::args::Args;
 use serde_json::Value;
 
 use super::{ALERTS, find, render, run_helm};
@@ -39,4 +41,17 @@ fn alerts_can_be_left_out_and_link_to_a_copy_of_the_manual() {
     let misspelled = run_helm(&[ALERTS, r#"prometheusRule.disabled=["LeaseApiDown"]"#]);
     let error = String::from_utf8(misspelled.stderr).unwrap();
     assert!(error.contains("prometheusRule.disabled"), "{error}");
+}
+
+#[test]
+fn single_proxies_have_metrics_unless_the_value_turns_them_off() {
+    let is_off = |values: &[&str]| {
+        let operator = find(&render(values), "Deployment", "proxy-operator");
+        let flags = &operator["spec"]["template"]["spec"]["containers"][0]["args"];
+        let flags = flags.as_array().unwrap().iter().filter_map(Value::as_str);
+        let args = Args::try_parse_from(["proxy-operator"].into_iter().chain(flags));
+        args.unwrap().operator.health.no_per_proxy_metrics
+    };
+    assert!(!is_off(&[]));
+    assert!(is_off(&["operator.perProxyMetrics=false"]));
 }

@@ -149,15 +149,18 @@ tests:
   input_series:
   - *operator
   - *lease-api
-  - {series: 'proxy_operator_probes_total{namespace="a", name="p", result="ProxyAuthFailed"}', values: 0+2x20}
-  - {series: 'proxy_operator_probes_total{namespace="b", name="p", result="ProxyAuthFailed"}', values: 0+2x2 4x17}
-  - {series: 'proxy_operator_probes_total{namespace="c", name="p", result="ConnectTimeout"}', values: 0+2x20}
+  # Two replicas export the same pool, and one Proxy has no pool.
+  - {series: 'proxy_operator_pool_credentials_refused_proxies{namespace="a", pool="eu", instance="1"}', values: 0 2x19}
+  - {series: 'proxy_operator_pool_credentials_refused_proxies{namespace="a", pool="eu", instance="2"}', values: 0 2x19}
+  - {series: 'proxy_operator_pool_credentials_refused_proxies{namespace="a", pool="", instance="1"}', values: 0 1x19}
+  - {series: 'proxy_operator_pool_credentials_refused_proxies{namespace="b", pool="eu", instance="1"}', values: 0 1x6 0x12}
+  - {series: 'proxy_operator_pool_credentials_refused_proxies{namespace="c", pool="eu", instance="1"}', values: 0x20}
   promql_expr_test:
   - {expr: *firing, eval_time: 8m, exp_samples: []}
   - expr: *firing
     eval_time: 15m
     exp_samples:
-    - {labels: '{alertname="ProxyCredentialsRefused", namespace="a"}', value: 1}
+    - {labels: '{alertname="ProxyCredentialsRefused", namespace="a"}', value: 3}
 
 - name: six instances fail; that is few for a large pool, and a changed spec is no failure
   interval: 1m
@@ -199,14 +202,16 @@ tests:
   input_series:
   - *operator
   - *lease-api
-  - {series: 'proxy_operator_proxy_last_probe_timestamp_seconds{namespace="a", name="p"}', values: 0x20}
-  - {series: 'proxy_operator_proxy_last_probe_timestamp_seconds{namespace="b", name="p"}', values: 0+60x20}
+  - {series: 'proxy_operator_pool_unprobed_proxies{namespace="a", pool="eu", instance="1"}', values: 0x10 2x9}
+  - {series: 'proxy_operator_pool_unprobed_proxies{namespace="a", pool="eu", instance="2"}', values: 0x10 2x9}
+  - {series: 'proxy_operator_pool_unprobed_proxies{namespace="a", pool="", instance="1"}', values: 0x10 1x9}
+  - {series: 'proxy_operator_pool_unprobed_proxies{namespace="b", pool="eu", instance="1"}', values: 0x15 1x2 0x1}
   promql_expr_test:
   - {expr: *firing, eval_time: 10m, exp_samples: []}
   - expr: *firing
     eval_time: 20m
     exp_samples:
-    - {labels: '{alertname="ProxyProbesStalled", namespace="a"}', value: 1}
+    - {labels: '{alertname="ProxyProbesStalled", namespace="a"}', value: 3}
 
 - name: a metric fails for one minute in every seven; failures that have ended raise no alert
   interval: 1m

@@ -3,24 +3,28 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::lease::ProxyLease;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, ProxySpec};
 use devcluster::Process;
-use kube::api::{ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use regex::Regex;
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
 
 use super::{CASES, MANUAL, RULES, dashboard, items, read, rules};
 use crate::docs::Commands;
 use crate::support::fake_hetzner::FakeHetzner;
 use crate::support::{
-    Environment, Operator, cluster_with_lease_apiserver, create, kubectl, pool_spec, program,
+    Environment, cluster_with_lease_apiserver, create, kubectl, pool_spec, program, proxy,
     wait_for, wait_until,
 };
 
 const NAMESPACE: &str = "on-call";
+const POOLS_ONLY: &str = "--no-per-proxy-metrics";
 
 struct Prometheus {
     _process: Process,
@@ -28,15 +32,14 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn start(env: &Environment, operator: &Operator) -> Self {
-        let log = std::fs::read_to_string(lease_log(env)).unwrap();
-        let admin = Regex::new(r"and /metrics address=(\S+)").unwrap();
+    fn start(env: &Environment, targets: [String; 2]) -> Self {
         let job = |name: &str, target: &str| json!({"job_name": name, "honor_labels": true, "static_configs": [{"targets": [target]}]});
-        let folder = env.cluster.dir().join("on-call-prometheus");
+        let name = format!("{}-prometheus", env.namespace);
+        let folder = env.cluster.dir().join(&name);
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": ["alerts.yaml"],
-            "scrape_configs": [job("a", &operator.admin.to_string()), job("b", &admin.captures(&log).unwrap()[1])],
+            "scrape_configs": [job("a", &targets[0]), job("b", &targets[1])],
         });
         std::fs::create_dir_all(&folder).unwrap();
         std::fs::write(folder.join("alerts.yaml"), read(RULES)).unwrap();
@@ -48,7 +51,7 @@ impl Prometheus {
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
             .arg(format!("--web.listen-address={address}"));
         Self {
-            _process: env.cluster.spawn("on-call-prometheus", command).unwrap(),
+            _process: env.cluster.spawn(&name, command).unwrap(),
             url: format!("http://{address}/api/v1/query"),
         }
     }
@@ -78,6 +81,12 @@ impl Prometheus {
 fn lease_log(env: &Environment) -> String {
     let file = env.cluster.log_folder().join("lease-apiserver.log");
     file.to_str().unwrap().to_owned()
+}
+
+fn lease_admin(env: &Environment) -> String {
+    let log = std::fs::read_to_string(lease_log(env)).unwrap();
+    let admin = Regex::new(r"and /metrics address=(\S+)").unwrap();
+    admin.captures(&log).unwrap()[1].to_owned()
 }
 
 /// Runs a script as the administrator, with the plugins.
@@ -113,8 +122,9 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     std::fs::write(&file, providers.to_string()).unwrap();
     env.set_flag("--providers-config", file.to_str().unwrap());
     env.set_flag("--controllers", "proxies,autoscalers");
-    let operator = env.operator_with(&["--no-leader-elect", "--quota-retry=1s"]);
-    let prometheus = Prometheus::start(&env, &operator);
+    // No alert and no panel may need the series of single proxies.
+    let operator = env.operator_with(&["--no-leader-elect", "--quota-retry=1s", POOLS_ONLY]);
+    let prometheus = Prometheus::start(&env, [operator.admin.to_string(), lease_admin(&env)]);
     let mut spec = pool_spec(2);
     spec.template.spec.port = 3129;
     spec.template.spec.max_leases = 1;
@@ -177,6 +187,87 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     prometheus.series(&format!("absent({about_servers})")).await;
     the_alerts_use_series_that_exist(&prometheus).await;
     all_queries_of_the_dashboard_have_results(&prometheus).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_count_once_with_and_without_the_series_of_single_proxies() {
+    runtime_kit::tls::install_default_provider();
+    let with = Environment::new("all-series").await;
+    let without = Environment::new("pool-series").await;
+    let operators = [
+        with.operator(),
+        without.operator_with(&["--no-leader-elect", POOLS_ONLY]),
+    ];
+    let prometheus = Prometheus::start(&with, operators.each_ref().map(|it| it.admin.to_string()));
+    let refusing = ProxySpec::external(start_proxy_that_refuses_all_logins().await);
+    for env in [&with, &without] {
+        create(&env.pools(), &ProxyPool::new("eu", pool_spec(1))).await;
+        for name in ["a", "b"] {
+            create(&env.proxies(), &proxy(name, refusing.clone())).await;
+        }
+    }
+
+    let find = |all: Vec<Value>, key: &str, name: &str| {
+        all.into_iter().find(|it| it[key] == name).unwrap()
+    };
+    let alert = find(rules(), "alert", "ProxyCredentialsRefused");
+    let panels = || items(&dashboard()["panels"]).cloned().collect();
+    let panels = ["Probes by result", "Probe latency"].map(|it| find(panels(), "title", it));
+    for namespace in [with.namespace, without.namespace] {
+        let refused = alert["expr"].as_str().unwrap();
+        let here = format!("proxy_operator_proxies{{namespace='{namespace}'}}");
+        let two = format!("({refused}) == 2 and on (namespace) {here}");
+        prometheus.series(&two).await;
+        let [results, latency] = panels.each_ref().map(|panel| {
+            let query = panel["targets"][0]["expr"].as_str().unwrap();
+            fill_in(query, namespace)
+        });
+        prometheus.series(&format!("count({results}) >= 2")).await;
+        prometheus.series(&format!("({latency}) > 0")).await;
+    }
+    let sum = |metric: &str| format!("sum(proxy_operator_{metric}{{namespace='all-series'}})");
+    for metric in ["probes_total", "probe_seconds_count"] {
+        let equal = format!("{} == {}", sum(metric), sum(&format!("pool_{metric}")));
+        prometheus.series(&equal).await;
+    }
+    let none = "absent({namespace='pool-series', name!=''})";
+    prometheus.series(none).await;
+
+    // The series of a replaced member and of deleted Proxies disappear.
+    let names = "count by (name) ({namespace='all-series', name!=''})";
+    let member = prometheus.series(names).await.into_iter();
+    let mut member = member.map(|labels| labels["name"].as_str().unwrap().to_owned());
+    let member = member.find(|name| name.starts_with("eu-")).unwrap();
+    for name in [member.as_str(), "a", "b"] {
+        let params = DeleteParams::default();
+        with.proxies().delete(name, &params).await.unwrap();
+    }
+    let gone = format!("absent({{namespace='all-series', name=~'{member}|a|b'}})");
+    prometheus.series(&gone).await;
+    prometheus.series(&format!("count({names}) == 1")).await;
+    let without_pool = "absent({namespace='all-series', name='', pool=''})";
+    prometheus.series(without_pool).await;
+}
+
+async fn start_proxy_that_refuses_all_logins() -> Endpoint {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut head = BufReader::new(&mut stream).lines();
+                while head.next_line().await?.is_some_and(|line| !line.is_empty()) {}
+                let response = "HTTP/1.1 407 Proxy Authentication Required\r\n\
+                    Proxy-Authenticate: Basic realm=\"proxy\"\r\nContent-Length: 0\r\n\r\n";
+                stream.write_all(response.as_bytes()).await
+            });
+        }
+    });
+    Endpoint {
+        scheme: Scheme::Http,
+        host: "127.0.0.1".into(),
+        port,
+    }
 }
 
 fn ban(lease: &str) -> String {
@@ -262,20 +353,21 @@ async fn the_alerts_use_series_that_exist(prometheus: &Prometheus) {
     }
 }
 
+/// Replaces the variables of the dashboard, as Grafana does.
+fn fill_in(query: &str, namespace: &str) -> String {
+    let query = query.replace("$__rate_interval", "1m");
+    let query = query.replace("$namespace", namespace);
+    query.replace("$pool", ".*")
+}
+
 async fn all_queries_of_the_dashboard_have_results(prometheus: &Prometheus) {
     let dashboard = dashboard();
-    // As Grafana does.
-    let fill_in = |query: &str| {
-        let query = query.replace("$__rate_interval", "1m");
-        let query = query.replace("$namespace", NAMESPACE);
-        query.replace("$pool", ".*")
-    };
     let placeholder = Regex::new(r"\{\{(\w+)\}\}").unwrap();
     let panels = items(&dashboard["panels"]);
     let targets: Vec<_> = panels.flat_map(|panel| items(&panel["targets"])).collect();
     assert!(targets.len() > 20, "{targets:?}");
     for target in targets {
-        let query = fill_in(target["expr"].as_str().unwrap());
+        let query = fill_in(target["expr"].as_str().unwrap(), NAMESPACE);
         let series = prometheus.series(&query).await;
         for label in placeholder.captures_iter(target["legendFormat"].as_str().unwrap()) {
             assert!(series[0][&label[1]].is_string(), "{target}: {series:?}");
@@ -284,7 +376,7 @@ async fn all_queries_of_the_dashboard_have_results(prometheus: &Prometheus) {
     let label_values = Regex::new(r"^label_values\((.*), (\w+)\)$").unwrap();
     let variables = items(&dashboard["templating"]["list"]);
     for variable in variables.filter(|variable| variable["type"] == "query") {
-        let query = fill_in(variable["query"].as_str().unwrap());
+        let query = fill_in(variable["query"].as_str().unwrap(), NAMESPACE);
         let parts = label_values.captures(&query).unwrap();
         let series = prometheus.series(&parts[1]).await;
         assert!(series[0][&parts[2]].is_string(), "{variable}");

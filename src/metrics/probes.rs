@@ -1,0 +1,233 @@
+//! The names, labels and format of the series about probes. The health engine has their values.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use prometheus::core::{Desc, Number};
+use prometheus::proto::{
+    Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
+};
+
+/// The upper bounds of the buckets for the duration of a probe, in seconds.
+const BUCKETS: [f64; 8] = [0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// The probes of a proxy or of a pool.
+#[derive(Clone, Default)]
+pub(crate) struct ProbeCounts {
+    /// Only the results that have occurred.
+    by_result: Vec<(&'static str, u64)>,
+    /// How many successful probes took at most the time in [`BUCKETS`].
+    within: [u64; BUCKETS.len()],
+    successes: u64,
+    seconds: f64,
+}
+
+#[derive(Clone)]
+pub(crate) struct ProxySeries {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) counts: ProbeCounts,
+    pub(crate) last_probe: Option<Timestamp>,
+}
+
+pub(crate) struct PoolSeries {
+    pub(crate) namespace: String,
+    pub(crate) pool: String,
+    pub(crate) counts: ProbeCounts,
+    pub(crate) refusing: usize,
+    pub(crate) unprobed: usize,
+}
+
+impl ProxySeries {
+    pub(crate) fn new(namespace: &str, name: &str) -> Self {
+        Self {
+            namespace: namespace.into(),
+            name: name.into(),
+            counts: ProbeCounts::default(),
+            last_probe: None,
+        }
+    }
+}
+
+impl ProbeCounts {
+    /// Counts a probe. Only a successful one has a latency.
+    pub(crate) fn add(&mut self, result: &'static str, latency: Option<Duration>) {
+        if let Some((_, count)) = self.by_result.iter_mut().find(|(it, _)| *it == result) {
+            *count += 1;
+        } else {
+            self.by_result.reserve_exact(1);
+            self.by_result.push((result, 1));
+        }
+        if let Some(seconds) = latency.map(|latency| latency.as_secs_f64()) {
+            self.successes += 1;
+            self.seconds += seconds;
+            for (count, bound) in self.within.iter_mut().zip(BUCKETS) {
+                *count += u64::from(seconds <= bound);
+            }
+        }
+    }
+
+    fn counters(&self, [first, second]: [Label<'_>; 2]) -> impl Iterator<Item = Metric> {
+        self.by_result.iter().map(move |(result, count)| {
+            let mut counter = Counter::default();
+            counter.set_value(count.into_f64());
+            let mut metric = labelled(&[first, second, ("result", result)]);
+            metric.set_counter(counter);
+            metric
+        })
+    }
+
+    fn histogram(&self, labels: &[Label<'_>]) -> Metric {
+        let buckets = self.within.iter().zip(BUCKETS).map(|(count, bound)| {
+            let mut bucket = Bucket::default();
+            bucket.set_upper_bound(bound);
+            bucket.set_cumulative_count(*count);
+            bucket
+        });
+        let mut histogram = Histogram::default();
+        histogram.set_bucket(buckets.collect());
+        histogram.set_sample_count(self.successes);
+        histogram.set_sample_sum(self.seconds);
+        let mut metric = labelled(labels);
+        metric.set_histogram(histogram);
+        metric
+    }
+}
+
+/// The descriptions of the metrics.
+pub(crate) struct ProbeFamilies {
+    probes: Desc,
+    seconds: Desc,
+    last_probe: Desc,
+    pool_probes: Desc,
+    pool_seconds: Desc,
+    refusing: Desc,
+    unprobed: Desc,
+}
+
+impl ProbeFamilies {
+    pub(crate) fn new() -> Result<Self, prometheus::Error> {
+        let describe = |name: &str, help: &str, labels: &[&str]| {
+            let labels = labels.iter().map(|&label| label.into()).collect();
+            Desc::new(name.into(), help.into(), labels, HashMap::new())
+        };
+        Ok(Self {
+            probes: describe(
+                "proxy_operator_probes_total",
+                "Probes through a proxy, by result: ProbeSucceeded or the reason of the failure.",
+                &["name", "namespace", "result"],
+            )?,
+            seconds: describe(
+                "proxy_operator_probe_seconds",
+                "How long successful probes through a proxy took.",
+                &["name", "namespace"],
+            )?,
+            last_probe: describe(
+                "proxy_operator_proxy_last_probe_timestamp_seconds",
+                "When the last probe through a proxy ended, as Unix time.",
+                &["name", "namespace"],
+            )?,
+            pool_probes: describe(
+                "proxy_operator_pool_probes_total",
+                "Probes through the proxies of a pool, by result: ProbeSucceeded or the reason of the failure.",
+                &["namespace", "pool", "result"],
+            )?,
+            pool_seconds: describe(
+                "proxy_operator_pool_probe_seconds",
+                "How long successful probes through the proxies of a pool took.",
+                &["namespace", "pool"],
+            )?,
+            refusing: describe(
+                "proxy_operator_pool_credentials_refused_proxies",
+                "Proxies that refused their credentials in their last probe, or within the last five minutes.",
+                &["namespace", "pool"],
+            )?,
+            unprobed: describe(
+                "proxy_operator_pool_unprobed_proxies",
+                "Proxies that have not been probed for ten minutes.",
+                &["namespace", "pool"],
+            )?,
+        })
+    }
+
+    pub(crate) fn desc(&self) -> Vec<&Desc> {
+        vec![
+            &self.probes,
+            &self.seconds,
+            &self.last_probe,
+            &self.pool_probes,
+            &self.pool_seconds,
+            &self.refusing,
+            &self.unprobed,
+        ]
+    }
+
+    /// A proxy has series from its first probe on, and a histogram from its first success on.
+    pub(crate) fn build<'a>(
+        &self,
+        pools: &[PoolSeries],
+        proxies: impl Iterator<Item = &'a ProxySeries>,
+    ) -> Vec<MetricFamily> {
+        let (mut probes, mut seconds, mut last_probe) = (Vec::new(), Vec::new(), Vec::new());
+        for proxy in proxies {
+            let labels = [("name", &*proxy.name), ("namespace", &*proxy.namespace)];
+            probes.extend(proxy.counts.counters(labels));
+            if proxy.counts.successes > 0 {
+                seconds.push(proxy.counts.histogram(&labels));
+            }
+            if let Some(time) = proxy.last_probe {
+                last_probe.push(gauge(&labels, time.as_second()));
+            }
+        }
+        let (mut pool_probes, mut pool_seconds) = (Vec::new(), Vec::new());
+        let (mut refusing, mut unprobed) = (Vec::new(), Vec::new());
+        let number = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
+        for pool in pools {
+            let labels = [("namespace", &*pool.namespace), ("pool", &*pool.pool)];
+            pool_probes.extend(pool.counts.counters(labels));
+            pool_seconds.push(pool.counts.histogram(&labels));
+            refusing.push(gauge(&labels, number(pool.refusing)));
+            unprobed.push(gauge(&labels, number(pool.unprobed)));
+        }
+        vec![
+            family(&self.probes, MetricType::COUNTER, probes),
+            family(&self.seconds, MetricType::HISTOGRAM, seconds),
+            family(&self.last_probe, MetricType::GAUGE, last_probe),
+            family(&self.pool_probes, MetricType::COUNTER, pool_probes),
+            family(&self.pool_seconds, MetricType::HISTOGRAM, pool_seconds),
+            family(&self.refusing, MetricType::GAUGE, refusing),
+            family(&self.unprobed, MetricType::GAUGE, unprobed),
+        ]
+    }
+}
+
+/// The name and the value of a label.
+type Label<'a> = (&'static str, &'a str);
+
+fn labelled(labels: &[Label<'_>]) -> Metric {
+    let pairs = labels.iter().map(|&(name, value)| {
+        let mut pair = LabelPair::default();
+        pair.set_name(name.into());
+        pair.set_value(value.into());
+        pair
+    });
+    Metric::from_label(pairs.collect())
+}
+
+fn gauge(labels: &[Label<'_>], value: i64) -> Metric {
+    let mut gauge = Gauge::default();
+    gauge.set_value(value.into_f64());
+    let mut metric = labelled(labels);
+    metric.set_gauge(gauge);
+    metric
+}
+
+fn family(desc: &Desc, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
+    let mut family = MetricFamily::default();
+    family.set_name(desc.fq_name.clone());
+    family.set_help(desc.help.clone());
+    family.set_field_type(kind);
+    family.set_metric(metrics);
+    family
+}
