@@ -39,6 +39,9 @@ pub const LIST_VALID: &str = "ListValid";
 /// Of a pool. Present and False only while a part of `allowedNamespaces` can match no namespace.
 pub const ALLOWED_NAMESPACES_VALID: &str = "AllowedNamespacesValid";
 
+/// Of a pool. Present and False only while it is to have more members than have been tested. It creates them all the same.
+pub const SIZE_SUPPORTED: &str = "SizeSupported";
+
 /// Of a pool with `replaceBanned`: True while it replaces the members that get banned, and False if it has stopped for a site.
 pub const BAN_REPLACEMENT: &str = "BanReplacement";
 
@@ -255,12 +258,17 @@ pub const REASON_REPLICA_LIMIT: &str = "ReplicaLimit";
 /// The pool's limits.pricePerHour is reached.
 pub const REASON_PRICE_LIMIT: &str = "PriceLimit";
 
+/// `replicas` or the list asks for more than 10,000 members.
+pub const REASON_POOL_TOO_LARGE: &str = "PoolTooLarge";
+
 /// Every line of the list is used.
 pub const REASON_LIST_READ: &str = "ListRead";
 /// Some lines of the list are invalid or repeat another. The message has their numbers. All other lines are used.
 pub const REASON_INVALID_LINES: &str = "InvalidLines";
 /// The list has no valid line. The members stay.
 pub const REASON_LIST_EMPTY: &str = "ListEmpty";
+/// The downloaded list has too many proxies or bytes. The members stay.
+pub const REASON_LIST_TOO_LONG: &str = "ListTooLong";
 /// A key of the list's Secret, such as `list-url`, is invalid. The members stay.
 pub const REASON_LIST_SOURCE_INVALID: &str = "ListSourceInvalid";
 /// The list cannot be downloaded, or the response is not a list. The members stay.
