@@ -3730,7 +3730,7 @@ spec:
           timeoutSeconds: 20
         resources:
           limits:
-            memory: 256Mi
+            memory: 512Mi
           requests:
             cpu: 50m
             memory: 64Mi

@@ -56,10 +56,10 @@ operator:
   extraEnv: []
   # Default: replicas prefer different nodes.
   topologySpreadConstraints: []
-  # 1,000 proxies need 55 MiB.
+  # The request is for 1,000 proxies, and the limit for 10,000.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
-    limits: {memory: 256Mi}
+    limits: {memory: 512Mi}
 
 leaseApiserver:
   # More than one replica needs etcd.
