@@ -160,7 +160,15 @@ tests:
   - expr: *firing
     eval_time: 15m
     exp_samples:
-    - {labels: '{alertname="ProxyCredentialsRefused", namespace="a"}', value: 3}
+    - {labels: '{alertname="ProxyCredentialsRefused", namespace="a"}', value: 1}
+  alert_rule_test:
+  - alertname: ProxyCredentialsRefused
+    eval_time: 15m
+    exp_alerts:
+    - exp_labels: {namespace: a, severity: warning}
+      exp_annotations:
+        summary: 3 proxies in namespace a refuse their password.
+        runbook_url: docs/operations.md#proxycredentialsrefused
 
 - name: six instances fail; that is few for a large pool, and a changed spec is no failure
   interval: 1m
@@ -211,7 +219,15 @@ tests:
   - expr: *firing
     eval_time: 20m
     exp_samples:
-    - {labels: '{alertname="ProxyProbesStalled", namespace="a"}', value: 3}
+    - {labels: '{alertname="ProxyProbesStalled", namespace="a"}', value: 1}
+  alert_rule_test:
+  - alertname: ProxyProbesStalled
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {namespace: a, severity: warning}
+      exp_annotations:
+        summary: 3 proxies in namespace a have not been probed for ten minutes.
+        runbook_url: docs/operations.md#proxyprobesstalled
 
 - name: a metric fails for one minute in every seven; failures that have ended raise no alert
   interval: 1m
