@@ -57,6 +57,8 @@ fn the_values_of_earlier_releases_get_the_defaults_of_today() {
         "demo.enabled=true",
         "serviceMonitor.enabled=true",
         "operator.livenessProbe.timeoutSeconds=3",
+        // A template cannot tell the earlier default from a user's choice, so docs/upgrade.md asks for this value.
+        r#"operator.resources.limits.memory="512Mi""#,
     ];
     let installed = render(&values);
     for defaults in released("default-values.yaml") {
