@@ -1,6 +1,6 @@
 //! A client for the API, used by proxy-operator's provider `mock` and by tests.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
@@ -149,6 +149,11 @@ impl Client {
     /// Returns all creates and deletes that the cloud has received, the oldest first.
     pub async fn calls(&self) -> Result<Vec<Call>, Error> {
         self.read("/admin/calls").await
+    }
+
+    /// See [`crate::Cloud::call_counts`].
+    pub async fn call_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
+        self.read("/admin/call-counts").await
     }
 
     /// Returns all instances with these labels, including deleted ones, the oldest first.

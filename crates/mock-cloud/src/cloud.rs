@@ -4,7 +4,7 @@
 //! [`crate::server`] calls this. The decisions are in [`crate::state`].
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener},
     path::PathBuf,
@@ -65,10 +65,10 @@ pub struct Cloud {
     shared_address: Option<Ipv4Addr>,
     connect_to: Arc<[(String, SocketAddr)]>,
     inner: Mutex<Inner>,
-    disk: Option<Arc<Disk>>,
-    /// The version of the state on disk. Locked during a write.
-    durable: Arc<AsyncMutex<u64>>,
-    proxies: AsyncMutex<HashMap<u64, Proxy>>,
+    /// Locked during a write.
+    durable: Option<Arc<AsyncMutex<Durable>>>,
+    proxies: AsyncMutex<Proxies>,
+    call_counts: Mutex<BTreeMap<String, u64>>,
     changed: Notify,
 }
 
@@ -78,10 +78,25 @@ struct Inner {
     version: u64,
 }
 
+#[derive(Debug)]
+struct Durable {
+    disk: Disk,
+    /// The version of the state on disk.
+    version: u64,
+}
+
+#[derive(Default)]
+struct Proxies {
+    running: HashMap<u64, Proxy>,
+    /// The instances whose proxy may have to start or stop. An instance stays here until that is
+    /// done, because a port can be in use, and a caller can be dropped.
+    outdated: BTreeSet<u64>,
+}
+
 impl fmt::Debug for Cloud {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cloud")
-            .field("disk", &self.disk)
+            .field("durable", &self.durable)
             .finish_non_exhaustive()
     }
 }
@@ -125,9 +140,9 @@ impl Cloud {
             shared_address,
             connect_to: connect_to.into(),
             inner: Mutex::new(Inner { state, version: 1 }),
-            disk: disk.map(Arc::new),
-            durable: Arc::new(AsyncMutex::new(0)),
-            proxies: AsyncMutex::new(HashMap::new()),
+            durable: disk.map(|disk| Arc::new(AsyncMutex::new(Durable { disk, version: 0 }))),
+            proxies: AsyncMutex::default(),
+            call_counts: Mutex::default(),
             changed: Notify::new(),
         }))
     }
@@ -137,8 +152,9 @@ impl Cloud {
         loop {
             let all_listen = self.update_proxies().await;
             let now = self.clock.now();
-            let next = self.inner.lock().state.next_change(now);
-            let until = next.map(|at| Duration::try_from(at - now).unwrap_or_default());
+            let next = self.inner.lock().state.instances.next_proxy_change();
+            let until =
+                next.map(|at| Duration::try_from(now.duration_until(at)).unwrap_or_default());
             let retry = (!all_listen).then_some(RETRY_BIND);
             let sleep = until.into_iter().chain(retry).min();
             let clock = &self.clock;
@@ -153,8 +169,9 @@ impl Cloud {
                 } => {},
             }
         }
-        let proxies: Vec<_> = self.proxies.lock().await.drain().collect();
-        for (_, proxy) in proxies {
+        let mut proxies = self.proxies.lock().await;
+        for (id, proxy) in std::mem::take(&mut proxies.running) {
+            proxies.outdated.insert(id);
             proxy.stop().await;
         }
     }
@@ -209,6 +226,9 @@ impl Cloud {
 
     pub(crate) async fn list(&self, selection: &ListInstances) -> Outcome<InstanceList> {
         let zone = selection.zone.as_deref();
+        for label in selection.labels.keys() {
+            self.count(format!("list by {label}"));
+        }
         self.call(Op::List, zone, None, |state, now, _| {
             Ok(InstanceList {
                 items: state.list(now, selection),
@@ -265,6 +285,16 @@ impl Cloud {
             .collect()
     }
 
+    /// Counts the calls of the API since the start, by names such as `create` and `list`. A list also
+    /// counts as `list by NAME` for each label in its query.
+    pub fn call_counts(&self) -> BTreeMap<String, u64> {
+        self.call_counts.lock().clone()
+    }
+
+    fn count(&self, kind: String) {
+        *self.call_counts.lock().entry(kind).or_default() += 1;
+    }
+
     /// Returns the faults that have not happened yet.
     pub fn faults(&self) -> Vec<FaultRule> {
         self.inner.lock().state.faults.clone()
@@ -278,6 +308,7 @@ impl Cloud {
         target: Option<String>,
         decide: impl FnOnce(&mut State, jiff::Timestamp, Option<&Fault>) -> Result<T, ErrorBody>,
     ) -> Outcome<T> {
+        self.count(format!("{op:?}").to_lowercase());
         let now = self.clock.now();
         let (result, fault, version) = {
             let mut inner = self.inner.lock();
@@ -341,26 +372,23 @@ impl Cloud {
     /// Writes the newest state, unless `seen` is on disk already. So callers that wait share one
     /// write.
     async fn write(&self, seen: u64) -> Result<(), disk::Error> {
-        let Some(disk) = self.disk.clone() else {
+        let Some(durable) = self.durable.clone() else {
+            self.inner.lock().state.take_changes();
             return Ok(());
         };
-        let mut durable = Arc::clone(&self.durable).lock_owned().await;
-        if *durable >= seen {
+        let mut durable = durable.lock_owned().await;
+        if durable.version >= seen {
             return Ok(());
         }
-        let (state, version) = {
-            let inner = self.inner.lock();
-            (inner.state.clone(), inner.version)
+        let (update, version) = {
+            let mut inner = self.inner.lock();
+            (durable.disk.prepare(&mut inner.state)?, inner.version)
         };
         // The task keeps the lock. If the caller is dropped, no other write may begin before this
         // one has ended.
         let write = tokio::task::spawn_blocking(move || {
-            let bytes = serde_json::to_vec(&state).map_err(|source| disk::Error::Format {
-                path: PathBuf::from("the state"),
-                source,
-            })?;
-            disk.write(&bytes)?;
-            *durable = version;
+            durable.disk.write(&update)?;
+            durable.version = version;
             Ok(())
         });
         write.await.map_err(|error| disk::Error::Io {
@@ -373,44 +401,42 @@ impl Cloud {
     /// Starts and stops proxies to match the instances. Returns false if a port was in use.
     async fn update_proxies(&self) -> bool {
         let mut proxies = self.proxies.lock().await;
-        let wanted: HashMap<u64, proxy::Spec> = {
+        let Proxies { running, outdated } = &mut *proxies;
+        let wanted: Vec<(u64, Option<proxy::Spec>)> = {
             let now = self.clock.now();
-            let inner = self.inner.lock();
-            let existing = inner.state.existing(now);
-            existing
-                .filter(|(r, state)| {
-                    *state == InstanceState::Running && r.behaviour != Behaviour::Dead
-                })
-                .map(|(record, _)| (record.id, proxy::Spec::of(record, &self.connect_to)))
-                .collect()
+            let instances = &mut self.inner.lock().state.instances;
+            outdated.extend(std::iter::from_fn(|| instances.take_proxy_change(now)));
+            let spec = |id| {
+                let record = instances.get(id)?;
+                let listens = record.state(now) == Some(InstanceState::Running)
+                    && record.behaviour != Behaviour::Dead;
+                listens.then(|| proxy::Spec::of(record, &self.connect_to))
+            };
+            outdated.iter().map(|id| (*id, spec(*id))).collect()
         };
-        let stale: Vec<u64> = proxies
-            .iter()
-            .filter(|(id, proxy)| wanted.get(id) != Some(proxy.spec()))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in stale {
-            if let Some(proxy) = proxies.remove(&id) {
+        for (id, spec) in &wanted {
+            if running.get(id).map(Proxy::spec) != spec.as_ref()
+                && let Some(proxy) = running.remove(id)
+            {
                 proxy.stop().await;
             }
         }
-        let mut all_listen = true;
         for (id, spec) in wanted {
-            if proxies.contains_key(&id) {
-                continue;
+            if let Some(spec) = spec.filter(|_| !running.contains_key(&id)) {
+                let address = spec.listen;
+                match Proxy::start(spec) {
+                    Ok(proxy) => {
+                        running.insert(id, proxy);
+                    },
+                    Err(error) => {
+                        tracing::warn!(%address, %error, "cannot listen; trying again");
+                        continue;
+                    },
+                }
             }
-            let address = spec.listen;
-            match Proxy::start(spec) {
-                Ok(proxy) => {
-                    proxies.insert(id, proxy);
-                },
-                Err(error) => {
-                    all_listen = false;
-                    tracing::warn!(%address, %error, "cannot listen; trying again");
-                },
-            }
+            outdated.remove(&id);
         }
-        all_listen
+        outdated.is_empty()
     }
 }
 

@@ -1,4 +1,7 @@
 //! Stores the state in a directory. Writes are atomic and survive a crash or power failure.
+//!
+//! The first line of the file is a whole state, and each further line has the changes of one write.
+//! When these lines have become longer than the first one, the file is replaced.
 
 use std::{
     fs::{self, File},
@@ -7,11 +10,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::state::State;
+use crate::state::{Change, State};
 
 const STATE: &str = "state.json";
 const NEXT: &str = "state.json.next";
 const LOCK: &str = "lock";
+/// So many bytes of changes may follow even a small state.
+const MIN_ROOM: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -36,7 +41,16 @@ pub enum Error {
 #[derive(Debug)]
 pub(crate) struct Disk {
     directory: PathBuf,
+    /// How many more bytes may be appended. It is 0 at the start and after a failed write, because
+    /// the file may then lack changes or end within a line.
+    room: usize,
     _lock: File,
+}
+
+/// The next write, as JSON.
+pub(crate) enum Update {
+    Whole(Vec<u8>),
+    Changes(Vec<u8>),
 }
 
 impl Disk {
@@ -47,6 +61,7 @@ impl Disk {
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 directory: directory.to_owned(),
+                room: 0,
                 _lock: lock,
             }),
             Err(fs::TryLockError::WouldBlock) => Err(Error::InUse(directory.to_owned())),
@@ -58,7 +73,7 @@ impl Disk {
     pub(crate) fn read(&self) -> Result<Option<State>, Error> {
         let path = self.directory.join(STATE);
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes)
+            Ok(bytes) => parse(&bytes)
                 .map(Some)
                 .map_err(|source| Error::Format { path, source }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -66,8 +81,47 @@ impl Disk {
         }
     }
 
-    /// Replaces the state, and blocks until it is on disk.
-    pub(crate) fn write(&self, bytes: &[u8]) -> Result<(), Error> {
+    /// Takes the changes of the state. The caller has to pass the result to [`Disk::write`].
+    pub(crate) fn prepare(&mut self, state: &mut State) -> Result<Update, Error> {
+        let changes = state.take_changes();
+        let update = if self.room == 0 {
+            serde_json::to_vec(state).map(Update::Whole)
+        } else {
+            serde_json::to_vec(&changes).map(Update::Changes)
+        };
+        update.map_err(|source| {
+            self.room = 0;
+            let path = self.directory.join(STATE);
+            Error::Format { path, source }
+        })
+    }
+
+    /// Blocks until the update is on disk.
+    pub(crate) fn write(&mut self, update: &Update) -> Result<(), Error> {
+        let room = std::mem::take(&mut self.room);
+        self.room = match update {
+            Update::Whole(bytes) => {
+                self.replace(bytes)?;
+                bytes.len().max(MIN_ROOM)
+            },
+            Update::Changes(bytes) => {
+                self.append(bytes)?;
+                room.saturating_sub(bytes.len())
+            },
+        };
+        Ok(())
+    }
+
+    fn append(&self, line: &[u8]) -> Result<(), Error> {
+        let path = self.directory.join(STATE);
+        let opened = File::options().append(true).open(&path);
+        let mut file = opened.map_err(|e| io_error("open", &path, e))?;
+        file.write_all(&[b"\n", line].concat())
+            .map_err(|e| io_error("write", &path, e))?;
+        file.sync_data().map_err(|e| io_error("sync", &path, e))
+    }
+
+    fn replace(&self, bytes: &[u8]) -> Result<(), Error> {
         let next = self.directory.join(NEXT);
         let path = self.directory.join(STATE);
         // The state contains passwords of proxies.
@@ -87,6 +141,24 @@ impl Disk {
             .and_then(|directory| directory.sync_all())
             .map_err(|e| io_error("sync", &self.directory, e))
     }
+}
+
+fn parse(bytes: &[u8]) -> serde_json::Result<State> {
+    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter();
+    let mut state: State = values
+        .next()
+        .unwrap_or_else(|| serde_json::from_slice(bytes))?;
+    let rest = bytes.get(values.byte_offset()..).unwrap_or_default();
+    let mut lines = rest.trim_ascii().split(|byte| *byte == b'\n').peekable();
+    while let Some(line) = lines.next() {
+        match serde_json::from_slice::<Vec<Change>>(line) {
+            Ok(changes) => changes.into_iter().for_each(|change| state.apply(change)),
+            // A crash has interrupted the last write, so its calls were not answered.
+            Err(error) if lines.peek().is_none() && !error.is_data() => {},
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(state)
 }
 
 fn io_error(what: &'static str, path: &Path, source: io::Error) -> Error {

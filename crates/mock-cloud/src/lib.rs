@@ -12,6 +12,7 @@
 //! | `GET /v1/instances?zone=Z&label=NAME=VALUE` | list, the oldest first |
 //! | `GET /v1/operations/{id}` | read an operation, with its error |
 //! | `GET /admin/calls`, `GET /admin/created?label=NAME=VALUE` | list all creates and deletes; list all instances, including deleted ones |
+//! | `GET /admin/call-counts` | count the calls since the start, by kind ([`Cloud::call_counts`]) |
 //! | `GET`, `POST`, `DELETE /admin/faults` | inject faults into API calls ([`faults::FaultRule`]) |
 //! | `PUT /admin/settings` | change delays ([`Settings`]) |
 //! | `POST /admin/zones/{zone}/instances/{key}/preempt` | stop an instance, as clouds do with spot instances |
@@ -22,6 +23,7 @@ pub mod client;
 mod cloud;
 mod disk;
 pub mod faults;
+mod instances;
 pub mod model;
 mod proxy;
 pub mod records;

@@ -67,8 +67,10 @@ impl Records {
     }
 
     pub(crate) fn set_deleted(&mut self, id: u64, at: Timestamp) {
-        let id = id.to_string();
-        if let Some(entry) = self.created.iter_mut().rev().find(|entry| entry.id == id) {
+        // The entries are in the order of their IDs.
+        let number = |entry: &CreatedInstance| entry.id.parse::<u64>().ok();
+        let index = self.created.binary_search_by_key(&Some(id), number).ok();
+        if let Some(entry) = index.and_then(|index| self.created.get_mut(index)) {
             entry.deleted_at = Some(at);
         }
     }

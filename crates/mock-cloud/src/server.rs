@@ -164,6 +164,7 @@ fn router(cloud: Arc<Cloud>) -> Router {
         .route("/v1/instances", get(list))
         .route("/v1/operations/{id}", get(operation))
         .route("/admin/calls", get(calls))
+        .route("/admin/call-counts", get(call_counts))
         .route("/admin/created", get(created))
         .route(
             "/admin/faults",
@@ -233,6 +234,10 @@ async fn operation(Shared(cloud): Shared<Arc<Cloud>>, Path(id): Path<String>) ->
 
 async fn calls(Shared(cloud): Shared<Arc<Cloud>>) -> Response {
     Json(cloud.calls()).into_response()
+}
+
+async fn call_counts(Shared(cloud): Shared<Arc<Cloud>>) -> Response {
+    Json(cloud.call_counts()).into_response()
 }
 
 async fn created(Shared(cloud): Shared<Arc<Cloud>>, Query(pairs): Pairs) -> Response {

@@ -4,7 +4,7 @@
 //! [`crate::cloud`] stores the [`State`] and runs the proxies.
 
 use std::{
-    collections::{BTreeMap, HashSet, VecDeque},
+    collections::VecDeque,
     net::{Ipv4Addr, SocketAddrV4},
     time::Duration,
 };
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     addresses::Addresses,
     faults::{Behaviour, Fault, FaultRule, Op},
+    instances::Instances,
     model::{
         Console, CreateInstance, ErrorBody, ErrorCode, Instance, InstanceState, Labels,
         ListInstances, Operation, OperationKind,
@@ -80,15 +81,6 @@ impl Record {
         }
     }
 
-    /// Returns when time alone will change the state.
-    fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
-        let at = match self.stop {
-            Some(Stop::Delete(at) | Stop::Preempt(at)) => at,
-            None => self.running_at,
-        };
-        (at > now).then_some(at)
-    }
-
     pub(crate) fn socket(&self) -> SocketAddrV4 {
         SocketAddrV4::new(self.address, self.request.port)
     }
@@ -127,7 +119,7 @@ impl Record {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct OperationRecord {
+pub(crate) struct OperationRecord {
     id: u64,
     kind: OperationKind,
     zone: String,
@@ -139,16 +131,41 @@ struct OperationRecord {
 /// Older operations are dropped.
 const KEPT_OPERATIONS: usize = 10_000;
 
+/// A change of the [`State`]. Storing it costs the same, however many instances there are.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub(crate) enum Change {
+    /// The new values of the fields that do not grow with the number of instances.
+    Fields {
+        next_id: u64,
+        addresses: Addresses,
+        settings: Settings,
+        faults: Vec<FaultRule>,
+    },
+    /// An instance is new or has changed.
+    Instance(Record),
+    Created(CreatedInstance),
+    Deleted {
+        id: u64,
+        at: Timestamp,
+    },
+    Operation(OperationRecord),
+    Call(Call),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct State {
     next_id: u64,
     addresses: Addresses,
     pub(crate) settings: Settings,
-    instances: BTreeMap<u64, Record>,
+    pub(crate) instances: Instances,
     operations: VecDeque<OperationRecord>,
     pub(crate) faults: Vec<FaultRule>,
     pub(crate) records: Records,
+    /// The changes since the last [`State::take_changes`].
+    #[serde(skip)]
+    changes: Vec<Change>,
 }
 
 impl State {
@@ -158,44 +175,67 @@ impl State {
             next_id: 1,
             addresses: Addresses::starting_at(first),
             settings: Settings::default(),
-            instances: BTreeMap::new(),
+            instances: Instances::default(),
             operations: VecDeque::new(),
             faults: Vec::new(),
             records: Records::default(),
+            changes: Vec::new(),
         }
+    }
+
+    /// Returns what has changed since the last call, for [`State::apply`].
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        let mut changes = std::mem::take(&mut self.changes);
+        changes.push(Change::Fields {
+            next_id: self.next_id,
+            addresses: self.addresses,
+            settings: self.settings,
+            faults: self.faults.clone(),
+        });
+        changes
+    }
+
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Fields {
+                next_id,
+                addresses,
+                settings,
+                faults,
+            } => {
+                self.next_id = next_id;
+                self.addresses = addresses;
+                self.settings = settings;
+                self.faults = faults;
+            },
+            Change::Instance(record) => self.instances.put(record),
+            Change::Created(instance) => self.records.add_instance(instance),
+            Change::Deleted { id, at } => {
+                self.instances.remove(id);
+                self.records.set_deleted(id, at);
+            },
+            Change::Operation(operation) => {
+                self.operations.push_back(operation);
+                while self.operations.len() > KEPT_OPERATIONS {
+                    self.operations.pop_front();
+                }
+            },
+            Change::Call(call) => self.records.call(call),
+        }
+    }
+
+    fn change(&mut self, change: Change) {
+        self.changes.push(change.clone());
+        self.apply(change);
     }
 
     /// Removes deleted instances. Returns true if there were any.
     pub(crate) fn remove_deleted(&mut self, now: Timestamp) -> bool {
-        let Self {
-            instances, records, ..
-        } = self;
-        let before = instances.len();
-        instances.retain(|_, record| {
-            let existing = record.state(now).is_some();
-            if !existing && let Some(Stop::Delete(at)) = record.stop {
-                records.set_deleted(record.id, at);
-            }
-            existing
-        });
-        instances.len() != before
-    }
-
-    pub(crate) fn existing(
-        &self,
-        now: Timestamp,
-    ) -> impl Iterator<Item = (&Record, InstanceState)> + use<'_> {
-        self.instances
-            .values()
-            .filter_map(move |r| r.state(now).map(|state| (r, state)))
-    }
-
-    /// Returns when time alone will change the state of an instance.
-    pub(crate) fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
-        self.instances
-            .values()
-            .filter_map(|record| record.next_change(now))
-            .min()
+        let before = self.changes.len();
+        while let Some((at, id)) = self.instances.first_deleted(now) {
+            self.change(Change::Deleted { id, at });
+        }
+        self.changes.len() != before
     }
 
     /// Returns the first fault that matches the call, and counts it.
@@ -244,15 +284,15 @@ impl State {
             _ => self.settings.provision_delay_milliseconds,
         };
         let running_at = after(now, delay);
-        let in_use: HashSet<Ipv4Addr> = self.instances.values().map(|r| r.address).collect();
         let port = request.port;
-        let fits = |ip| !in_use.contains(&ip) && is_free(SocketAddrV4::new(ip, port));
+        let fits = |ip| !self.instances.uses_address(ip) && is_free(SocketAddrV4::new(ip, port));
         let address = match (fault, shared_address) {
             (Some(Fault::GiveAddress { ip }), _) => Some(*ip).filter(|ip| fits(*ip)),
             (_, Some(shared)) => {
-                let ports: HashSet<u16> = self.instances.values().map(|r| r.request.port).collect();
-                let is_unused =
-                    |port: &u16| !ports.contains(port) && is_free(SocketAddrV4::new(shared, *port));
+                let is_unused = |port: &u16| {
+                    !self.instances.uses_port(shared, *port)
+                        && is_free(SocketAddrV4::new(shared, *port))
+                };
                 (port..=u16::MAX).find(is_unused).map(|port| {
                     request.port = port;
                     shared
@@ -290,15 +330,15 @@ impl State {
         let failed = error.is_some();
         let operation = self.operation(OperationKind::Insert, &record, running_at, error);
         if !failed {
-            self.records.add_instance(CreatedInstance {
+            self.change(Change::Created(CreatedInstance {
                 id: instance.id.clone(),
                 name: instance.name.clone(),
                 zone: instance.zone.clone(),
                 labels: instance.labels.clone(),
                 created_at: now,
                 deleted_at: None,
-            });
-            self.instances.insert(record.id, record);
+            }));
+            self.change(Change::Instance(record));
         }
         Ok((instance, operation))
     }
@@ -325,15 +365,11 @@ impl State {
 
     /// The oldest comes first.
     pub(crate) fn list(&self, now: Timestamp, selection: &ListInstances) -> Vec<Instance> {
-        self.existing(now)
-            .filter(|(record, _)| {
-                selection
-                    .zone
-                    .as_ref()
-                    .is_none_or(|zone| *zone == record.zone)
-                    && contains(&record.request.labels, &selection.labels)
-            })
-            .map(|(record, state)| record.view(state))
+        let ListInstances { zone, labels } = selection;
+        let records = self.instances.with_labels(labels).into_iter();
+        records
+            .filter(|record| zone.as_ref().is_none_or(|zone| *zone == record.zone))
+            .filter_map(|record| Some(record.view(record.state(now)?)))
             .collect()
     }
 
@@ -346,15 +382,16 @@ impl State {
         key: &str,
     ) -> Result<(Instance, u64), ErrorBody> {
         let gone_at = after(now, self.settings.delete_delay_milliseconds);
-        let record = self.find_mut(now, zone, key)?;
+        let mut record = self.find(now, zone, key)?.clone();
         let gone_at = match record.stop {
             Some(Stop::Delete(at)) => at,
             Some(Stop::Preempt(_)) | None => gone_at,
         };
         record.stop = Some(Stop::Delete(gone_at));
-        let record = record.clone();
         let operation = self.operation(OperationKind::Delete, &record, gone_at, None);
-        Ok((record.view(InstanceState::Stopping), operation))
+        let instance = record.view(InstanceState::Stopping);
+        self.change(Change::Instance(record));
+        Ok((instance, operation))
     }
 
     /// Stops an instance, as clouds do with spot instances.
@@ -365,10 +402,12 @@ impl State {
         key: &str,
     ) -> Result<Instance, ErrorBody> {
         let at = after(now, self.settings.delete_delay_milliseconds);
-        let record = self.find_mut(now, zone, key)?;
+        let mut record = self.find(now, zone, key)?.clone();
         record.stop.get_or_insert(Stop::Preempt(at));
         let state = record.state(now).unwrap_or(InstanceState::Stopping);
-        Ok(record.view(state))
+        let instance = record.view(state);
+        self.change(Change::Instance(record));
+        Ok(instance)
     }
 
     pub(crate) fn set_behaviour(
@@ -378,15 +417,17 @@ impl State {
         key: &str,
         behaviour: Behaviour,
     ) -> Result<(), ErrorBody> {
-        self.find_mut(now, zone, key)?.behaviour = behaviour;
+        let mut record = self.find(now, zone, key)?.clone();
+        record.behaviour = behaviour;
+        self.change(Change::Instance(record));
         Ok(())
     }
 
     pub(crate) fn get_operation(&self, now: Timestamp, id: &str) -> Result<Operation, ErrorBody> {
-        let record = self
-            .operations
-            .iter()
-            .find(|o| o.id.to_string() == id)
+        let position = |id: u64| self.operations.binary_search_by_key(&id, |o| o.id).ok();
+        let index = id.parse().ok().and_then(position);
+        let record = index
+            .and_then(|index| self.operations.get(index))
             .ok_or_else(|| ErrorBody {
                 code: ErrorCode::NotFound,
                 message: format!("no operation {id:?}"),
@@ -404,25 +445,13 @@ impl State {
     }
 
     pub(crate) fn record(&mut self, call: Call) {
-        self.records.call(call);
+        self.change(Change::Call(call));
     }
 
     fn find(&self, now: Timestamp, zone: &str, key: &str) -> Result<&Record, ErrorBody> {
         self.instances
-            .values()
-            .find(|record| record.is(zone, key) && record.state(now).is_some())
-            .ok_or_else(|| not_found(zone, key))
-    }
-
-    fn find_mut(
-        &mut self,
-        now: Timestamp,
-        zone: &str,
-        key: &str,
-    ) -> Result<&mut Record, ErrorBody> {
-        self.instances
-            .values_mut()
-            .find(|record| record.is(zone, key) && record.state(now).is_some())
+            .find(zone, key)
+            .filter(|record| record.state(now).is_some())
             .ok_or_else(|| not_found(zone, key))
     }
 
@@ -434,17 +463,14 @@ impl State {
         error: Option<ErrorBody>,
     ) -> u64 {
         let id = self.take_id();
-        self.operations.push_back(OperationRecord {
+        self.change(Change::Operation(OperationRecord {
             id,
             kind,
             zone: record.zone.clone(),
             target: record.request.name.clone(),
             done_at,
             error,
-        });
-        while self.operations.len() > KEPT_OPERATIONS {
-            self.operations.pop_front();
-        }
+        }));
         id
     }
 
@@ -452,12 +478,6 @@ impl State {
         let id = self.next_id;
         self.next_id += 1;
         id
-    }
-}
-
-impl Record {
-    fn is(&self, zone: &str, key: &str) -> bool {
-        self.zone == zone && (self.request.name == key || self.id.to_string() == key)
     }
 }
 

@@ -456,3 +456,20 @@ async fn delays_can_be_changed() {
     assert_eq!(again.code(), Some(ErrorCode::AlreadyExists));
     cloud.stop().await;
 }
+
+#[tokio::test]
+async fn calls_are_counted_by_kind_and_lists_also_by_label() {
+    let cloud = start(without_delays()).await;
+    let client = cloud.client();
+    client.create(ZONE, &request("one")).await.unwrap();
+    client.get(ZONE, "missing").await.unwrap_err();
+    let by_owner = ListInstances {
+        zone: None,
+        labels: request("one").labels,
+    };
+    client.list(&by_owner).await.unwrap();
+    client.list(&ListInstances::default()).await.unwrap();
+    let expected = [("create", 1), ("get", 1), ("list", 2), ("list by owner", 1)];
+    let expected = expected.map(|(kind, count)| (kind.to_owned(), count));
+    assert_eq!(client.call_counts().await.unwrap(), expected.into());
+}

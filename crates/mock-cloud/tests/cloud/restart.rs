@@ -1,6 +1,6 @@
 //! Tests of restarts and crashes.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{os::unix::fs::MetadataExt, path::Path, process::Stdio, time::Duration};
 
 use crate::common::{
     DEADLINE, ZONE, connect, exchange, request, running, start, wait_for, with_auth,
@@ -9,7 +9,7 @@ use mock_cloud::{
     Config, StartError, StateError,
     client::Client,
     faults::{Behaviour, FailWith},
-    model::{ErrorCode, Labels},
+    model::{ErrorCode, Labels, ListInstances},
 };
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -211,4 +211,89 @@ async fn a_damaged_state_is_reported_with_its_path_and_not_overwritten() {
         "{error}"
     );
     assert_eq!(std::fs::read(&path).unwrap(), b"{\"half\":");
+}
+
+async fn names(client: &Client) -> Vec<String> {
+    let instances = client.list(&ListInstances::default()).await.unwrap();
+    instances.into_iter().map(|found| found.name).collect()
+}
+
+#[tokio::test]
+async fn the_state_of_version_0_2_0_is_read_completely() {
+    let state = tempfile::tempdir().unwrap();
+    let released = include_str!("state_of_0_2_0.json");
+    std::fs::write(state.path().join("state.json"), released).unwrap();
+    let (mut child, client) = spawn(state.path()).await;
+    let selection = ListInstances {
+        zone: None,
+        labels: Labels::from([("pool".to_owned(), "eu".to_owned())]),
+    };
+    let kept = client.get("local-a", "kept").await.unwrap();
+    assert_eq!(kept.ip, Some([127, 31, 79, 1].into()));
+    assert_eq!(client.list(&selection).await.unwrap(), [kept]);
+    assert_eq!(client.operation("5").await.unwrap().target, "gone");
+    assert_eq!(client.calls().await.unwrap().len(), 3);
+    let created = client.created_instances(&Labels::new()).await.unwrap();
+    let deleted: Vec<_> = created.iter().map(|it| it.deleted_at.is_some()).collect();
+    assert_eq!(deleted, [false, true]);
+    let refused = client.delete("local-a", "kept").await.unwrap_err();
+    assert_eq!(refused.code(), Some(ErrorCode::QuotaExceeded));
+    let new = client.create(ZONE, &request("new")).await.unwrap();
+    assert_eq!(new.instance.id, "6");
+    child.kill().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_bytes_written_grow_only_as_fast_as_the_instances() {
+    let state = tempfile::tempdir().unwrap();
+    let path = state.path().join("state.json");
+    let (child, client) = spawn(state.path()).await;
+    let all = || (0..100).map(|index| format!("instance-{index}"));
+    let (mut written, mut replaced, mut inode, mut length) = (0, 0, 0, 0);
+    for name in all() {
+        client.create(ZONE, &request(&name)).await.unwrap();
+        let file = std::fs::metadata(&path).unwrap();
+        if file.ino() != inode {
+            replaced += 1;
+            length = 0;
+        }
+        written += file.len() - length;
+        (inode, length) = (file.ino(), file.len());
+    }
+    assert!(replaced > 1, "the changes are merged from time to time");
+    assert!(written < 3 * length, "{written} bytes for {length}");
+    check_instances_after_restart(child, state.path(), all()).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_write_loses_only_its_own_changes() {
+    let state = tempfile::tempdir().unwrap();
+    let path = state.path().join("state.json");
+    let (mut child, client) = spawn(state.path()).await;
+    for name in ["first", "second", "interrupted"] {
+        client.create(ZONE, &request(name)).await.unwrap();
+    }
+    child.kill().await.unwrap();
+    let bytes = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &bytes[..bytes.len() - 10]).unwrap();
+
+    let (child, client) = spawn(state.path()).await;
+    assert_eq!(names(&client).await, ["first", "second"]);
+    client.create(ZONE, &request("later")).await.unwrap();
+    let all = names(&client).await;
+    check_instances_after_restart(child, state.path(), all).await;
+}
+
+#[tokio::test]
+async fn a_failed_write_is_refused_and_the_next_one_stores_everything() {
+    let state = tempfile::tempdir().unwrap();
+    let (child, client) = spawn(state.path()).await;
+    client.create(ZONE, &request("first")).await.unwrap();
+    std::fs::remove_file(state.path().join("state.json")).unwrap();
+    let refused = client.create(ZONE, &request("second")).await.unwrap_err();
+    assert_eq!(refused.code(), Some(ErrorCode::BackendError));
+
+    let all = names(&client).await;
+    assert_eq!(all, ["first", "second"]);
+    check_instances_after_restart(child, state.path(), all).await;
 }
