@@ -133,6 +133,12 @@ impl Environment {
         Ok(())
     }
 
+    /// Returns all processes except the operator.
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
+        let ours = std::iter::once(&self.lease_apiserver).chain(&self.others);
+        ours.chain(self.cluster.processes())
+    }
+
     pub(crate) fn proxies(&self) -> Api<Proxy> {
         Api::namespaced(self.client.clone(), NAMESPACE)
     }

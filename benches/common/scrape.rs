@@ -9,6 +9,13 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 
+/// The metrics of single proxies. No benchmark needs them, and parsing them takes seconds in a large pool.
+const SKIPPED: [&str; 3] = [
+    "proxy_operator_probe_seconds",
+    "proxy_operator_probes_total",
+    "proxy_operator_proxy_last_probe",
+];
+
 /// The metrics of a process.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Scrape(Vec<Series>);
@@ -44,7 +51,8 @@ impl Scrape {
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let lines = text
             .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'));
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .filter(|line| !SKIPPED.iter().any(|name| line.starts_with(name)));
         lines
             .map(Series::parse)
             .collect::<Result<_>>()

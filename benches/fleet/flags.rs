@@ -2,32 +2,39 @@
 
 use std::time::Duration;
 
-use clap::{Args, Parser};
+use clap::{Parser, ValueEnum};
 
-/// Measure proxy-operator with many mock proxies on a real control plane.
+/// Measure proxy-operator and lease-apiserver with large pools on a real control plane.
 #[derive(Debug, Parser)]
 #[command(name = "fleet")]
 pub(crate) struct Flags {
-    #[command(flatten)]
-    pub(crate) plan: Plan,
-}
-
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Plan {
     /// Test run: few proxies and a short time.
     #[arg(long, env = "FLEET_BENCH_QUICK")]
     quick: bool,
-    #[arg(long, env = "FLEET_BENCH_PROXIES", value_parser = clap::value_parser!(u16).range(10..=10_000))]
-    proxies: Option<u16>,
+    /// The kinds of pools, separated by commas.
+    #[arg(
+        long,
+        env = "FLEET_BENCH_POOLS",
+        value_delimiter = ',',
+        default_value = "managed,list"
+    )]
+    pub(crate) pools: Vec<Pool>,
+    /// The sizes of the pools, separated by commas. Each is compared with the first [default: 1000,10000].
+    #[arg(long, env = "FLEET_BENCH_PROXIES", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(10..=10_000))]
+    proxies: Vec<u16>,
+    /// What is measured, separated by commas. By default, the first pool goes through all phases, and the others end
+    /// after `sites`.
+    #[arg(long, env = "FLEET_BENCH_PHASES", value_delimiter = ',')]
+    phases: Vec<Phase>,
     /// Leases on each proxy.
-    #[arg(long, env = "FLEET_BENCH_LEASES", value_parser = clap::value_parser!(u16).range(1..=100))]
-    leases: Option<u16>,
+    #[arg(long, env = "FLEET_BENCH_LEASES", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=100))]
+    leases: u16,
     /// How long each state is measured, in seconds.
     #[arg(long, env = "FLEET_BENCH_SECONDS", value_parser = clap::value_parser!(u16).range(5..=3600))]
     seconds: Option<u16>,
-    /// Only create proxies and leases, and then ten times as many, and compare the cost.
-    #[arg(long, env = "FLEET_BENCH_GROWTH")]
-    pub(crate) growth: bool,
+    /// Further flags of the operator, separated by spaces.
+    #[arg(long, env = "FLEET_BENCH_OPERATOR_ARGS", allow_hyphen_values = true)]
+    operator_args: Option<String>,
     /// Keep logs and data, and print where they are.
     #[arg(long, env = "FLEET_BENCH_KEEP")]
     pub(crate) keep: bool,
@@ -36,36 +43,108 @@ pub(crate) struct Plan {
     pub(crate) bench: bool,
 }
 
-impl Plan {
-    pub(crate) fn proxies(&self) -> usize {
-        usize::from(self.proxies.unwrap_or(if self.quick { 40 } else { 1000 }))
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Pool {
+    /// The operator creates the instances at mock-cloud.
+    Managed,
+    /// External proxies from a list in a Secret.
+    List,
+}
+
+/// The phases run in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Phase {
+    /// A client that only creates the objects, for comparison.
+    Peer,
+    /// Create the pool and wait until all proxies are Ready. This phase always runs.
+    Startup,
+    /// Nothing happens but probes.
+    Rest,
+    /// Create the leases, all for one site.
+    Leases,
+    /// Create as many ProxySites as proxies, each with a ceiling and a lease.
+    Sites,
+    /// Delete the leases and sites, and see whether their memory is returned.
+    Release,
+    /// Restart the operator.
+    Restart,
+    /// Break four of five proxies.
+    Failures,
+    /// Delete the pool.
+    Deletion,
+}
+
+/// The measurement of one pool.
+#[derive(Debug)]
+pub(crate) struct Plan<'a> {
+    flags: &'a Flags,
+    pub(crate) pool: Pool,
+    proxies: u16,
+    is_first: bool,
+}
+
+impl Flags {
+    /// Returns a plan for each size.
+    pub(crate) fn plans(&self, pool: Pool) -> Vec<Plan<'_>> {
+        let sizes: &[u16] = match (self.proxies.is_empty(), self.quick) {
+            (false, _) => &self.proxies,
+            (true, true) => &[40],
+            (true, false) => &[1000, 10_000],
+        };
+        let plan = |(index, proxies): (usize, &u16)| Plan {
+            flags: self,
+            pool,
+            proxies: *proxies,
+            is_first: index == 0 && self.pools.first() == Some(&pool),
+        };
+        sizes.iter().enumerate().map(plan).collect()
+    }
+}
+
+impl Plan<'_> {
+    /// For example `list-1000`.
+    pub(crate) fn name(&self) -> String {
+        format!("{:?}-{}", self.pool, self.proxies).to_lowercase()
     }
 
-    /// The same with ten times as many proxies, if there can be so many.
-    pub(crate) fn tenfold(&self) -> Option<Self> {
-        let proxies = u16::try_from(self.proxies() * 10).ok();
-        Some(Self {
-            proxies: Some(proxies.filter(|proxies| *proxies <= 10_000)?),
-            ..self.clone()
-        })
+    pub(crate) fn has(&self, phase: Phase) -> bool {
+        if self.flags.phases.is_empty() {
+            self.is_first || phase <= Phase::Sites
+        } else {
+            self.flags.phases.contains(&phase)
+        }
+    }
+
+    pub(crate) fn proxies(&self) -> usize {
+        self.proxies.into()
     }
 
     pub(crate) fn leases_per_proxy(&self) -> u16 {
-        self.leases.unwrap_or(10)
+        self.flags.leases
+    }
+
+    pub(crate) fn operator_flags(&self) -> Vec<&str> {
+        let mut flags = match self.pool {
+            Pool::Managed => Vec::new(),
+            Pool::List => vec!["--allow-proxy-cidrs", "127.0.0.0/8"],
+        };
+        let further = self.flags.operator_args.as_deref().unwrap_or_default();
+        flags.extend(further.split_whitespace());
+        flags
     }
 
     pub(crate) fn window(&self) -> Duration {
-        let usual = if self.quick { 10 } else { 60 };
-        Duration::from_secs(u64::from(self.seconds.unwrap_or(usual)))
+        let usual = if self.flags.quick { 10 } else { 60 };
+        Duration::from_secs(u64::from(self.flags.seconds.unwrap_or(usual)))
     }
 
     /// The API's default, except with `--quick`.
     pub(crate) fn interval(&self) -> Duration {
-        Duration::from_secs(if self.quick { 3 } else { 30 })
+        Duration::from_secs(if self.flags.quick { 3 } else { 30 })
     }
 
     /// The API's default, except with `--quick`.
     pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_secs(if self.quick { 1 } else { 5 })
+        Duration::from_secs(if self.flags.quick { 1 } else { 5 })
     }
 }

@@ -1,68 +1,120 @@
-//! Creates leases at lease-apiserver directly, with the headers that kube-apiserver would send.
+//! Creates leases and sites at lease-apiserver directly, with the headers that kube-apiserver would send.
 
-use std::time::Duration;
-
-use anyhow::{Context as _, Result, ensure};
-use bench_support::connect::Server;
-use bench_support::load::{self, Connections, Load, NAME, Target};
+use anyhow::{Context as _, Result};
+use bench_support::connect::{Server, send};
 use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
-use http::{HeaderMap, HeaderValue};
-use serde_json::json;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{Method, Request, StatusCode};
+use http_body_util::Full;
+use serde_json::{Value, json};
 
 use crate::environment::Environment;
+use crate::pool::POOL;
 use crate::prepare::NAMESPACE;
 
-pub(crate) const POOL: &str = "eu";
 const CLIENTS: usize = 32;
-const TIMEOUT: Duration = Duration::from_mins(20);
+/// Stands for the number of an object.
+const NUMBER: &str = "$NUMBER";
 
-pub(crate) struct Leases {
-    target: Target,
-    names: Vec<String>,
+/// Objects that differ only in their number.
+pub(crate) struct Objects {
+    resource: &'static str,
+    name: String,
+    body: String,
+    count: usize,
 }
 
-pub(crate) async fn create(env: &Environment, count: usize) -> Result<Leases> {
-    let front_proxy = env.cluster.front_proxy_client();
-    let ca = env.cluster.client_ca().pem();
-    let mut headers = HeaderMap::new();
-    headers.insert("x-remote-user", HeaderValue::from_static("bench:crawler"));
-    headers.insert("x-remote-group", HeaderValue::from_static("system:masters"));
-    let body = json!({
-        "apiVersion": format!("{LEASE_GROUP}/{LEASE_VERSION}"),
-        "kind": "ProxyLease",
-        "metadata": { "name": NAME },
-        "spec": { "poolRef": { "name": POOL }, "target": "shop.example.com", "ttlSeconds": 3600 },
-    });
-    let target = Target {
-        server: Server::new(env.lease_port, ca, Some(front_proxy))?,
-        connections: Connections::Shared(1),
-        path: format!("/apis/{LEASE_GROUP}/{LEASE_VERSION}/namespaces/{NAMESPACE}/proxyleases"),
-        headers,
-        identities: Vec::new(),
-        body: body.to_string(),
-    };
-    let load = Load {
-        clients: CLIENTS,
-        warm_up: Duration::ZERO,
-        measured: TIMEOUT,
-        limit: count,
-        prefix: "l".to_owned(),
-    };
-    let outcome = load::run(&target, &load, &env.clock).await?;
-    outcome.sample.context("cannot create leases")?;
-    ensure!(
-        outcome.names.len() == count,
-        "only {} of {count} leases were created in time",
-        outcome.names.len()
-    );
-    Ok(Leases {
-        target,
-        names: outcome.names,
-    })
-}
-
-impl Leases {
-    pub(crate) async fn delete(self) -> Result<()> {
-        load::clean(&self.target, self.names).await
+impl Objects {
+    pub(crate) fn leases_of_one_site(count: usize) -> Self {
+        let spec =
+            json!({"poolRef": {"name": POOL}, "target": "shop.example.com", "ttlSeconds": 3600});
+        Self::new(
+            "proxyleases",
+            "ProxyLease",
+            format!("shop-{NUMBER}"),
+            &spec,
+            count,
+        )
     }
+
+    pub(crate) fn sites(count: usize) -> Self {
+        let spec = json!({"maxRequestsPerSecond": 20});
+        Self::new("proxysites", "ProxySite", site(), &spec, count)
+    }
+
+    /// One lease for each of [`Objects::sites`].
+    pub(crate) fn leases_of_sites(count: usize) -> Self {
+        let spec = json!({"poolRef": {"name": POOL}, "target": site(), "ttlSeconds": 3600, "keepsPace": true});
+        Self::new(
+            "proxyleases",
+            "ProxyLease",
+            format!("site-{NUMBER}"),
+            &spec,
+            count,
+        )
+    }
+
+    fn new(resource: &'static str, kind: &str, name: String, spec: &Value, count: usize) -> Self {
+        let body = json!({
+            "apiVersion": format!("{LEASE_GROUP}/{LEASE_VERSION}"),
+            "kind": kind,
+            "metadata": {"name": name},
+            "spec": spec,
+        });
+        Self {
+            resource,
+            name,
+            body: body.to_string(),
+            count,
+        }
+    }
+
+    pub(crate) async fn create(&self, env: &Environment) -> Result<()> {
+        let sent = self.send_all(env, Method::POST, "", &self.body).await;
+        sent.with_context(|| format!("cannot create {}", self.resource))
+    }
+
+    pub(crate) async fn delete(&self, env: &Environment) -> Result<()> {
+        let path = format!("/{}", self.name);
+        let sent = self.send_all(env, Method::DELETE, &path, "").await;
+        sent.with_context(|| format!("cannot delete {}", self.resource))
+    }
+
+    /// Sends a request for each number. `path` follows that of the collection.
+    async fn send_all(
+        &self,
+        env: &Environment,
+        method: Method,
+        path: &str,
+        body: &str,
+    ) -> Result<()> {
+        let (port, resource) = (env.lease_port, self.resource);
+        let ca = env.cluster.client_ca().pem();
+        let server = Server::new(port, ca, Some(env.cluster.front_proxy_client()))?;
+        let sender = server.connect().await?;
+        let url = format!(
+            "https://localhost:{port}/apis/{LEASE_GROUP}/{LEASE_VERSION}/namespaces/{NAMESPACE}/{resource}{path}"
+        );
+        let send_one = async |number: usize| {
+            let number = number.to_string();
+            let request = Request::builder()
+                .method(&method)
+                .uri(url.replace(NUMBER, &number))
+                .header("content-type", "application/json")
+                .header("x-remote-user", "bench:crawler")
+                .header("x-remote-group", "system:masters")
+                .body(Full::from(body.replace(NUMBER, &number)))?;
+            let good = [StatusCode::OK, StatusCode::CREATED, StatusCode::ACCEPTED];
+            send(&mut sender.clone(), request, &good).await.map(drop)
+        };
+        stream::iter(0..self.count)
+            .map(send_one)
+            .buffer_unordered(CLIENTS)
+            .try_collect()
+            .await
+    }
+}
+
+fn site() -> String {
+    format!("site-{NUMBER}.example")
 }

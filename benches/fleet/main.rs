@@ -1,4 +1,4 @@
-//! Measures what 1,000 proxies cost proxy-operator and lease-apiserver, on a real control plane with
+//! Measures what large pools cost proxy-operator and lease-apiserver, on a real control plane with
 //! mock-cloud. `docs/benchmarks.md` explains the rows; `make bench` runs this.
 
 #[path = "../common/environment.rs"]
@@ -8,12 +8,17 @@ mod leases;
 mod memory;
 mod peer;
 mod phases;
+mod pool;
 #[path = "../common/prepare.rs"]
 mod prepare;
 #[path = "../common/scrape.rs"]
 mod scrape;
 mod span;
+mod startup;
+mod usage;
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -28,88 +33,123 @@ use runtime_kit::Clock;
 use runtime_kit::clock::SystemClock;
 
 use crate::environment::Environment;
-use crate::flags::{Flags, Plan};
-use crate::phases::{Bench, Cost};
+use crate::flags::{Flags, Phase, Plan};
+use crate::peer::PeerResult;
+use crate::phases::{Bench, number};
+use crate::usage::Cost;
 
 /// kube-controller-manager deletes the members of a pool. Its default of 20 requests per second
 /// would be the bottleneck.
 const COLLECTOR_RATE: [&str; 2] = ["--kube-api-qps=500", "--kube-api-burst=1000"];
 
+/// Ten times the proxies may cost eleven times as much.
+const GROWTH_MARGIN: f64 = 1.1;
+
 #[tokio::main]
 async fn main() -> ExitCode {
     runtime_kit::tls::install_default_provider();
-    let Flags { plan } = Flags::parse();
+    let flags = Flags::parse();
     // `cargo test --all-targets` runs benchmarks, too, but without this flag.
-    if !plan.bench {
+    if !flags.bench {
         return ExitCode::SUCCESS;
     }
-    run::run(Box::pin(benchmark(&plan))).await
+    run::run(Box::pin(benchmark(&flags))).await
 }
 
-async fn benchmark(plan: &Plan) -> Result<()> {
+async fn benchmark(flags: &Flags) -> Result<()> {
     let clock = SystemClock::shared();
     let progress = Progress::new(&clock);
     let bench = environment::bench_folder();
     std::fs::create_dir_all(&bench).context("cannot create the folder for results")?;
-    let mut work = tempfile::Builder::new()
-        .prefix("work-")
-        .tempdir_in(&bench)?;
-    work.disable_cleanup(plan.keep);
-    machine::require_disk(work.path())?;
-    if plan.keep {
-        progress.say(&format!("logs and data: {}", work.path().display()));
-    }
-    let tenfold = || {
-        plan.tenfold()
-            .context("--growth needs --proxies of at most 1000")
-    };
-    let tenfold = plan.growth.then(tenfold).transpose()?;
-    let (mut rows, mut outcome) = measure(plan, work.path(), &clock, &progress).await?;
-    if let (Some(tenfold), Ok(small)) = (tenfold, &outcome) {
-        let folder = work.path().join("tenfold");
-        let (more_rows, large) = measure(&tenfold, &folder, &clock, &progress).await?;
-        rows.extend(more_rows);
-        for ((name, unit, large), (.., small)) in large.iter().flatten().zip(small) {
-            let row = Row::new(format!("growth: {name}"), unit, Some(*large));
-            rows.push(row.beside(
-                Some(*small),
-                "a tenth of the proxies",
-                Some(Goal::AtMost(10.0)),
-            ));
+    machine::require_disk(&bench)?;
+    let work_folder = || {
+        let mut work = tempfile::Builder::new()
+            .prefix("work-")
+            .tempdir_in(&bench)?;
+        work.disable_cleanup(flags.keep);
+        if flags.keep {
+            progress.say(&format!("logs and data: {}", work.path().display()));
         }
-        outcome = large;
+        anyhow::Ok(work)
+    };
+    let mut peers = BTreeMap::new();
+    for pool in &flags.pools {
+        let mut first: Option<(usize, Cost)> = None;
+        for plan in flags.plans(*pool) {
+            let (name, count) = (plan.name(), plan.proxies());
+            if plan.has(Phase::Peer) && !peers.contains_key(&count) {
+                progress.say(&format!("a client only creates {count} objects"));
+                let work = work_folder()?;
+                let (_cluster, client) = start_cluster(work.path()).await?;
+                let peer = peer::measure(&client, count, &*clock).await?;
+                progress.say(&format!("it needed {:.1} s", peer.seconds));
+                peers.insert(count, peer);
+            }
+            progress.say(&format!("{name}: starting the processes"));
+            let work = work_folder()?;
+            let peer = peers.get(&count).copied();
+            let (mut rows, outcome) = measure(&plan, peer, work.path(), &clock, &progress).await?;
+            if let (Some((first_count, small)), Ok(large)) = (&first, &outcome) {
+                progress.say(&format!("{name}: compared with {first_count} proxies"));
+                let growth = growth(small, large, number(count) / number(*first_count));
+                table::print(&growth);
+                rows.extend(growth);
+            }
+            let file = bench.join(format!("fleet-{name}.json"));
+            table::write(&rows, &file)?;
+            progress.say(&format!("written to {}", file.display()));
+            first.get_or_insert((count, outcome?));
+        }
     }
-    let file = bench.join("fleet.json");
-    table::write(&rows, &file)?;
-    table::print(&rows);
-    progress.say(&format!("written to {}", file.display()));
-    outcome.map(drop)
+    Ok(())
 }
 
-/// Returns the rows before the first error, and that error.
-async fn measure(
-    plan: &Plan,
-    folder: &Path,
-    clock: &Arc<dyn Clock>,
-    progress: &Progress,
-) -> Result<(Vec<Row>, Result<Cost>)> {
-    progress.say("starting a control plane");
+/// Compares the costs of two pools, of which one has `factor` times as many proxies.
+fn growth(small: &Cost, large: &Cost, factor: f64) -> Vec<Row> {
+    let goal = Some(Goal::AtMost(factor * GROWTH_MARGIN));
+    let compared = large.iter().filter_map(|(name, unit, large)| {
+        let (.., small) = small.iter().find(|(other, ..)| other == name)?;
+        let row = Row::new(format!("growth, {name}"), unit, Some(*large));
+        Some(row.beside(Some(*small), "the first size", goal))
+    });
+    compared.collect()
+}
+
+/// Each measurement has a control plane of its own, so that it does not pay for the one before.
+async fn start_cluster(folder: &Path) -> Result<(Cluster, kube::Client)> {
     let options = Options::default().durable().dir(folder.join("cluster"));
     let options = COLLECTOR_RATE
         .into_iter()
         .fold(options, Options::controller_manager_arg);
     let cluster = Cluster::start(options).await?;
     let client = prepare::prepare(&cluster).await?;
-    progress.say("measuring a client that only creates the objects");
-    let peer = peer::measure(&client, plan.proxies(), &**clock).await?;
-    progress.say("starting mock-cloud, echo and lease-apiserver");
+    Ok((cluster, client))
+}
+
+/// Returns the rows before the first error, and that error.
+async fn measure(
+    plan: &Plan<'_>,
+    peer: Option<PeerResult>,
+    folder: &Path,
+    clock: &Arc<dyn Clock>,
+    progress: &Progress,
+) -> Result<(Vec<Row>, Result<Cost>)> {
+    let (cluster, client) = start_cluster(folder).await?;
     let env = Environment::start(cluster, client, folder, clock).await?;
+    let operator_pid = Cell::new(None);
     let mut bench = Bench {
         plan,
         env: &env,
         progress,
+        operator_pid: &operator_pid,
         rows: Vec::new(),
+        printed: 0,
+        cost: Cost::new(),
     };
-    let outcome = bench.run(peer).await;
-    Ok((bench.rows, outcome))
+    let outcome = tokio::select! {
+        outcome = Box::pin(bench.run(peer)) => outcome,
+        never = usage::report_progress(&env, &operator_pid, progress) => match never {},
+    };
+    bench.print_new_rows();
+    Ok((bench.rows, outcome.map(|()| bench.cost)))
 }

@@ -1,4 +1,4 @@
-//! Resident memory of both servers, with and without leases.
+//! The phases with leases and sites, and the memory that both servers need for them.
 
 use std::time::Duration;
 
@@ -7,59 +7,88 @@ use bench_support::machine;
 use bench_support::table::{Goal, Row};
 
 use crate::environment::Operator;
-use crate::leases;
-use crate::phases::{Bench, QUIET_PERIOD};
+use crate::flags::Phase;
+use crate::leases::Objects;
+use crate::phases::{Bench, QUIET_PERIOD, number};
+use crate::span::Measurement;
 
-/// The goal for both servers together.
-const MEMORY_MIB: f64 = 100.0;
+/// The goal for both servers together, with 1,000 proxies and 10,000 leases.
+const MEMORY_MIB: f64 = 90.0;
 /// lease-apiserver keeps changes in memory for up to a minute.
 const AFTER_BURST: Duration = Duration::from_secs(70);
 
 impl Bench<'_> {
-    /// Returns the memory of both servers with all leases.
-    pub(crate) async fn measure_leases(&mut self, operator: &Operator) -> Result<f64> {
+    pub(crate) async fn measure_leases(&mut self, operator: &Operator) -> Result<()> {
         let count = self.plan.proxies();
-        let before = self
-            .memory(operator, &format!("with {count} proxies"))
-            .await?;
-        let wanted = count * usize::from(self.plan.leases_per_proxy());
-        let leases = leases::create(self.env, wanted).await?;
-        let state = format!("with {count} proxies and {wanted} leases");
-        let with_leases = self.memory(operator, &state).await?;
-        let row = Row::new(
-            format!("resident memory, both, {state}"),
-            "MiB",
-            Some(with_leases),
-        );
-        let goal = (count <= 1000).then_some(Goal::AtMost(1.0));
-        self.row(row.beside(Some(MEMORY_MIB), "100 MiB", goal));
-
-        leases.delete().await?;
-        self.memory(operator, "when the leases are deleted").await?;
-        self.env.clock.sleep(AFTER_BURST).await;
-        let state = "75 s later";
-        let after = self.memory(operator, state).await?;
-        let row = Row::new(
-            format!("resident memory, both, {state}"),
-            "MiB",
-            Some(after),
-        );
-        self.row(row.beside(Some(before), "before the leases", Some(Goal::AtMost(1.2))));
-        Ok(with_leases)
+        let before = self.resident_mib(operator)?;
+        let mut created = Vec::new();
+        if self.begins(Phase::Leases) {
+            let wanted = count * usize::from(self.plan.leases_per_proxy());
+            let leases = [Objects::leases_of_one_site(wanted)];
+            self.measure_creates("leases", wanted, &leases, operator)
+                .await?;
+            created.extend(leases);
+            let name = format!("leases: resident memory, both, with {wanted} leases");
+            let row = Row::new(name, "MiB", Some(self.resident_mib(operator)?));
+            self.row(if (count, wanted) == (1000, 10_000) {
+                row.beside(Some(MEMORY_MIB), "the goal", Some(Goal::AtMost(1.0)))
+            } else {
+                row
+            });
+        }
+        if self.begins(Phase::Sites) {
+            let sites = [Objects::sites(count), Objects::leases_of_sites(count)];
+            self.measure_creates("sites", count, &sites, operator)
+                .await?;
+            created.extend(sites);
+        }
+        let releases = self.begins(Phase::Release);
+        let without_leases = [
+            Phase::Release,
+            Phase::Restart,
+            Phase::Failures,
+            Phase::Deletion,
+        ];
+        if without_leases.iter().any(|phase| self.plan.has(*phase)) {
+            for objects in created.iter().rev() {
+                objects.delete(self.env).await?;
+            }
+        }
+        if releases {
+            self.env.clock.sleep(AFTER_BURST).await;
+            let name = "release: resident memory, both, 70 s later".to_owned();
+            let row = Row::new(name, "MiB", Some(self.resident_mib(operator)?));
+            self.row(row.beside(Some(before), "before the leases", Some(Goal::AtMost(1.2))));
+        }
+        Ok(())
     }
 
-    /// Adds a row for each server, and returns the sum.
-    pub(crate) async fn memory(&mut self, operator: &Operator, state: &str) -> Result<f64> {
-        self.env.clock.sleep(QUIET_PERIOD).await;
-        machine::wait_until_quiet(QUIET_PERIOD, &self.env.clock).await?;
-        let mut together = 0.0;
-        for process in [&operator.process, &self.env.lease_apiserver] {
-            process.check_running()?;
-            let resident = machine::resident_mib(process.pid())?;
-            together += resident;
-            let name = format!("resident memory, {} {state}", process.name());
-            self.figure(&name, "MiB", resident);
+    /// The figures of the processes include a short wait after the last create.
+    async fn measure_creates(
+        &mut self,
+        phase: &str,
+        count: usize,
+        all: &[Objects],
+        operator: &Operator,
+    ) -> Result<()> {
+        let span = Measurement::begin(self.env, operator).await?;
+        for objects in all {
+            objects.create(self.env).await?;
         }
-        Ok(together)
+        let seconds = span.elapsed().as_secs_f64();
+        self.env.clock.sleep(QUIET_PERIOD).await;
+        let span = span.end().await?;
+        self.figure(&format!("{phase}: {count} created after"), "s", seconds);
+        self.figure(&format!("{phase}: created"), "1/s", number(count) / seconds);
+        self.usage(phase, &span);
+        Ok(())
+    }
+
+    /// Returns the memory of both servers together.
+    pub(crate) fn resident_mib(&self, operator: &Operator) -> Result<f64> {
+        let both = [&operator.process, &self.env.lease_apiserver];
+        both.iter()
+            .map(|server| machine::resident_mib(server.pid()))
+            .sum()
     }
 }

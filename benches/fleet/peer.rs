@@ -1,16 +1,18 @@
 //! The peer: a client that creates the same number of Proxies and writes each status once.
+//!
+//! It sends and reads plain text, because this code is not optimized and must not be the bottleneck.
 
 use anyhow::{Context as _, Result};
 use crawl_api::proxy::{Proxy, ProxySpec};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kube::api::{DeleteParams, PostParams};
-use kube::{Api, Client, ResourceExt as _};
+use http::Request;
+use kube::{Client, Resource as _};
 use runtime_kit::Clock;
 use serde_json::json;
 
-use crate::prepare::create_namespace;
+use crate::phases::number;
+use crate::prepare::NAMESPACE;
 
-const NAMESPACE: &str = "peer";
 /// The operator's default for `--max-concurrent-reconciles`.
 const WRITERS: usize = 8;
 
@@ -20,60 +22,65 @@ pub(crate) struct PeerResult {
     pub(crate) writes: f64,
 }
 
-/// Deletes the objects afterwards.
 pub(crate) async fn measure(
     client: &Client,
     proxies: usize,
     clock: &dyn Clock,
 ) -> Result<PeerResult> {
-    create_namespace(client, NAMESPACE).await?;
-    let api = Api::<Proxy>::namespaced(client.clone(), NAMESPACE);
-    let begin = clock.elapsed();
-    stream::iter(0..proxies)
-        .map(|number| create(&api, number))
-        .buffer_unordered(WRITERS)
-        .try_collect::<()>()
-        .await?;
-    let seconds = clock.elapsed().saturating_sub(begin).as_secs_f64();
-    // One request for all of them would time out.
-    let delete = async |number| {
-        api.delete(&name(number), &DeleteParams::default())
+    let path = Proxy::url_path(&(), Some(NAMESPACE));
+    let mut proxy = Proxy::new("$NAME", ProxySpec::managed("local"));
+    let new = serde_json::to_string(&proxy)?;
+    proxy.metadata.resource_version = Some("$VERSION".to_owned());
+    proxy.status = Some(serde_json::from_value(status())?);
+    let with_status = serde_json::to_string(&proxy)?;
+    let send = async |request: http::request::Builder, body: String| {
+        let request = request.header("content-type", "application/json");
+        anyhow::Ok(
+            client
+                .request_text(request.body(body.into_bytes())?)
+                .await?,
+        )
+    };
+    let create = async |number| {
+        let name = format!("p-{number:05}");
+        let created = send(Request::post(&path), new.replace("$NAME", &name)).await?;
+        let version = resource_version(&created).context("a new Proxy has no version")?;
+        let body = with_status
+            .replace("$NAME", &name)
+            .replace("$VERSION", version);
+        send(Request::put(format!("{path}/{name}/status")), body)
             .await
             .map(drop)
     };
+    let begin = clock.elapsed();
     stream::iter(0..proxies)
-        .map(delete)
+        .map(create)
         .buffer_unordered(WRITERS)
         .try_collect::<()>()
         .await
-        .context("cannot delete the objects of the peer")?;
-    let count = f64::from(u32::try_from(proxies)?);
+        .context("the peer cannot write a Proxy")?;
+    let seconds = clock.elapsed().saturating_sub(begin).as_secs_f64();
     Ok(PeerResult {
         seconds,
-        writes: count * 2.0 / seconds,
+        writes: number(proxies) * 2.0 / seconds,
     })
 }
 
-fn name(number: usize) -> String {
-    format!("p-{number:05}")
+fn resource_version(object: &str) -> Option<&str> {
+    let (_, rest) = object.rsplit_once(r#""resourceVersion":""#)?;
+    Some(rest.split_once('"')?.0)
 }
 
-async fn create(api: &Api<Proxy>, number: usize) -> Result<()> {
-    let params = PostParams::default();
-    let proxy = Proxy::new(&name(number), ProxySpec::managed("local"));
-    let created = api
-        .create(&params, &proxy)
-        .await
-        .context("cannot create a Proxy")?;
+fn status() -> serde_json::Value {
     let condition = |kind: &str, reason: &str| {
         json!({
             "type": kind, "status": "True", "reason": reason, "message": "a message of usual length",
             "observedGeneration": 1, "lastTransitionTime": "2026-01-01T00:00:00Z",
         })
     };
-    let status = json!({
+    json!({
         "phase": "Ready",
-        "providerID": format!("mock://local-a/{number}"),
+        "providerID": "mock://local-a/$NAME",
         "endpoint": { "scheme": "http", "host": "127.0.0.1", "port": 3128 },
         "exitIP": "127.0.0.1",
         "observedGeneration": 1,
@@ -82,14 +89,5 @@ async fn create(api: &Api<Proxy>, number: usize) -> Result<()> {
             condition("Healthy", "ProbeSucceeded"),
             condition("Ready", "Ready"),
         ],
-    });
-    let name = created.name_any();
-    let written = Proxy {
-        status: Some(serde_json::from_value(status)?),
-        ..created
-    };
-    api.replace_status(&name, &params, &written)
-        .await
-        .with_context(|| format!("cannot write the status of {name}"))?;
-    Ok(())
+    })
 }

@@ -1,188 +1,123 @@
 //! The measurements, in this order: create the proxies, stay idle, lease them, restart the
 //! operator, break most proxies, and delete all.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bench_support::progress::Progress;
-use bench_support::table::{Goal, Row};
+use bench_support::table::{self, Goal, Row};
 use crawl_api::conditions;
-use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams};
-use kube::{Api, ResourceExt as _};
 use mock_cloud::faults::Behaviour;
 use mock_cloud::model::ListInstances;
-use serde_json::json;
 
 use crate::environment::{Environment, Operator};
-use crate::flags::Plan;
-use crate::leases::POOL;
+use crate::flags::{Phase, Plan, Pool};
 use crate::peer::PeerResult;
-use crate::prepare::NAMESPACE;
+use crate::pool::{self, CALLERS, POOL};
 use crate::span::{Measurement, Span};
+use crate::usage::{self, Cost, LEASE_APISERVER, OPERATOR};
 
 const TIMEOUT: Duration = Duration::from_mins(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The operator's metrics grow with the pool, and so does the pause between two reads of them.
+const SCRAPE_PAUSE_PER_PROXY: Duration = Duration::from_micros(500);
 /// After this time without writes, the operator is idle.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// After this time, the measurement continues even if the operator is not idle.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(30);
-/// Number of concurrent calls of mock-cloud.
-const CALLERS: usize = 16;
 /// The operator's default for `--max-concurrent-probes`.
 const MAX_PROBES: f64 = 512.0;
 
 pub(crate) struct Bench<'a> {
-    pub(crate) plan: &'a Plan,
+    pub(crate) plan: &'a Plan<'a>,
     pub(crate) env: &'a Environment,
     pub(crate) progress: &'a Progress,
+    /// The process of the operator that was started last.
+    pub(crate) operator_pid: &'a Cell<Option<i32>>,
     pub(crate) rows: Vec<Row>,
+    /// How many of the rows have been printed.
+    pub(crate) printed: usize,
+    pub(crate) cost: Cost,
 }
 
-/// The figures that `--growth` compares: name, unit and value.
-pub(crate) type Cost = Vec<(&'static str, &'static str, f64)>;
-
 impl Bench<'_> {
-    pub(crate) async fn run(&mut self, peer: PeerResult) -> Result<Cost> {
-        let Self { env, progress, .. } = *self;
-        let operator = env.start_operator(&[])?;
+    pub(crate) async fn run(&mut self, peer: Option<PeerResult>) -> Result<()> {
+        if self.plan.pool == Pool::List {
+            pool::create_list(self.env, self.plan.proxies()).await?;
+        }
+        let mut operator = self.start_operator()?;
         self.wait_until("the operator to lead", async || {
             operator.process.check_running()?;
             Ok(operator.process.log().contains("leading"))
         })
         .await?;
-        self.memory(&operator, "idle").await?;
+        self.env.clock.sleep(QUIET_PERIOD).await;
+        let idle = self.resident_mib(&operator)?;
+        self.figure("without proxies: resident memory, both", "MiB", idle);
 
-        let count = self.plan.proxies();
-        progress.say(&format!("creating a pool of {count}"));
-        let mut cost = self.measure_startup(&operator, peer).await?;
-        if !self.plan.growth {
-            progress.say("idle");
+        self.say("startup");
+        self.measure_startup(&operator, peer).await?;
+        if self.begins(Phase::Rest) {
             self.measure_idle(&operator).await?;
         }
-        progress.say("leases");
-        cost.push((
-            "resident memory of both",
-            "MiB",
-            self.measure_leases(&operator).await?,
-        ));
-        if self.plan.growth {
-            return Ok(cost);
+        self.measure_leases(&operator).await?;
+        if self.begins(Phase::Restart) {
+            operator = self.measure_restarts(operator).await?;
         }
-        progress.say("restarting the operator");
-        let operator = self.measure_restarts(operator).await?;
-        progress.say("breaking four of five proxies");
-        self.measure_failures(&operator).await?;
-        progress.say("deleting the pool");
-        self.measure_deletion(&operator).await?;
-        Ok(cost)
+        if self.begins(Phase::Failures) {
+            self.measure_failures(&operator).await?;
+        }
+        if self.begins(Phase::Deletion) {
+            self.measure_deletion(&operator).await?;
+        }
+        Ok(())
     }
 
-    async fn measure_startup(&mut self, operator: &Operator, peer: PeerResult) -> Result<Cost> {
-        let count = self.plan.proxies();
-        let span = Measurement::begin(self.env, operator).await?;
-        let health_check = json!({
-            "intervalSeconds": self.plan.interval().as_secs(),
-            "timeoutSeconds": self.plan.timeout().as_secs(),
-        });
-        self.env
-            .create_pool(POOL, count, self.plan.leases_per_proxy(), health_check)
-            .await?;
-        let pools = self.env.pools();
-        self.wait_until("all proxies to be Ready", async || {
-            let pool = pools.get_status(POOL).await?;
-            let ready = pool.status.map_or(0, |status| status.ready_replicas);
-            Ok(usize::try_from(ready) == Ok(count))
-        })
-        .await?;
-        let ready_after = span.elapsed().as_secs_f64();
-        let span = span.end().await?;
-        let (name, proxies) = ("coming up", number(count));
-        let events = Api::<Event>::namespaced(self.env.client.clone(), NAMESPACE);
-        let events = number(
-            events
-                .list_metadata(&ListParams::default())
-                .await?
-                .items
-                .len(),
-        );
-        self.row(
-            Row::new(
-                format!("{name}: {count} proxies Ready after"),
-                "s",
-                Some(ready_after),
-            )
-            .beside(
-                Some(peer.seconds),
-                "client that only creates the objects",
-                None,
-            ),
-        );
-        let writes = Row::new(
-            format!("{name}: kube writes of the operator"),
-            "1/s",
-            Some(span.writes() / span.seconds()),
-        );
-        self.row(writes.beside(
-            Some(peer.writes),
-            "client that only creates the objects",
-            None,
-        ));
-        let row = Row::new(
-            format!("{name}: kube writes per proxy"),
-            "",
-            Some(span.writes() / proxies),
-        );
-        self.row(row.beside(Some(5.0), "the goal", Some(Goal::AtMost(1.0))));
-        self.figure(&format!("{name}: of these, events"), "", events / proxies);
-        self.figure(
-            &format!("{name}: kube reads per proxy"),
-            "",
-            span.reads() / proxies,
-        );
-        self.figure(
-            &format!("{name}: provider calls per proxy"),
-            "",
-            span.provider_calls() / proxies,
-        );
-        self.figure(
-            &format!("{name}: reconciles"),
-            "1/s",
-            span.passes() / span.seconds(),
-        );
-        self.figure(
-            &format!("{name}: reconciles per proxy"),
-            "",
-            span.passes() / proxies,
-        );
-        self.figure(
-            &format!("{name}: mean time of a reconcile"),
-            "ms",
-            span.pass_milliseconds(),
-        );
-        self.figure(
-            &format!("{name}: processor time of the operator per proxy"),
-            "ms",
-            span.operator_time() * 1000.0 / proxies,
-        );
-        self.figure(
-            &format!("{name}: peak resident memory of the operator"),
-            "MiB",
-            span.peak_mib,
-        );
-        Ok(vec![
-            ("time until all are Ready", "s", ready_after),
-            (
-                "processor time of the operator until then",
-                "s",
-                span.operator_time(),
-            ),
-        ])
+    /// Prints the figures of the last phase. Returns true, and says so, if this phase is to run.
+    pub(crate) fn begins(&mut self, phase: Phase) -> bool {
+        self.print_new_rows();
+        let runs = self.plan.has(phase);
+        if runs {
+            self.say(&format!("{phase:?}").to_lowercase());
+        }
+        runs
+    }
+
+    pub(crate) fn print_new_rows(&mut self) {
+        if let Some(new @ [_, ..]) = self.rows.get(self.printed..) {
+            table::print(new);
+        }
+        self.printed = self.rows.len();
+    }
+
+    fn say(&self, line: &str) {
+        self.progress.say(&format!("{}: {line}", self.plan.name()));
+    }
+
+    /// Also prints the IDs of all processes, so that a profiler can attach.
+    fn start_operator(&self) -> Result<Operator> {
+        let operator = self.env.start_operator(&self.plan.operator_flags())?;
+        self.operator_pid.set(Some(operator.process.pid()));
+        let all = usage::processes(self.env, self.operator_pid.get());
+        let all: Vec<_> = all
+            .iter()
+            .map(|(name, pid)| format!("{name} {pid}"))
+            .collect();
+        self.say(&format!("process IDs: {}", all.join(", ")));
+        Ok(operator)
+    }
+
+    async fn pause_before_scrape(&self) -> Result<()> {
+        let pause = SCRAPE_PAUSE_PER_PROXY * u32::try_from(self.plan.proxies())?;
+        self.env.clock.sleep(pause).await;
+        Ok(())
     }
 
     async fn measure_idle(&mut self, operator: &Operator) -> Result<()> {
@@ -233,13 +168,14 @@ impl Bench<'_> {
         self.figure(
             "at rest: processor time of the operator per hour",
             "s/h",
-            span.operator_time() * per_hour,
+            span.processor_time(OPERATOR) * per_hour,
         );
         self.figure(
             "at rest: processor time of lease-apiserver per hour",
             "s/h",
-            span.lease_time() * per_hour,
+            span.processor_time(LEASE_APISERVER) * per_hour,
         );
+        self.usage("at rest", &span);
         Ok(())
     }
 
@@ -258,10 +194,11 @@ impl Bench<'_> {
         let begun = self.env.clock.elapsed();
         let all = number(self.plan.proxies());
         self.wait_until("every proxy to be probed again", async || {
+            self.pause_before_scrape().await?;
             let probes = operator
                 .scrape()
                 .await?
-                .sum("proxy_operator_probes_total", |_| true);
+                .sum("proxy_operator_probe_lag_seconds_count", |_| true);
             Ok(probes >= all)
         })
         .await?;
@@ -304,7 +241,7 @@ impl Bench<'_> {
 
     async fn start_again(&mut self, how: &str) -> Result<Operator> {
         let begin = self.env.clock.elapsed();
-        let operator = self.env.start_operator(&[])?;
+        let operator = self.start_operator()?;
         let all = number(self.plan.proxies());
         let took = || self.env.clock.elapsed().saturating_sub(begin).as_secs_f64();
         self.wait_until("the first pass", async || {
@@ -313,6 +250,7 @@ impl Bench<'_> {
         .await?;
         let first = took();
         self.wait_until("a pass over every proxy", async || {
+            self.pause_before_scrape().await?;
             Ok(operator.proxy_passes().await? >= all)
         })
         .await?;
@@ -331,19 +269,8 @@ impl Bench<'_> {
         let (broken, working) = before.split_at(before.len() * 4 / 5);
         let span = Measurement::begin(self.env, operator).await?;
         self.break_all(broken).await?;
-        let is_unhealthy = |proxy: &Proxy| {
-            let healthy = proxy.condition(conditions::HEALTHY);
-            healthy.is_some_and(|condition| condition.status == "False")
-        };
-        let names: Vec<_> = broken.iter().map(kube::ResourceExt::name_any).collect();
         self.wait_until("the broken proxies to be Unhealthy", async || {
-            let proxies = self.env.read_proxies().await?;
-            let dead = proxies.iter().filter(|proxy| is_unhealthy(proxy));
-            let found = dead
-                .filter(|proxy| names.contains(&proxy.name_any()))
-                .count();
-            self.env.clock.sleep(POLL_INTERVAL * 10).await;
-            Ok(found == names.len())
+            Ok(pool::ready(self.env).await? <= working.len())
         })
         .await?;
         let unhealthy_after = span.elapsed().as_secs_f64();
@@ -383,7 +310,7 @@ impl Bench<'_> {
         self.figure(
             "80 % dead, later: processor time of the operator per hour",
             "s/h",
-            span.operator_time() * per_hour,
+            span.processor_time(OPERATOR) * per_hour,
         );
         let changed = number(changed(working, &self.env.read_proxies().await?).len());
         self.row(
@@ -401,16 +328,16 @@ impl Bench<'_> {
     async fn break_all(&self, broken: &[Proxy]) -> Result<()> {
         let cloud = &self.env.cloud;
         let instances = cloud.list(&ListInstances::default()).await?;
-        let by_uid: BTreeMap<_, _> = instances
+        let by_host: BTreeMap<_, _> = instances
             .into_iter()
-            .filter_map(|found| Some((found.labels.get(names::TAG_PROXY_UID)?.clone(), found)))
+            .filter_map(|found| Some((found.ip?.to_string(), found)))
             .collect();
         let kinds = [Behaviour::Hang, Behaviour::Dead, Behaviour::BlackHole];
         let breaking = broken
             .iter()
             .zip(kinds.iter().cycle())
             .map(|(proxy, behaviour)| {
-                let instance = proxy.uid().and_then(|uid| by_uid.get(&uid));
+                let instance = proxy.endpoint().and_then(|at| by_host.get(&at.host));
                 async move {
                     let instance = instance
                         .with_context(|| format!("{} has no instance", proxy.name_any()))?;
@@ -438,26 +365,20 @@ impl Bench<'_> {
         })
         .await?;
         let objects = span.elapsed().as_secs_f64();
-        self.wait_until("the deletion of all instances", async || {
-            Ok(self
-                .env
-                .cloud
-                .list(&ListInstances::default())
-                .await?
-                .is_empty())
-        })
-        .await?;
-        let instances = span.elapsed().as_secs_f64();
+        if self.plan.pool == Pool::Managed {
+            self.wait_until("the deletion of all instances", async || {
+                let left = self.env.cloud.list(&ListInstances::default()).await?;
+                Ok(left.is_empty())
+            })
+            .await?;
+            let name = format!("deletion: {count} instances gone after");
+            self.figure(&name, "s", span.elapsed().as_secs_f64());
+        }
         let span = span.end().await?;
         self.figure(
             &format!("deletion: {count} objects gone after"),
             "s",
             objects,
-        );
-        self.figure(
-            &format!("deletion: {count} instances gone after"),
-            "s",
-            instances,
         );
         self.figure(
             "deletion: provider calls per proxy",
@@ -469,6 +390,7 @@ impl Bench<'_> {
             "",
             span.writes() / number(count),
         );
+        self.usage("deletion", &span);
         Ok(())
     }
 
@@ -499,7 +421,7 @@ impl Bench<'_> {
         let begin = self.env.clock.elapsed();
         let mut last = (self.env.object_writes().await?, begin);
         self.wait_until("an idle operator", async || {
-            self.env.clock.sleep(POLL_INTERVAL * 10).await;
+            self.env.clock.sleep(QUIET_PERIOD).await;
             let (writes, now) = (self.env.object_writes().await?, self.env.clock.elapsed());
             if writes > last.0 {
                 last = (writes, now);
@@ -510,7 +432,7 @@ impl Bench<'_> {
         .await
     }
 
-    async fn wait_until(
+    pub(crate) async fn wait_until(
         &self,
         what: &str,
         mut is_so: impl AsyncFnMut() -> Result<bool>,
@@ -558,6 +480,6 @@ fn changed(before: &[Proxy], now: &[Proxy]) -> Vec<String> {
         .collect()
 }
 
-fn number(count: usize) -> f64 {
+pub(crate) fn number(count: usize) -> f64 {
     f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }

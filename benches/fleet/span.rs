@@ -12,15 +12,21 @@ use tokio::task::JoinHandle;
 
 use crate::environment::{Environment, Operator};
 use crate::scrape::{Histogram, Scrape};
+use crate::usage::{self, Usage};
 
-const COUNT_INTERVAL: Duration = Duration::from_millis(200);
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Moment {
-    at: Duration,
+struct Counters {
     operator: Scrape,
     object_writes: f64,
-    operator_time: Duration,
-    lease_time: Duration,
+    cloud_calls: BTreeMap<String, u64>,
+}
+
+/// Reading the counters costs time and memory, so it happens outside of the span.
+struct Moment {
+    at: Duration,
+    usage: Vec<Usage>,
+    counters: Counters,
 }
 
 pub(crate) struct Measurement<'a> {
@@ -35,8 +41,6 @@ pub(crate) struct Span {
     after: Moment,
     /// Peak of open sockets of the operator.
     pub(crate) sockets: f64,
-    /// Peak of the operator's memory.
-    pub(crate) peak_mib: f64,
 }
 
 struct Sockets {
@@ -46,24 +50,30 @@ struct Sockets {
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
-async fn moment(env: &Environment, operator: &Operator) -> Result<Moment> {
-    Ok(Moment {
-        object_writes: env.object_writes().await?,
+async fn counters(env: &Environment, operator: &Operator) -> Result<Counters> {
+    Ok(Counters {
+        cloud_calls: env.cloud.call_counts().await?,
         operator: operator.scrape().await?,
-        operator_time: process::processor_time(operator.process.pid())?,
-        lease_time: process::processor_time(env.lease_apiserver.pid())?,
-        at: env.clock.elapsed(),
+        object_writes: env.object_writes().await?,
     })
 }
 
 impl<'a> Measurement<'a> {
     pub(crate) async fn begin(env: &'a Environment, operator: &'a Operator) -> Result<Self> {
-        process::forget_peak(operator.process.pid())?;
+        let counters = counters(env, operator).await?;
+        let pid = operator.process.pid();
+        for (_, pid) in usage::processes(env, Some(pid)) {
+            process::forget_peak(pid)?;
+        }
         Ok(Self {
             env,
             operator,
-            sockets: Sockets::count(operator.process.pid(), &env.clock),
-            before: moment(env, operator).await?,
+            sockets: Sockets::count(pid, &env.clock),
+            before: Moment {
+                at: env.clock.elapsed(),
+                usage: usage::read(env, pid)?,
+                counters,
+            },
         })
     }
 
@@ -81,9 +91,12 @@ impl<'a> Measurement<'a> {
         env.check_running()?;
         Ok(Span {
             before,
-            after: moment(env, operator).await?,
             sockets: sockets.peak(),
-            peak_mib: process::peak_mib(operator.process.pid())?,
+            after: Moment {
+                at: env.clock.elapsed(),
+                usage: usage::read(env, operator.process.pid())?,
+                counters: counters(env, operator).await?,
+            },
         })
     }
 }
@@ -95,7 +108,8 @@ impl Span {
 
     /// Returns the increase of a counter, over all series with matching labels.
     pub(crate) fn grown(&self, name: &str, wanted: impl Fn(&Labels) -> bool) -> f64 {
-        self.after.operator.sum(name, &wanted) - self.before.operator.sum(name, &wanted)
+        self.after.counters.operator.sum(name, &wanted)
+            - self.before.counters.operator.sum(name, &wanted)
     }
 
     /// Counts reconciles of all controllers.
@@ -121,7 +135,7 @@ impl Span {
 
     /// Counts writes to Proxies, ProxyPools and events by any client.
     pub(crate) fn object_writes(&self) -> f64 {
-        self.after.object_writes - self.before.object_writes
+        self.after.counters.object_writes - self.before.counters.object_writes
     }
 
     pub(crate) fn provider_calls(&self) -> f64 {
@@ -131,20 +145,29 @@ impl Span {
     /// Delay of probes.
     pub(crate) fn lag(&self) -> Histogram {
         let name = "proxy_operator_probe_lag_seconds";
-        let after = self.after.operator.histogram(name);
-        after.since(&self.before.operator.histogram(name))
+        let after = self.after.counters.operator.histogram(name);
+        after.since(&self.before.counters.operator.histogram(name))
+    }
+
+    /// Counts the calls of one kind that mock-cloud has received.
+    pub(crate) fn cloud_calls(&self, kind: &str) -> f64 {
+        let count = |moment: &Moment| moment.counters.cloud_calls.get(kind).copied().unwrap_or(0);
+        let calls = count(&self.after) - count(&self.before);
+        f64::from(u32::try_from(calls).unwrap_or(u32::MAX))
+    }
+
+    /// Returns what each process had used at the end. Its peak of memory is that of the span.
+    pub(crate) fn usage(&self) -> &[Usage] {
+        &self.after.usage
     }
 
     /// In seconds.
-    pub(crate) fn operator_time(&self) -> f64 {
-        let (after, before) = (self.after.operator_time, self.before.operator_time);
-        after.saturating_sub(before).as_secs_f64()
-    }
-
-    /// In seconds.
-    pub(crate) fn lease_time(&self) -> f64 {
-        let (after, before) = (self.after.lease_time, self.before.lease_time);
-        after.saturating_sub(before).as_secs_f64()
+    pub(crate) fn processor_time(&self, process: &str) -> f64 {
+        let seconds = |moment: &Moment| {
+            let usage = moment.usage.iter().find(|usage| usage.name == process);
+            usage.map_or(f64::NAN, |usage| usage.seconds)
+        };
+        seconds(&self.after) - seconds(&self.before)
     }
 }
 

@@ -1,0 +1,112 @@
+//! Creates the pool, and the proxies that a list names.
+
+use std::fmt::Write as _;
+
+use anyhow::{Context as _, Result};
+use crawl_api::pool::ProxyPoolStatus;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::rbac::v1::RoleBinding;
+use kube::Api;
+use mock_cloud::Settings;
+use mock_cloud::model::{CreateInstance, Labels, ListInstances, ProxyAuth};
+use serde_json::json;
+
+use crate::environment::Environment;
+use crate::flags::{Plan, Pool};
+use crate::prepare::{self, NAMESPACE, OPERATOR};
+
+pub(crate) const POOL: &str = "eu";
+/// Number of concurrent calls of mock-cloud.
+pub(crate) const CALLERS: usize = 16;
+const LIST_SECRET: &str = "vendor";
+const USERNAME: &str = "customer";
+
+pub(crate) async fn status(env: &Environment) -> Result<ProxyPoolStatus> {
+    let pool = env.pools().get_status(POOL).await?;
+    Ok(pool.status.unwrap_or_default())
+}
+
+pub(crate) async fn ready(env: &Environment) -> Result<usize> {
+    Ok(status(env).await?.ready_replicas.try_into()?)
+}
+
+/// A pool of the kind [`Pool::List`] needs [`create_list`] first.
+pub(crate) async fn create(env: &Environment, plan: &Plan<'_>) -> Result<()> {
+    let health_check = json!({
+        "intervalSeconds": plan.interval().as_secs(),
+        "timeoutSeconds": plan.timeout().as_secs(),
+    });
+    // The phase with many sites adds one lease for each proxy.
+    let max_leases = plan.leases_per_proxy() + 1;
+    if plan.pool == Pool::Managed {
+        return env
+            .create_pool(POOL, plan.proxies(), max_leases, health_check)
+            .await;
+    }
+    let pool = json!({
+        "apiVersion": "crawl.example.com/v1alpha1",
+        "kind": "ProxyPool",
+        "metadata": {"name": POOL},
+        "spec": {
+            "external": {"listFrom": {"secretRef": {"name": LIST_SECRET}}},
+            "maxLeasesPerTarget": max_leases,
+            "template": {"spec": {
+                "mode": "External",
+                "maxLeases": max_leases,
+                "healthCheck": health_check,
+            }},
+        },
+    });
+    prepare::create(&env.pools(), pool).await
+}
+
+/// Starts proxies at mock-cloud, as a vendor would, and stores their list in a Secret that the operator may read.
+pub(crate) async fn create_list(env: &Environment, count: usize) -> Result<()> {
+    let at_once = Settings {
+        provision_delay_milliseconds: 0,
+        ..Settings::default()
+    };
+    env.cloud.set_settings(&at_once).await?;
+    let start = async |number| {
+        let name = format!("vendor-{number}");
+        let request = CreateInstance {
+            auth: Some(ProxyAuth {
+                username: USERNAME.to_owned(),
+                password: password(&name),
+            }),
+            name,
+            labels: Labels::new(),
+            metadata: Labels::new(),
+            cloud_init: None,
+            port: 3128,
+        };
+        env.cloud.create("vendor", &request).await.map(drop)
+    };
+    stream::iter(0..count)
+        .map(start)
+        .buffer_unordered(CALLERS)
+        .try_collect::<()>()
+        .await?;
+    let mut list = String::new();
+    for instance in env.cloud.list(&ListInstances::default()).await? {
+        let ip = instance.ip.context("a proxy of the list does not run")?;
+        let (port, password) = (instance.port, password(&instance.name));
+        writeln!(list, "{ip}:{port}:{USERNAME}:{password}")?;
+    }
+    let secret = json!({"metadata": {"name": LIST_SECRET}, "stringData": {"proxies": list}});
+    let secrets = Api::<Secret>::namespaced(env.client.clone(), NAMESPACE);
+    prepare::create(&secrets, secret).await?;
+    let role = "proxy-operator-secrets";
+    let binding = json!({
+        "metadata": {"name": role},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
+        "subjects": [{"kind": "ServiceAccount", "namespace": OPERATOR, "name": OPERATOR}],
+    });
+    let bindings = Api::<RoleBinding>::namespaced(env.client.clone(), NAMESPACE);
+    prepare::create(&bindings, binding).await
+}
+
+fn password(instance: &str) -> String {
+    format!("secret-{instance}")
+}
