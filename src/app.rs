@@ -33,7 +33,7 @@ use crate::health::{Engine, VerdictChanges};
 use crate::lease_api_client::LeaseApi;
 use crate::providers::{Providers, ProvidersFile, RequestMetrics};
 use crate::proxy::{PollIntervals, Settings};
-use crate::secret_watch::objects_with_changed_secrets;
+use crate::secret_watch::{objects_with_changed_secrets, objects_with_changed_secrets_and};
 use crate::watch::SharedWatch;
 use crate::{echo, metrics, pool, provider_credentials_watch, proxy};
 
@@ -265,6 +265,7 @@ impl Startup {
             Arc::clone(clock),
         )
         .with_health_engine(health_engine.clone())
+        .with_interruptions(pools.store(), tasks.shutdown())
         .with_unreadable(proxies.unreadable());
         metrics::register_proxy_count(registry, proxies.store())?;
         let replacements = &proxy_context.replacements;
@@ -361,7 +362,12 @@ impl Fleet {
         ]);
         let proxy_controller =
             controllers.run_proxies(&proxies, &pools, proxy_context, proxy_triggers);
-        let mut pool_triggers = select_all([objects_with_changed_secrets(client, &pools).boxed()]);
+        let context = Arc::clone(&pool_context);
+        let pools_with_changed_secrets =
+            objects_with_changed_secrets_and(client, &pools, move |secret| {
+                context.record_secret_change(secret)
+            });
+        let mut pool_triggers = select_all([pools_with_changed_secrets.boxed()]);
         if let Some(scalers) = scalers {
             pool_context.set_scalers(scalers.store());
             let pool_of =

@@ -3,27 +3,30 @@
 //! It watches only metadata, and only in namespaces whose objects refer to Secrets. If the operator
 //! may not watch Secrets, a changed one takes effect in the next regular pass.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::future::ready;
-use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
-use futures::{Stream, StreamExt, stream};
+use futures::stream::{self, SelectAll};
+use futures::{FutureExt, Stream, StreamExt};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Secret;
+use kube::api::ObjectMeta;
 use kube::core::PartialObjectMeta;
-use kube::runtime::reflector::ObjectRef;
+use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use runtime_kit::decode::{RawObject, identity};
 use runtime_kit::watch::watch_decoded;
 use runtime_kit::{Classify, ErrorClass};
 use serde::de::DeserializeOwned;
+use tokio::task::coop::unconstrained;
 
-use crate::watch::SharedWatch;
+use crate::watch::{Change, SharedWatch};
 
 /// The pause after a forbidden watch. The backoff of kube-runtime stays at one second, because the
 /// event at the start of each attempt resets it.
@@ -64,44 +67,106 @@ where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + RefersToSecrets,
     K: Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
-    let store = objects.store();
-    let mut watched = HashSet::new();
-    let new_namespaces = objects.applied_objects().filter_map(move |object| {
-        let namespace = object.namespace().unwrap_or_default();
-        let is_new = !object.secrets().is_empty() && watched.insert(namespace.clone());
-        ready(is_new.then_some(namespace))
-    });
-    new_namespaces
-        .flat_map_unordered(None, move |namespace| {
-            watch_secrets(client.clone(), namespace).boxed()
-        })
-        .flat_map(move |(namespace, secret)| {
-            stream::iter(objects_with_secret(&store.state(), &namespace, &secret))
-        })
+    objects_with_changed_secrets_and(client, objects, |_| Vec::new())
 }
 
-fn objects_with_secret<K>(objects: &[Arc<K>], namespace: &str, secret: &str) -> Vec<ObjectRef<K>>
+/// Like [`objects_with_changed_secrets`], but `also` sees each changed Secret, and returns further objects.
+pub(crate) fn objects_with_changed_secrets_and<K, F>(
+    client: Client,
+    objects: &SharedWatch<K>,
+    also: F,
+) -> impl Stream<Item = ObjectRef<K>> + Send + use<K, F>
 where
-    K: Resource<DynamicType = ()> + RefersToSecrets,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + RefersToSecrets,
+    K: Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    F: Fn(&ObjectMeta) -> Vec<ObjectRef<K>> + Send,
 {
-    objects
-        .iter()
-        .filter(|object| object.meta().namespace.as_deref() == Some(namespace))
-        .filter(|object| object.secrets().iter().any(|name| name == secret))
-        .map(|object| ObjectRef::from_obj(&**object))
-        .collect()
+    let (store, mut changes) = (objects.store(), objects.changes().boxed());
+    let mut references = References::default();
+    let mut secrets = SelectAll::new();
+    let found = stream::poll_fn(move |context| {
+        // All changes of objects come first, so that no change of a Secret misses an object whose pass has read it.
+        while let Poll::Ready(Some(change)) = unconstrained(changes.next()).poll_unpin(context) {
+            if let Some(namespace) = references.apply(&change) {
+                secrets.push(watch_secrets(client.clone(), namespace).boxed());
+            }
+        }
+        let Poll::Ready(Some(secret)) = secrets.poll_next_unpin(context) else {
+            return Poll::Pending;
+        };
+        let mut found = references.objects_with_secret(&store, &secret);
+        found.extend(also(&secret));
+        Poll::Ready(Some(stream::iter(found)))
+    });
+    found.flatten()
 }
 
-/// Returns the namespace and name of each existing Secret, then of each one that changes. After a
-/// failure it tries again.
-fn watch_secrets(client: Client, namespace: String) -> impl Stream<Item = (String, String)> + Send {
+/// The pairs of a Secret's name and the name of an object that refers to it, by their namespace. A pair may remain after
+/// the object has changed to another Secret.
+#[derive(Default)]
+struct References(HashMap<String, BTreeSet<(String, String)>>);
+
+impl References {
+    /// Returns the object's namespace if this is the first reference in it.
+    fn apply<K: Resource + RefersToSecrets>(&mut self, change: &Change<K>) -> Option<String> {
+        let (Change::Applied(object) | Change::Deleted(object)) = change;
+        let (secrets, namespace) = (object.secrets(), object.namespace().unwrap_or_default());
+        if secrets.is_empty() {
+            return None;
+        }
+        let is_new = !self.0.contains_key(&namespace);
+        let pairs = self.0.entry(namespace.clone()).or_default();
+        for secret in secrets {
+            let pair = (secret, object.name_any());
+            match change {
+                Change::Applied(_) => pairs.insert(pair),
+                Change::Deleted(_) => pairs.remove(&pair),
+            };
+        }
+        is_new.then_some(namespace)
+    }
+
+    /// Finds the objects that refer to a Secret, and forgets those that no longer do.
+    fn objects_with_secret<K>(&mut self, store: &Store<K>, secret: &ObjectMeta) -> Vec<ObjectRef<K>>
+    where
+        K: Resource<DynamicType = ()> + RefersToSecrets + Clone + 'static,
+    {
+        let (Some(namespace), Some(secret)) = (&secret.namespace, &secret.name) else {
+            return Vec::new();
+        };
+        let Some(pairs) = self.0.get_mut(namespace) else {
+            return Vec::new();
+        };
+        let candidates = pairs.range((secret.clone(), String::new())..);
+        let candidates: Vec<_> = candidates
+            .take_while(|(name, _)| name == secret)
+            .cloned()
+            .collect();
+        let mut found = Vec::new();
+        for pair in candidates {
+            let reference = ObjectRef::new(&pair.1).within(namespace);
+            if store
+                .get(&reference)
+                .is_some_and(|object| object.secrets().contains(secret))
+            {
+                found.push(reference);
+            } else {
+                pairs.remove(&pair);
+            }
+        }
+        found
+    }
+}
+
+/// Returns the metadata of each existing Secret, then of each one that changes. After a failure it tries again.
+fn watch_secrets(client: Client, namespace: String) -> impl Stream<Item = ObjectMeta> + Send {
     let secrets: Api<RawObject<PartialObjectMeta<Secret>>> = Api::namespaced(client, &namespace);
     let touched = watch_decoded(secrets, &watcher::Config::default(), &[]).touched_objects();
-    let names = touched.then(move |secret| {
+    let metadata = touched.then(move |secret| {
         let namespace = namespace.clone();
         async move {
             match secret {
-                Ok(secret) => Some((namespace, identity(&secret).name.clone()?)),
+                Ok(secret) => Some(identity(&secret).clone()),
                 Err(error) => {
                     let text = runtime_kit::chain(&error).to_string();
                     tracing::debug!(namespace, error = text, "cannot watch Secrets");
@@ -113,7 +178,7 @@ fn watch_secrets(client: Client, namespace: String) -> impl Stream<Item = (Strin
             }
         }
     });
-    names.filter_map(ready)
+    metadata.filter_map(ready)
 }
 
 fn is_forbidden(error: &watcher::Error) -> bool {
@@ -127,8 +192,11 @@ fn is_forbidden(error: &watcher::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use crawl_api::proxy::{Auth, CloudInit, ProxySpec, SecretKeyRef, SecretRef};
     use kube::core::Status;
+    use kube::runtime::reflector;
 
     use super::*;
 
@@ -175,13 +243,28 @@ mod tests {
         ]
         .map(Arc::new)
         .into();
-        let found = |secret| -> Vec<_> {
-            let found = objects_with_secret(&all, "a", secret);
+        let (store, mut writer) = reflector::store();
+        let mut references = References::default();
+        let mut namespaces = Vec::new();
+        for proxy in &all {
+            writer.apply_watcher_event(&watcher::Event::Apply(Proxy::clone(proxy)));
+            namespaces.extend(references.apply(&Change::Applied(Arc::clone(proxy))));
+        }
+        assert_eq!(namespaces, ["a", "b"]);
+        let mut found = |name: &str| -> Vec<_> {
+            let secret = ObjectMeta {
+                namespace: Some("a".into()),
+                name: Some(name.into()),
+                ..ObjectMeta::default()
+            };
+            let found = references.objects_with_secret(&store, &secret);
             found.into_iter().map(|proxy| proxy.name).collect()
         };
         assert_eq!(found("s"), ["auth", "boot"]);
         assert_eq!(found("made-proxy-auth"), ["made"]);
         assert!(found("other").is_empty());
+        writer.apply_watcher_event(&watcher::Event::Apply(proxy("a", "auth", |_| {})));
+        assert_eq!(found("s"), ["boot"]);
         assert!(all[3].secrets().is_empty());
         assert!(!all[2].secrets().is_empty());
     }

@@ -28,6 +28,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::unreadable::UnreadableObjects;
 
+/// How many objects one response of a list has. Until they are decoded, they take several times the memory of the cache.
+const PAGE_SIZE: u32 = 100;
+
 /// A change of an object.
 #[derive(Clone, Debug)]
 pub enum Change<K> {
@@ -80,7 +83,7 @@ where
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     {
-        let all = watcher::Config::default();
+        let all = watcher::Config::default().page_size(PAGE_SIZE);
         Self::start_selected(all, unneeded, client, namespaces, tasks)
     }
 
@@ -297,7 +300,11 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
             self.shared.unreadable.remove(&reference(object.meta()));
         }
         let change = match event {
-            Event::Apply(object) => Change::Applied(Arc::new(object)),
+            Event::Apply(object) => {
+                // The queues share the cache's copy, instead of keeping a second one.
+                let cached = self.shared.store.get(&reference(object.meta()));
+                Change::Applied(cached.unwrap_or_else(|| Arc::new(object)))
+            },
             Event::Delete(object) => Change::Deleted(Arc::new(object)),
             Event::Init | Event::InitApply(_) | Event::InitDone => return,
         };
@@ -305,13 +312,16 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
     }
 
     /// kube's `Writer` makes its store ready only after a complete list, so this repeats the
-    /// objects as one.
+    /// objects as one. It moves them one by one, because a copy of all would double the memory at each start.
     fn set_ready(&mut self) {
-        let objects = self.shared.store.state();
+        // A new subscriber would miss the objects that are being moved.
+        let _subscribers = self.shared.subscribers.lock();
         self.writer.apply_watcher_event(&Event::Init);
-        for object in objects {
-            let event = Event::InitApply(K::clone(&object));
-            self.writer.apply_watcher_event(&event);
+        for object in self.shared.store.state() {
+            let listed = Event::InitApply(K::clone(&object));
+            self.writer.apply_watcher_event(&listed);
+            self.writer
+                .apply_watcher_event(&Event::Delete(K::clone(&object)));
         }
         self.writer.apply_watcher_event(&Event::InitDone);
     }

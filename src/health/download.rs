@@ -15,8 +15,8 @@ use url::Url;
 
 use super::allowed_addresses::AllowedAddresses;
 
-/// As much as a Secret can hold.
-const MAX_BYTES: usize = 1024 * 1024;
+/// Enough for a list of 10,000 proxies in JSON, with 400 bytes for each.
+const MAX_BYTES: usize = 4 * 1024 * 1024;
 const MAX_REDIRECTS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -48,7 +48,7 @@ pub(crate) enum DownloadError {
     TooManyRedirects,
     #[error("the server redirects to an invalid URL, or from https to http")]
     Redirect,
-    #[error("the response is larger than 1 MiB")]
+    #[error("the response is larger than 4 MiB")]
     TooLarge,
     #[error("it took more than {TIMEOUT:?}")]
     Timeout,

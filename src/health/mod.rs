@@ -29,6 +29,7 @@ mod probe_loop;
 mod probe_outcome;
 mod probe_slots;
 mod schedule;
+mod secret_users;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -36,7 +37,7 @@ mod types;
 
 pub use self::args::{Args, Error};
 pub use self::client_reports::ClientReports;
-pub(crate) use self::download::Downloader;
+pub(crate) use self::download::{DownloadError, Downloader, File};
 pub use self::engine::Engine;
 pub use self::geo::{ExitLocation, GeoIpError};
 pub use self::monitored_proxies::VerdictChanges;

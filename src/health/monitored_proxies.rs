@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::conditions::{REASON_PROXY_AUTH_FAILED, REASON_VENDOR_FAILING};
+use crawl_api::conditions::REASON_PROXY_AUTH_FAILED;
 use crawl_api::proxy::Proxy;
 use jiff::Timestamp;
 use kube::runtime::reflector::ObjectRef;
@@ -20,6 +20,7 @@ use super::client_reports::ReportOverride;
 use super::metrics::{Metrics, ProxyMetrics};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 use super::schedule::next_due;
+use super::secret_users::SecretUsers;
 use super::thresholds::{ProbeHistory, ProbeTime, Thresholds};
 use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy};
 
@@ -28,15 +29,16 @@ const FLAPPING_PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
 /// A proxy that rejects its credentials is probed at most this often, because some vendors lock the
 /// account after several attempts. New credentials are tried without this delay.
 const AUTH_RETRY_INTERVAL: Duration = Duration::from_mins(5);
-/// If at least this many proxies use one Secret and more than half of them fail, the vendor is
-/// probably the cause.
-const MIN_PROXIES_OF_VENDOR: usize = 3;
 
 /// The Proxies whose verdict has changed.
 pub type VerdictChanges = mpsc::Receiver<ObjectRef<Proxy>>;
 
 pub(super) struct MonitoredProxies {
-    entries: Mutex<HashMap<String, Entry>>,
+    /// The entries are boxed, because the map keeps room for up to twice as many.
+    entries: Mutex<HashMap<String, Box<Entry>>>,
+    /// Counts the entries. It is locked only while they are locked.
+    secret_users: Mutex<SecretUsers>,
+    without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
     changes: mpsc::Sender<ObjectRef<Proxy>>,
     pub(super) metrics: Metrics,
     /// Wakes the engine when a proxy was added.
@@ -53,7 +55,6 @@ struct Entry {
     /// started before is dropped.
     revision: u64,
     probes_started: usize,
-    has_probe_loop: bool,
     signals: ProbeLoopSignals,
     metrics: ProxyMetrics,
 }
@@ -82,8 +83,8 @@ pub(super) struct FinishedProbe {
 }
 
 impl Entry {
-    fn new(proxy: MonitoredProxy, metrics: ProxyMetrics, now: Timestamp) -> Self {
-        let history = match proxy.initial_verdict.clone() {
+    fn new(mut proxy: MonitoredProxy, metrics: ProxyMetrics, now: Timestamp) -> Self {
+        let history = match proxy.initial_verdict.take() {
             Some(verdict) => ProbeHistory::starting_from(verdict),
             None => ProbeHistory::new(now),
         };
@@ -94,11 +95,35 @@ impl Entry {
             report_override: ReportOverride::default(),
             revision: 0,
             probes_started: 0,
-            has_probe_loop: false,
             signals: ProbeLoopSignals::default(),
             metrics,
             proxy,
         }
+    }
+
+    fn update(&mut self, proxy: MonitoredProxy, now: Timestamp) {
+        if self.proxy.endpoint != proxy.endpoint || self.proxy.exit != proxy.exit {
+            self.history = ProbeHistory::new(now);
+            self.published = self.history.verdict().clone();
+        } else if self.proxy.credentials != proxy.credentials
+            || self.proxy.health_check != proxy.health_check
+        {
+            self.history.reset_counters();
+        } else {
+            // These have no influence on a running probe.
+            self.proxy.credentials_secret = proxy.credentials_secret;
+            self.proxy.first_success_timeout = proxy.first_success_timeout;
+            self.proxy.report_override_limit = proxy.report_override_limit;
+            return;
+        }
+        self.report_override = ReportOverride::default();
+        self.proxy = MonitoredProxy {
+            initial_verdict: None,
+            ..proxy
+        };
+        self.revision += 1;
+        self.probes_started = 0;
+        self.signals.changed.notify_one();
     }
 
     fn is_unhealthy(&self) -> bool {
@@ -110,6 +135,8 @@ impl MonitoredProxies {
     pub(super) fn new(changes: mpsc::Sender<ObjectRef<Proxy>>, metrics: Metrics) -> Self {
         Self {
             entries: Mutex::default(),
+            secret_users: Mutex::default(),
+            without_probe_loop: Mutex::default(),
             changes,
             metrics,
             added: Notify::new(),
@@ -119,40 +146,34 @@ impl MonitoredProxies {
     /// See [`super::Engine::upsert`].
     pub(super) fn upsert(&self, proxy: MonitoredProxy, pool: Option<&str>, now: Timestamp) {
         let mut entries = self.entries.lock();
-        let Some(entry) = entries.get_mut(&proxy.uid) else {
-            let metrics = self.metrics.add(&proxy.proxy, pool);
-            entries.insert(proxy.uid.clone(), Entry::new(proxy, metrics, now));
-            drop(entries);
-            self.added.notify_one();
-            return;
-        };
-        entry.metrics.set_pool(pool);
-        if entry.proxy.endpoint != proxy.endpoint || entry.proxy.exit != proxy.exit {
-            entry.history = ProbeHistory::new(now);
-            entry.published = entry.history.verdict().clone();
-        } else if entry.proxy.credentials != proxy.credentials
-            || entry.proxy.health_check != proxy.health_check
-        {
-            entry.history.reset_counters();
-        } else {
-            // These have no influence on a running probe.
-            entry.proxy.credentials_secret = proxy.credentials_secret;
-            entry.proxy.first_success_timeout = proxy.first_success_timeout;
-            entry.proxy.report_override_limit = proxy.report_override_limit;
+        let mut users = self.secret_users.lock();
+        if let Some(entry) = entries.get_mut(&proxy.uid) {
+            users.remove(&entry.proxy, entry.is_unhealthy());
+            entry.metrics.set_pool(pool);
+            entry.update(proxy, now);
+            users.add(&entry.proxy, entry.is_unhealthy());
             return;
         }
-        entry.report_override = ReportOverride::default();
-        entry.proxy = proxy;
-        entry.revision += 1;
-        entry.probes_started = 0;
-        entry.signals.changed.notify_one();
+        let uid = proxy.uid.clone();
+        let metrics = self.metrics.add(&proxy.proxy, pool);
+        let entry = Box::new(Entry::new(proxy, metrics, now));
+        users.add(&entry.proxy, entry.is_unhealthy());
+        let signals = entry.signals.clone();
+        entries.insert(uid.clone(), entry);
+        self.without_probe_loop.lock().push((uid, signals));
+        self.added.notify_one();
     }
 
     pub(super) fn remove(&self, uid: &str) {
-        let removed = self.entries.lock().remove(uid);
-        if let Some(entry) = removed {
-            entry.signals.removed.cancel();
-        }
+        let mut entries = self.entries.lock();
+        let Some(entry) = entries.remove(uid) else {
+            return;
+        };
+        self.secret_users
+            .lock()
+            .remove(&entry.proxy, entry.is_unhealthy());
+        drop(entries);
+        entry.signals.removed.cancel();
     }
 
     pub(super) fn published_verdict(&self, uid: &str) -> Option<HealthVerdict> {
@@ -162,15 +183,7 @@ impl MonitoredProxies {
 
     /// The proxies that need a probe loop. Each is returned once.
     pub(super) fn take_without_probe_loop(&self) -> Vec<(String, ProbeLoopSignals)> {
-        let mut entries = self.entries.lock();
-        let new = entries
-            .iter_mut()
-            .filter(|(_, entry)| !entry.has_probe_loop);
-        new.map(|(uid, entry)| {
-            entry.has_probe_loop = true;
-            (uid.clone(), entry.signals.clone())
-        })
-        .collect()
+        std::mem::take(&mut *self.without_probe_loop.lock())
     }
 
     /// The probe interval of a proxy that has a verdict.
@@ -243,10 +256,16 @@ impl MonitoredProxies {
                 .record(&url, &outcome, ended.monotonic);
         }
         let thresholds = Thresholds::of(&entry.proxy);
+        let was_unhealthy = entry.is_unhealthy();
         let changed = entry.history.record(&outcome, thresholds, ended);
-        let correlated_failure = correlated_failure.or_else(|| failure_of_vendor(&entries, uid));
-        let Some(entry) = entries.get_mut(uid) else {
-            return;
+        let mut users = self.secret_users.lock();
+        if entry.is_unhealthy() != was_unhealthy {
+            users.remove(&entry.proxy, was_unhealthy);
+            users.add(&entry.proxy, entry.is_unhealthy());
+        }
+        let correlated_failure = match correlated_failure {
+            None if entry.is_unhealthy() => users.failure_of_vendor(&entry.proxy),
+            known => known,
         };
         if entry.history.set_correlated_failure(correlated_failure) || changed {
             let HealthVerdict {
@@ -304,26 +323,4 @@ impl MonitoredProxies {
         entry.published_at = Some(now);
         true
     }
-}
-
-/// Whether most proxies with the same Secret as this unhealthy one fail too. The message has no
-/// numbers: each change of them would write the status.
-fn failure_of_vendor(entries: &HashMap<String, Entry>, uid: &str) -> Option<CorrelatedFailure> {
-    let entry = entries.get(uid).filter(|entry| entry.is_unhealthy())?;
-    let secret = entry.proxy.credentials_secret.as_ref()?;
-    let with_secret = || {
-        entries.values().filter(|other| {
-            other.proxy.credentials_secret.as_ref() == Some(secret)
-                && other.proxy.proxy.namespace == entry.proxy.proxy.namespace
-        })
-    };
-    let total = with_secret().count();
-    let unhealthy = with_secret().filter(|other| other.is_unhealthy()).count();
-    (total >= MIN_PROXIES_OF_VENDOR && unhealthy * 2 > total).then(|| CorrelatedFailure {
-        reason: REASON_VENDOR_FAILING.into(),
-        message: format!(
-            "more than half of the proxies that use Secret {secret} fail: check the account and the \
-             vendor first"
-        ),
-    })
 }

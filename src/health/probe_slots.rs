@@ -43,9 +43,48 @@ impl ProbeSlots {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
     use futures::FutureExt;
+    use tokio::task::JoinSet;
+    use tokio::time::{Instant, sleep, sleep_until};
 
     use super::*;
+    use crate::health::Args;
+    use crate::health::schedule::next_due;
+
+    /// A probe takes a second, and that of a dead proxy takes the default timeout.
+    #[tokio::test(start_paused = true)]
+    async fn the_default_slots_serve_10_000_proxies_of_which_a_tenth_hang() {
+        let check = crawl_api::proxy::HealthCheck::default();
+        let (interval, timeout) = (check.interval(), check.timeout());
+        let slots = Arc::new(ProbeSlots::new(Args::default().max_concurrent_probes));
+        let start = Instant::now();
+        let mut loops = JoinSet::new();
+        for number in 0..10_000 {
+            let slots = Arc::clone(&slots);
+            loops.spawn(async move {
+                let (uid, is_healthy) = (format!("uid-{number}"), number % 10 != 0);
+                let mut longest_wait = Duration::ZERO;
+                for _ in 0..2 {
+                    let due = start + next_due(&uid, interval, start.elapsed());
+                    sleep_until(due).await;
+                    let _slot = slots.acquire(is_healthy).await;
+                    longest_wait = longest_wait.max(due.elapsed());
+                    sleep(if is_healthy {
+                        Duration::from_secs(1)
+                    } else {
+                        timeout
+                    })
+                    .await;
+                }
+                longest_wait
+            });
+        }
+        let longest_wait = loops.join_all().await.into_iter().max().unwrap();
+        assert!(longest_wait < interval / 10, "{longest_wait:?}");
+    }
 
     #[test]
     fn a_healthy_proxy_finds_a_slot_while_others_hang() {

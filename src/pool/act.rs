@@ -1,6 +1,6 @@
 //! Creates, changes and deletes members, as planned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crawl_api::conditions as c;
@@ -11,6 +11,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, ObjectMeta, Patch, Preconditions};
+use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
@@ -21,18 +22,17 @@ use super::error::Error;
 use super::member::{self, Member};
 use super::plan::{Action, DeletionReason};
 use super::template::Template;
+use super::writes::{create_all, write_all};
 use super::{list_secrets, placement};
 use crate::{patch_params, post_params};
 
-/// An event about more members has only their number.
-const MAX_NAMES: usize = 5;
 /// A pass waits at most this long for a probe, because it occupies a worker that other pools need.
 const PASSWORD_PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Carries out an action, and publishes an event about it.
 ///
 /// # Errors
-/// The first write that failed. After a failed create, no further member is created. Deletes and
+/// The first write that failed. After a failed create, no further create begins. Deletes and
 /// patches go on with the other members.
 pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Result<(), Error> {
     let namespace = pool.namespace().unwrap_or_default();
@@ -41,26 +41,18 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
         Action::Nothing | Action::CountLeases | Action::AwaitLeases => Ok(()),
         Action::Adopt(members) => adopt(ctx, pool, &api, &members).await,
         Action::Create(count, placement) => {
-            let mut result = Ok(());
-            let mut created = 0;
-            while created < count && result.is_ok() {
-                let member = build_member(pool, placement.as_ref());
-                result = create(ctx, pool, &api, member).await.map(drop);
-                created += usize::from(result.is_ok());
-            }
+            let names = choose_names(ctx, pool, count);
+            let (api, placement) = (&api, placement.as_ref());
+            let (created, result) = create_all(ctx, pool, &names, |name| {
+                create_named(ctx, pool, api, name, placement)
+            })
+            .await;
             report_created(ctx, pool, created).await;
             result
         },
         Action::CreateListed(lines) => {
-            let mut result = Ok(());
-            let mut created = 0;
-            for (name, line) in &lines {
-                result = create_listed(ctx, pool, &api, name, line).await;
-                if result.is_err() {
-                    break;
-                }
-                created += 1;
-            }
+            let write = |line| create_listed(ctx, pool, &api, line);
+            let (created, result) = create_all(ctx, pool, &lines, write).await;
             report_created(ctx, pool, created).await;
             result
         },
@@ -78,10 +70,8 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
                 "metadata": {"annotations": {names::ANNOTATION_UNLISTED: null}},
                 "spec": {"drain": pool.spec.template.spec.drain},
             });
-            let mut writes = Writes::default();
-            for member in &members {
-                writes.add(member, merge(&api, member, change.clone()).await);
-            }
+            let write = |member| merge(&api, member, change.clone());
+            let writes = write_all(ctx, pool, &members, write).await;
             if let Some(names) = writes.names() {
                 let note = format!("the lines of {names} are in the list again: no longer drained");
                 ctx.events
@@ -95,10 +85,8 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
                 "metadata": {"annotations": {names::ANNOTATION_UNLISTED: "true"}},
                 "spec": {"drain": true},
             });
-            let mut writes = Writes::default();
-            for member in &members {
-                writes.add(member, merge(&api, member, change.clone()).await);
-            }
+            let write = |member| merge(&api, member, change.clone());
+            let writes = write_all(ctx, pool, &members, write).await;
             if let Some(names) = writes.names() {
                 let note = format!(
                     "the lines of {names} were removed from the list: deleted when the leases have ended"
@@ -114,13 +102,11 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
             set_surplus(ctx, pool, &api, &members, Some(since)).await
         },
         Action::Reuse(members) => set_surplus(ctx, pool, &api, &members, None).await,
-        Action::SetDeadlines(members) => set_deadlines(&api, &members).await,
+        Action::SetDeadlines(members) => set_deadlines(ctx, pool, &api, &members).await,
         Action::Delete(reason, members) => delete_all(ctx, pool, &api, reason, &members).await,
         Action::Patch(members) => {
-            let mut writes = Writes::default();
-            for member in &members {
-                writes.add(member, patch(ctx, pool, &api, member).await);
-            }
+            let write = |member| patch(ctx, pool, &api, member);
+            let writes = write_all(ctx, pool, &members, write).await;
             let adopted = members
                 .iter()
                 .all(|member| member.patch.as_ref().is_some_and(|patch| patch.adopts));
@@ -136,51 +122,6 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
             }
             writes.result
         },
-    }
-}
-
-/// The results of several writes.
-struct Writes<'a> {
-    written: Vec<&'a Member>,
-    /// The first failure.
-    result: Result<(), Error>,
-}
-
-impl Default for Writes<'_> {
-    fn default() -> Self {
-        Self {
-            written: Vec::new(),
-            result: Ok(()),
-        }
-    }
-}
-
-impl<'a> Writes<'a> {
-    fn add(&mut self, member: &'a Member, result: Result<(), Error>) {
-        match result {
-            Ok(()) => self.written.push(member),
-            Err(error) if self.result.is_ok() => self.result = Err(error),
-            Err(error) => {
-                let error = runtime_kit::chain(&error).to_string();
-                tracing::debug!(
-                    member = member.name,
-                    error,
-                    "cannot write another member either"
-                );
-            },
-        }
-    }
-
-    /// The written members by name, or their number if they are many; `None` without any.
-    fn names(&self) -> Option<String> {
-        match self.written.len() {
-            0 => None,
-            1..=MAX_NAMES => {
-                let names = self.written.iter().map(|member| member.name.as_str());
-                Some(names.collect::<Vec<_>>().join(", "))
-            },
-            count => Some(format!("{count} members")),
-        }
     }
 }
 
@@ -206,11 +147,11 @@ async fn adopt(
         return Ok(());
     }
     let owners = [pool.controller_owner_ref(&())];
-    let mut writes = Writes::default();
-    for (member, version) in members {
+    let writes = write_all(ctx, pool, members, |(member, version)| {
         let change = json!({"metadata": {"resourceVersion": version, "ownerReferences": owners}});
-        writes.add(member, merge(api, member, change).await);
-    }
+        merge(api, member, change)
+    })
+    .await;
     if let Some(names) = writes.names() {
         let note = format!("adopted {names}, which had no owner");
         ctx.events
@@ -232,16 +173,17 @@ async fn set_surplus(
         names::ANNOTATION_SURPLUS_SINCE: since.map(|time| time.to_string()),
         names::ANNOTATION_SURPLUS_DEADLINE: null,
     }}});
-    let mut writes = Writes::default();
-    for member in members {
+    let change = &change;
+    let writes = write_all(ctx, pool, members, |member| async move {
         ctx.expectations
             .expect_surplus(pool, &member.uid, since.is_some(), ctx.clock.elapsed());
         let written = merge(api, member, change.clone()).await;
         if written.is_err() {
             ctx.expectations.cancel(pool, &member.uid);
         }
-        writes.add(member, written);
-    }
+        written
+    })
+    .await;
     if let Some(names) = writes.names() {
         let (reason, note) = match since {
             Some(_) => (
@@ -263,17 +205,18 @@ async fn set_surplus(
 }
 
 async fn set_deadlines(
+    ctx: &Context,
+    pool: &ProxyPool,
     api: &Api<Proxy>,
     members: &[(Member, Option<Timestamp>)],
 ) -> Result<(), Error> {
-    let mut writes = Writes::default();
-    for (member, deadline) in members {
+    let writes = write_all(ctx, pool, members, |(member, deadline)| {
         let deadline = deadline.map(|time| time.to_string());
         let change =
             json!({"metadata": {"annotations": {names::ANNOTATION_SURPLUS_DEADLINE: deadline}}});
-        writes.add(member, merge(api, member, change).await);
-    }
-    writes.result
+        merge(api, member, change)
+    });
+    writes.await.result
 }
 
 async fn delete_all(
@@ -292,11 +235,11 @@ async fn delete_all(
         DeletionReason::Outdated => (false, "updated members replace them"),
         DeletionReason::Unlisted => (false, "their lines were removed from the list"),
     };
-    let mut writes = Writes::default();
-    for member in members {
+    let writes = write_all(ctx, pool, members, |member| {
         let version = member.version.clone().filter(|_| must_be_unchanged);
-        writes.add(member, delete(ctx, pool, api, member, version).await);
-    }
+        delete(ctx, pool, api, member, version)
+    })
+    .await;
     if let Some(names) = writes.names() {
         let note = format!("deleted {names}: {reason}");
         ctx.events
@@ -315,13 +258,42 @@ async fn report_created(ctx: &Context, pool: &ProxyPool, count: usize) {
     }
 }
 
+/// Chooses random names that are free. Without the check, several of 10,000 members would get the name of another.
+fn choose_names(ctx: &Context, pool: &ProxyPool, count: usize) -> Vec<String> {
+    let namespace = pool.namespace().unwrap_or_default();
+    let mut names = BTreeSet::new();
+    while names.len() < count {
+        let name = random_name(pool);
+        let cached = ctx.proxies.get(&ObjectRef::new(&name).within(&namespace));
+        if cached.is_none() && !ctx.expectations.is_created(pool, &name) {
+            names.insert(name);
+        }
+    }
+    names.into_iter().collect()
+}
+
+fn random_name(pool: &ProxyPool) -> String {
+    member::build_name(pool, &rand::random::<[u8; 5]>())
+}
+
+async fn create_named(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    name: &str,
+    placement: Option<&PoolPlacement>,
+) -> Result<(), Error> {
+    let mut member = build_member(pool, placement);
+    member.metadata.name = Some(name.to_owned());
+    create(ctx, pool, api, member).await.map(drop)
+}
+
 /// Creates the member for a line. Its Secret comes first, and belongs to the pool until the member exists.
 async fn create_listed(
     ctx: &Context,
     pool: &ProxyPool,
     api: &Api<Proxy>,
-    name: &str,
-    line: &ListedEndpoint,
+    (name, line): &(String, ListedEndpoint),
 ) -> Result<(), Error> {
     let member = build_listed_member(pool, name, line);
     if let Some(owner) = pool.controller_owner_ref(&()) {
@@ -353,15 +325,11 @@ async fn write_secrets(
     pool: &ProxyPool,
     members: &[(Member, ListedEndpoint)],
 ) -> Result<(), Error> {
-    let mut writes = Writes::default();
-    for (member, line) in members {
+    let writes = write_all(ctx, pool, members, |(member, line)| {
         let owner = list_secrets::owner(&member.name, &member.uid);
-        writes.add(
-            member,
-            write_secret(ctx, pool, &member.name, line, owner).await,
-        );
-    }
-    writes.result
+        write_secret(ctx, pool, &member.name, line, owner)
+    });
+    writes.await.result
 }
 
 async fn write_secret(
@@ -371,7 +339,7 @@ async fn write_secret(
     line: &ListedEndpoint,
     owner: OwnerReference,
 ) -> Result<(), Error> {
-    let written = list_secrets::write(&ctx.client, pool, member, line, owner).await;
+    let written = list_secrets::write(ctx, pool, member, line, owner).await;
     written.map_err(|source| Error::WriteSecret {
         name: member.to_owned(),
         source,
@@ -504,7 +472,7 @@ pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) 
     let annotations: BTreeMap<_, _> = annotations.into_iter().chain(template).collect();
     Proxy {
         metadata: ObjectMeta {
-            name: Some(member::build_name(pool, &rand::random::<[u8; 5]>())),
+            name: Some(random_name(pool)),
             namespace: pool.namespace(),
             labels: Some(labels),
             annotations: Some(annotations),

@@ -3,6 +3,8 @@
 //! A chosen member counts as outdated, so an ordinary rollout replaces it within the pool's strategy and limits. The choice
 //! takes effect only once the pool's status has it. A restart therefore cannot forget a replacement that did not help.
 
+use std::collections::{HashMap, HashSet};
+
 use crawl_api::ban_replacement::{BanReplacementStatus, BanningSite, KeptFor, MemberBan};
 use crawl_api::conditions::{self as c, ConditionUpdate, api_time};
 use crawl_api::names;
@@ -29,15 +31,15 @@ pub(super) struct BanPlan {
     pub status: BanReplacementStatus,
     pub condition: ConditionUpdate,
     /// The members whose replacement the stored status has, each with the state that it is in now.
-    outdated: Vec<(String, Outdated)>,
+    outdated: HashMap<String, Outdated>,
 }
 
 impl BanPlan {
     /// Makes the chosen members outdated, unless they have to go anyway.
     pub(super) fn mark(&self, members: &mut [Member]) {
         for member in members {
-            let chosen = self.outdated.iter().find(|(name, _)| *name == member.name);
-            member.outdated = member.outdated.or_else(|| Some(chosen?.1));
+            let chosen = self.outdated.get(&member.name).copied();
+            member.outdated = member.outdated.or(chosen);
         }
     }
 }
@@ -64,7 +66,7 @@ pub(super) fn plan_bans(
     let stored = pool.status.as_ref();
     let stored = stored.and_then(|status| status.ban_replacement.clone());
     let mut status = stored.unwrap_or_default();
-    let begun = status.members.clone();
+    let begun: HashSet<_> = status.members.iter().cloned().collect();
     forget_sites(&mut status, pool, now);
     let unknown = |reason, message: String| {
         let condition = ConditionUpdate::new(c::BAN_REPLACEMENT, None, reason, message);
@@ -74,8 +76,8 @@ pub(super) fn plan_bans(
         BanView::Known(bans) => {
             let bans = with_members(bans, members);
             count_useless_members(&mut status.sites, &bans);
-            let due = due_bans(&status, bans, threshold);
-            let replaceable = choose(&mut status, &due, rollout::width(pool));
+            let due = due_bans(&status, &begun, bans, threshold);
+            let replaceable = choose(&mut status, &begun, &due, rollout::width(pool));
             record_sites(&mut status, &due, &begun, members, now);
             (describe(&status, &due), replaceable)
         },
@@ -88,6 +90,7 @@ pub(super) fn plan_bans(
             format!("no banned member is deleted while the bans cannot be read: {error}"),
         ),
     };
+    let replaceable: HashSet<_> = replaceable.into_iter().collect();
     let outdated = begun.into_iter().map(|name| {
         let state = if replaceable.contains(&name) {
             Outdated::Banned
@@ -107,7 +110,8 @@ pub(super) fn plan_bans(
 type Ban<'a> = (&'a MemberBan, &'a Member);
 
 fn with_members<'a>(bans: &'a [MemberBan], members: &'a [Member]) -> Vec<Ban<'a>> {
-    let member_of = |ban: &MemberBan| members.iter().find(|member| member.name == ban.member);
+    let by_name: HashMap<_, _> = members.iter().map(|it| (&it.name, it)).collect();
+    let member_of = |ban: &MemberBan| by_name.get(&ban.member).copied();
     let bans = bans.iter().filter_map(|ban| Some((ban, member_of(ban)?)));
     bans.collect()
 }
@@ -158,6 +162,7 @@ fn count_useless_members(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
 /// the rest of the cooldown falls below the threshold.
 fn due_bans<'a>(
     status: &BanReplacementStatus,
+    begun: &HashSet<String>,
     mut bans: Vec<Ban<'a>>,
     threshold: u32,
 ) -> Vec<Ban<'a>> {
@@ -166,7 +171,7 @@ fn due_bans<'a>(
         let may_begin = ban.seconds_left > threshold
             && member.readiness == Readiness::Ready
             && member.outdated.is_none();
-        (may_begin || status.members.contains(&member.name))
+        (may_begin || begun.contains(&member.name))
             && !sites.any(|site| site.site == ban.site && is_stopped(site))
     });
     bans
@@ -174,12 +179,16 @@ fn due_bans<'a>(
 
 /// Updates the members that are being replaced, and returns those that may be deleted. No more are chosen than the rollout
 /// replaces at a time, so that the first new addresses are tried before further machines are bought.
-fn choose(status: &mut BanReplacementStatus, due: &[Ban<'_>], width: usize) -> Vec<String> {
-    let begun = std::mem::take(&mut status.members);
+fn choose(
+    status: &mut BanReplacementStatus,
+    begun: &HashSet<String>,
+    due: &[Ban<'_>],
+    width: usize,
+) -> Vec<String> {
     let names = |applies: fn(Option<KeptFor>) -> bool| {
         let bans = due.iter().filter(|(ban, _)| applies(ban.kept_for));
         let mut names: Vec<_> = bans.map(|(ban, _)| ban.member.clone()).collect();
-        names.sort_by_key(|name| (!begun.contains(name), name.clone()));
+        names.sort_by_cached_key(|name| (!begun.contains(name), name.clone()));
         names.dedup();
         names
     };
@@ -190,20 +199,24 @@ fn choose(status: &mut BanReplacementStatus, due: &[Ban<'_>], width: usize) -> V
     let mut waiting =
         names(|kept_for| matches!(kept_for, Some(KeptFor::Session | KeptFor::OtherSite)));
     waiting.retain(|name| begun.contains(name));
-    let successors = begun
-        .iter()
-        .filter(|name| due.iter().any(|(ban, _)| ban.member == **name));
+    let banned: HashSet<_> = due.iter().map(|(ban, _)| &ban.member).collect();
+    let successors = begun.iter().filter(|name| banned.contains(name));
     waiting.truncate(successors.count().saturating_sub(replaceable.len()));
     status.members = [replaceable.clone(), waiting].concat();
     status.members.sort();
     replaceable
 }
 
+/// Whether a member is being replaced. Call this after [`choose`], which sorts the members.
+fn is_chosen(status: &BanReplacementStatus, member: &String) -> bool {
+    status.members.binary_search(member).is_ok()
+}
+
 /// Notes the sites whose bans have caused the replacements that begin now.
 fn record_sites(
     status: &mut BanReplacementStatus,
     due: &[Ban<'_>],
-    begun: &[String],
+    begun: &HashSet<String>,
     members: &[Member],
     now: Timestamp,
 ) {
@@ -211,7 +224,7 @@ fn record_sites(
     let newest = members.iter().map(|member| member.created).max();
     let (newest, now) = (api_time(newest.unwrap_or(now)), api_time(now));
     for (ban, member) in due {
-        let begins = status.members.contains(&member.name) && !begun.contains(&member.name);
+        let begins = is_chosen(status, &member.name) && !begun.contains(&member.name);
         if !begins || ban.kept_for.is_some() {
             continue;
         }
@@ -237,7 +250,7 @@ fn describe(status: &BanReplacementStatus, due: &[Ban<'_>]) -> ConditionUpdate {
             name_of(ban.site.as_deref())
         );
         let cause = match ban.kept_for {
-            None if status.members.contains(&ban.member) => {
+            None if is_chosen(status, &ban.member) => {
                 replaced.push(format!("{banned} and is being replaced"));
                 continue;
             },

@@ -3,14 +3,19 @@
 use std::sync::{Arc, OnceLock};
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use kube::Client;
-use kube::runtime::reflector::Store;
+use kube::api::ObjectMeta;
+use kube::runtime::reflector::{ObjectRef, Store};
 use runtime_kit::Clock;
+use tokio_util::sync::CancellationToken;
 
 use super::expectations::Expectations;
 use super::lease_counts::LeaseCounter;
 use super::list_downloads::ListDownloads;
+use super::list_secrets::ParsedLists;
+use super::member_secrets::MemberSecrets;
 use super::placement::ExhaustedPlacements;
 use crate::events::Events;
 use crate::health::Engine;
@@ -32,6 +37,10 @@ pub struct Context {
     pub(super) expectations: Expectations,
     pub(super) exhausted: ExhaustedPlacements,
     pub(super) downloads: ListDownloads,
+    pub(super) parsed_lists: ParsedLists,
+    pub(super) member_secrets: MemberSecrets,
+    pools: Option<Store<ProxyPool>>,
+    pub(super) shutdown: CancellationToken,
     /// Tries new passwords from a downloaded list. Without it they are used untried.
     pub(super) health: Option<Engine>,
 }
@@ -57,6 +66,10 @@ impl Context {
             expectations: Expectations::default(),
             exhausted: ExhaustedPlacements::default(),
             downloads: ListDownloads::default(),
+            parsed_lists: ParsedLists::default(),
+            member_secrets: MemberSecrets::default(),
+            pools: None,
+            shutdown: CancellationToken::new(),
             health: None,
         }
     }
@@ -72,6 +85,37 @@ impl Context {
         Self { unreadable, ..self }
     }
 
+    /// Lets a long pass end early when its pool changes in this cache, and when the process stops.
+    pub(crate) fn with_interruptions(
+        self,
+        pools: Store<ProxyPool>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        Self {
+            pools: Some(pools),
+            shutdown,
+            ..self
+        }
+    }
+
+    /// Whether the pass over this state of a pool should start no more writes.
+    pub(super) fn is_interrupted(&self, pool: &ProxyPool) -> bool {
+        let is_same = |cached: Arc<ProxyPool>| {
+            let (before, now) = (&pool.metadata, &cached.metadata);
+            now.uid == before.uid
+                && now.generation == before.generation
+                && now.deletion_timestamp.is_none()
+        };
+        let has_changed =
+            |pools: &Store<ProxyPool>| !pools.get(&ObjectRef::from_obj(pool)).is_some_and(is_same);
+        self.shutdown.is_cancelled() || self.pools.as_ref().is_some_and(has_changed)
+    }
+
+    /// Records that a Secret was created, changed or deleted. Returns the pools of whose members it has the credentials.
+    pub(crate) fn record_secret_change(&self, secret: &ObjectMeta) -> Vec<ObjectRef<ProxyPool>> {
+        self.member_secrets.record_change(secret)
+    }
+
     pub(crate) fn set_scalers(&self, scalers: Store<AutoScaler>) {
         self.scalers.get_or_init(|| scalers);
     }
@@ -81,6 +125,13 @@ impl Context {
         self.states.forget(uid);
         self.expectations.forget(uid);
         self.exhausted.forget(uid);
+        self.forget_list(uid);
+    }
+
+    /// Forgets the list of a pool, and the credentials that came from it.
+    pub(super) fn forget_list(&self, uid: &str) {
         self.downloads.forget(uid);
+        self.parsed_lists.forget(uid);
+        self.member_secrets.forget(uid);
     }
 }

@@ -18,7 +18,7 @@ use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
 use super::plan::{self, Action};
 use super::state::PoolState;
-use super::{act, banned, cooldown_growth, list_downloads, read, status};
+use super::{act, banned, cooldown_growth, list_downloads, member_secrets, read, status};
 use crate::post_params;
 
 /// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
@@ -32,10 +32,7 @@ const LIST_RETRY: Duration = Duration::from_secs(20);
 /// keeps a banned member.
 const BAN_POLL: Duration = Duration::from_secs(5);
 
-/// How often the list is read if the operator may not watch Secrets.
-const LIST_RESYNC: Duration = Duration::from_mins(5);
-
-/// Each change of a member starts a pass, which reads all members and writes the status. So a pass that has nothing
+/// Each change of a member starts a pass, which reads all members and writes the status. So a pass that had little
 /// else to do ends with this pause for each full hundred of members, and the next one sees many changes.
 const PAUSE_PER_HUNDRED_MEMBERS: Duration = Duration::from_millis(20);
 
@@ -51,7 +48,14 @@ pub async fn reconcile(pool: Arc<ProxyPool>, ctx: Arc<Context>) -> Result<Next, 
         uid = pool.uid(),
         generation = pool.metadata.generation,
     );
-    Box::pin(run_pass(&ctx, &pool).instrument(span)).await
+    let mut pause = Duration::ZERO;
+    let result = Box::pin(run_pass(&ctx, &pool, &mut pause).instrument(span)).await;
+    if !pause.is_zero() {
+        ctx.shutdown
+            .run_until_cancelled(ctx.clock.sleep(pause))
+            .await;
+    }
+    result
 }
 
 /// Decides when a failed pass is repeated.
@@ -70,7 +74,8 @@ pub fn error_policy(pool: Arc<ProxyPool>, error: &Error, ctx: Arc<Context>) -> N
     Next::requeue(ctx.states.next_backoff(&*pool))
 }
 
-async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
+/// Sets `pause` to the time for which the next pass has to wait, even if this one fails.
+async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Result<Next, Error> {
     // Kubernetes' garbage collector deletes the members of a deleted pool.
     if pool.metadata.deletion_timestamp.is_some() {
         return Ok(Next::await_change());
@@ -94,6 +99,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         elapsed,
     );
     observed.list = list;
+    let hundreds = u32::try_from(observed.proxies.len() / 100).unwrap_or(0);
+    *pause = PAUSE_PER_HUNDRED_MEMBERS * hundreds;
     let scalers = ctx.scalers.get();
     observed.max_replicas_for_cooldowns =
         scalers.and_then(|scalers| cooldown_growth::max_replicas(pool, &scalers.state()));
@@ -140,10 +147,12 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         Some(Err(_)) => Some(LIST_RETRY),
         // The next step may follow. Only writes of members start a pass by themselves.
         Some(Ok(_)) if action != Action::Nothing => Some(CACHE_RETRY),
-        Some(Ok(_)) => Some(LIST_RESYNC),
+        Some(Ok(_)) => Some(member_secrets::RESYNC),
         None => None,
     };
-    let is_idle = action == Action::Nothing;
+    // It has the states of all members, which the cache replaces while the writes go on.
+    drop(observed);
+    let is_busy = action.size() >= plan::MIN_BATCH;
     let failure = Box::pin(act::act(ctx, pool, action)).await.err();
 
     let shown = failure.as_ref().filter(|error| !error.is_outdated_cache());
@@ -154,9 +163,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool) -> Result<Next, Error> {
         return Err(failure);
     }
     ctx.states.reset_backoff(pool);
-    let hundreds = u32::try_from(state.members.len() / 100).unwrap_or(0);
-    if is_idle && hundreds > 0 {
-        ctx.clock.sleep(PAUSE_PER_HUNDRED_MEMBERS * hundreds).await;
+    if is_busy {
+        *pause = Duration::ZERO;
     }
     let waits = [
         ctx.expectations.next_expiry(pool, ctx.clock.elapsed()),

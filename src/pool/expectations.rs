@@ -3,7 +3,7 @@
 //! Without them, a pass over an outdated cache would create or delete members twice. Kubernetes'
 //! ReplicaSet controller has expectations for the same reason.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +39,13 @@ impl Expectations {
         self.edit(pool, |expected| {
             expected.created.insert(name.to_owned(), elapsed + TIMEOUT);
         });
+    }
+
+    /// Whether a member with this name was created, and the cache may not show it.
+    pub(super) fn is_created(&self, pool: &ProxyPool, name: &str) -> bool {
+        let pools = self.0.lock();
+        let expected = pools.get(&pool.uid().unwrap_or_default());
+        expected.is_some_and(|expected| expected.created.contains_key(name))
     }
 
     /// Call this before the member is deleted.
@@ -107,23 +114,25 @@ impl Expectations {
         created.retain(|_, expiry| *expiry > elapsed);
         patched.retain(|_, (_, expiry)| *expiry > elapsed);
         surplus.retain(|_, (_, expiry)| *expiry > elapsed);
+        let mut undeleted = HashSet::new();
         for member in members {
-            created.remove(&member.name_any());
-            let uid = member.uid().unwrap_or_default();
+            created.remove(member.metadata.name.as_deref().unwrap_or_default());
+            let uid = member.metadata.uid.as_deref().unwrap_or_default();
             let applied = member.annotations().get(names::ANNOTATION_APPLIED_TEMPLATE);
-            if patched.get(&uid).map(|(expected, _)| expected) == applied {
-                patched.remove(&uid);
+            if patched.get(uid).map(|(expected, _)| expected) == applied {
+                patched.remove(uid);
             }
-            if surplus.get(&uid).map(|(expected, _)| *expected) == Some(member.is_surplus()) {
-                surplus.remove(&uid);
+            if surplus
+                .get(uid)
+                .is_some_and(|(expected, _)| *expected == member.is_surplus())
+            {
+                surplus.remove(uid);
+            }
+            if deleted.contains_key(uid) && member.metadata.deletion_timestamp.is_none() {
+                undeleted.insert(uid);
             }
         }
-        deleted.retain(|uid, expiry| {
-            let mut live = members
-                .iter()
-                .filter(|member| member.metadata.deletion_timestamp.is_none());
-            *expiry > elapsed && live.any(|member| member.uid().as_ref() == Some(uid))
-        });
+        deleted.retain(|uid, expiry| *expiry > elapsed && undeleted.contains(uid.as_str()));
         expected.clone()
     }
 

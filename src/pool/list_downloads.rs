@@ -5,21 +5,28 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
+use crawl_api::endpoint::Scheme;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::endpoint_list::Unused;
 use super::kept_members::{Download, History};
+use super::limits::SUPPORTED_MEMBERS;
 use super::list_secrets::{ListData, Unreadable};
 use super::list_source::RemoteList;
 use super::listed_members::describe;
-use crate::health::Downloader;
+use crate::health::{DownloadError, Downloader, File};
 
 /// How often a pool looks whether its download has ended.
 pub(super) const POLL: Duration = Duration::from_secs(1);
 /// The longest pause after a download that has failed, or whose list is in doubt or has stopped working.
 const RETRY: Duration = Duration::from_mins(1);
+
+/// A file of up to this size is used however many proxies it has, as in released versions. It would also fit into a Secret.
+const ALWAYS_ACCEPTED_BYTES: usize = 1024 * 1024;
+/// A larger file is not parsed if it has more lines and fields than this, because each of them takes memory.
+const MAX_FIELDS: usize = 50 * SUPPORTED_MEMBERS;
 
 type Downloaded = Result<ListData, Unreadable>;
 
@@ -131,8 +138,23 @@ impl ListDownloads {
 
 async fn download(downloader: Downloader, list: RemoteList) -> Downloaded {
     let file = downloader.get(&list.url, list.authorization.as_ref()).await;
-    let file = file.map_err(|error| failed(&error.to_string()))?;
-    let parsed = ListData::parse(&file.content, list.scheme);
+    match file {
+        Ok(file) => parse_download(&file, list.scheme),
+        Err(error @ DownloadError::TooLarge) => Err(too_long(&format!("is too long: {error}"))),
+        Err(error) => Err(failed(&error.to_string())),
+    }
+}
+
+/// Parses a response, unless it is too long or not a list.
+pub(super) fn parse_download(file: &File, scheme: Scheme) -> Downloaded {
+    let is_large = file.content.len() > ALWAYS_ACCEPTED_BYTES;
+    let separators = file.content.iter().filter(|byte| b"\n,[{".contains(*byte));
+    if is_large && separators.count() > MAX_FIELDS {
+        return Err(too_long(&format!(
+            "has more than {MAX_FIELDS} lines and fields"
+        )));
+    }
+    let parsed = ListData::parse(&file.content, scheme);
     // An error page with status 200 may mention an address, which should not become a member.
     let invalid = parsed
         .unused
@@ -144,11 +166,24 @@ async fn download(downloader: Downloader, list: RemoteList) -> Downloaded {
             "the response is empty or not a list of proxies{lines}"
         )));
     }
+    if is_large && parsed.endpoints.len() > SUPPORTED_MEMBERS {
+        return Err(too_long(&format!("has {} proxies", parsed.endpoints.len())));
+    }
     let download = Some(Download {
         may_be_cut_off: file.may_be_cut_off,
         ..Download::default()
     });
     Ok(ListData { download, ..parsed })
+}
+
+fn too_long(problem: &str) -> Unreadable {
+    Unreadable {
+        reason: c::REASON_LIST_TOO_LONG,
+        message: format!(
+            "the list at list-url {problem}. A pool takes up to {SUPPORTED_MEMBERS} proxies, so split the list among \
+             several pools, or download it in a shorter format"
+        ),
+    }
 }
 
 fn failed(cause: &str) -> Unreadable {
@@ -160,8 +195,6 @@ fn failed(cause: &str) -> Unreadable {
 
 #[cfg(test)]
 mod tests {
-    use crawl_api::endpoint::Scheme;
-
     use super::*;
 
     #[test]

@@ -1,10 +1,11 @@
-//! Reads the Secret with a pool's list of endpoints, and reads and writes the Secrets with the credentials of
+//! Reads the Secret with a pool's list of endpoints, and writes the Secrets with the credentials of
 //! its members.
 //!
 //! Each member has a Secret of its own, because whatever uses a Proxy expects one with `username` and
 //! `password`. Its owner is the member, so that Kubernetes deletes both together.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use crawl_api::conditions as c;
 use crawl_api::endpoint::Scheme;
@@ -14,28 +15,29 @@ use crawl_api::proxy::{Proxy, generated_secret_name};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{ListParams, ObjectMeta, Patch, PatchParams};
-use kube::{Api, Client, Resource, ResourceExt};
+use kube::api::{ObjectMeta, Patch, PatchParams};
+use kube::{Api, Resource, ResourceExt};
+use parking_lot::Mutex;
 
 use super::context::Context;
 use super::endpoint_list::{self, ListedEndpoint, UnusedLine};
 use super::kept_members::Download;
 use super::list_permission;
 use super::list_source::{self, Source};
+use super::member_secrets::CredentialsBySecret;
 use crate::{FIELD_MANAGER, secret_access};
-use crawl_api::proxy_credentials::{self, Credentials};
+use crawl_api::proxy_credentials::Credentials;
 
-/// The list of a pool, and the credentials that its members have now.
+/// The list of a pool, and the credentials that its members have now. Clones share the large parts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ListData {
-    pub endpoints: Vec<ListedEndpoint>,
-    pub unused: Vec<UnusedLine>,
+    pub endpoints: Arc<[ListedEndpoint]>,
+    pub unused: Arc<[UnusedLine]>,
     /// The columns that are ignored, if no proxy of the list has a login.
     pub ignored_columns: Vec<String>,
     /// `None` if the list is in the Secret itself.
     pub download: Option<Download>,
-    /// By the name of their Secret.
-    pub stored: HashMap<String, StoredCredentials>,
+    pub stored: Arc<CredentialsBySecret>,
 }
 
 impl ListData {
@@ -49,21 +51,45 @@ impl ListData {
             endpoint_list::columns_that_may_have_login(file)
         };
         Self {
-            endpoints,
-            unused,
+            endpoints: endpoints.into(),
+            unused: unused.into(),
             ignored_columns,
             ..Self::default()
         }
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct StoredCredentials {
-    pub credentials: Credentials,
-    /// The UID of the Secret's owner.
-    pub owner: Option<String>,
-    /// The endpoint that may receive the credentials.
-    pub issued_for: Option<String>,
+/// The lists that are in Secrets, by the UID of their pool. Each is parsed again only when its file has changed.
+#[derive(Default)]
+pub(super) struct ParsedLists(Mutex<HashMap<String, ParsedList>>);
+
+struct ParsedList {
+    file: Vec<u8>,
+    scheme: Scheme,
+    list: ListData,
+}
+
+impl ParsedLists {
+    fn parse(&self, pool_uid: &str, file: &[u8], scheme: Scheme) -> ListData {
+        if let Some(parsed) = self.0.lock().get(pool_uid)
+            && parsed.file == file
+            && parsed.scheme == scheme
+        {
+            return parsed.list.clone();
+        }
+        let list = ListData::parse(file, scheme);
+        let parsed = ParsedList {
+            file: file.to_vec(),
+            scheme,
+            list: list.clone(),
+        };
+        self.0.lock().insert(pool_uid.to_owned(), parsed);
+        list
+    }
+
+    pub(super) fn forget(&self, pool_uid: &str) {
+        self.0.lock().remove(pool_uid);
+    }
 }
 
 /// The list cannot be read. With the reason and the message of the condition ListValid.
@@ -99,50 +125,30 @@ pub(super) async fn read(
     })?;
     let uid = pool.uid().unwrap_or_default();
     if let Err(refusal) = Box::pin(list_permission::check(&ctx.client, pool, &secret)).await {
-        ctx.downloads.forget(&uid);
+        ctx.forget_list(&uid);
         return Err(refusal);
     }
     let parsed = match list_source::parse(list, &secret.data.unwrap_or_default())? {
         Source::File(file, scheme) => {
             ctx.downloads.forget(&uid);
-            ListData::parse(file, scheme)
+            ctx.parsed_lists.parse(&uid, file, scheme)
         },
-        Source::Remote(remote) => match ctx.downloads.latest(&uid, remote, ctx.clock.elapsed()) {
-            Some(downloaded) => downloaded?,
-            None => return Ok(None),
+        Source::Remote(remote) => {
+            ctx.parsed_lists.forget(&uid);
+            match ctx.downloads.latest(&uid, remote, ctx.clock.elapsed()) {
+                Some(downloaded) => downloaded?,
+                None => return Ok(None),
+            }
         },
     };
-
-    let label = format!("{}={}", names::LABEL_POOL, pool.name_any());
-    let members = secrets.list(&ListParams::default().labels(&label)).await;
-    let members = members.map_err(refused)?;
-    Ok(Some(ListData {
-        stored: members.iter().filter_map(stored).collect(),
-        ..parsed
-    }))
-}
-
-fn stored(secret: &Secret) -> Option<(String, StoredCredentials)> {
-    let field = |key| {
-        let value: &ByteString = secret.data.as_ref()?.get(key)?;
-        String::from_utf8(value.0.clone()).ok()
-    };
-    let credentials = Credentials {
-        username: field("username")?,
-        password: field("password")?,
-    };
-    let owner = secret.owner_references().first();
-    let stored = StoredCredentials {
-        credentials,
-        owner: owner.map(|owner| owner.uid.clone()),
-        issued_for: proxy_credentials::issued_for(secret).map(str::to_owned),
-    };
-    Some((secret.name_any(), stored))
+    let stored = ctx.member_secrets.read(&secrets, pool, ctx.clock.elapsed());
+    let stored = Box::pin(stored).await.map_err(refused)?;
+    Ok(Some(ListData { stored, ..parsed }))
 }
 
 /// Writes the Secret with the credentials of a member.
 pub(super) async fn write(
-    client: &Client,
+    ctx: &Context,
     pool: &ProxyPool,
     member: &str,
     listed: &ListedEndpoint,
@@ -176,9 +182,11 @@ pub(super) async fn write(
         ..Secret::default()
     };
     let secrets: Api<Secret> =
-        Api::namespaced(client.clone(), &pool.namespace().unwrap_or_default());
+        Api::namespaced(ctx.client.clone(), &pool.namespace().unwrap_or_default());
     let params = PatchParams::apply(FIELD_MANAGER).force();
     let written = secrets.patch(&name, &params, &Patch::Apply(&secret)).await;
+    ctx.member_secrets
+        .record_write(pool, &name, written.as_ref().ok());
     written.map(drop)
 }
 

@@ -20,7 +20,8 @@ use serde_json::json;
 use super::endpoint_list::ListedEndpoint;
 use super::expectations::Expectations;
 use super::kept_members::Download;
-use super::list_secrets::{ListData, StoredCredentials, Unreadable};
+use super::list_secrets::{ListData, Unreadable};
+use super::member_secrets::StoredCredentials;
 use super::placement::ExhaustedPlacements;
 use super::plan::{Action, plan};
 use super::read::read;
@@ -80,7 +81,7 @@ impl Cluster {
             Duration::ZERO,
         );
         data.list = Some(list.map(|text| ListData {
-            stored: self.secrets.clone(),
+            stored: Arc::new(self.secrets.clone()),
             download: self.download.clone(),
             ..ListData::parse(text.as_bytes(), Scheme::Http)
         }));
@@ -171,6 +172,7 @@ impl Cluster {
                 credentials,
                 owner: Some(owner.to_owned()),
                 issued_for: Some(line.endpoint.to_string()),
+                version: None,
             };
             self.secrets.insert(generated_secret_name(member), stored);
         }
@@ -343,6 +345,20 @@ fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
         assert_eq!((state.replicas, state.members.len()), (2, 2));
         assert_eq!(reason(&state).0, expected);
     }
+}
+
+#[test]
+fn a_list_above_the_limit_says_so_and_is_still_used() {
+    let lines = (1..=10_001).map(|port| format!("203.0.113.7:{port}:me:secret"));
+    let state = Cluster::default().state(Ok(&lines.collect::<Vec<_>>().join("\n")));
+    assert_eq!(plan(&state).size(), 50);
+    let status = status::compute_status(&pool(), &state, None, NOW);
+    let condition = c::find(&status.conditions, c::SIZE_SUPPORTED).unwrap();
+    assert!(
+        condition
+            .message
+            .starts_with("spec.external.listFrom asks for 10001")
+    );
 }
 
 #[test]

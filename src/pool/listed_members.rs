@@ -20,6 +20,7 @@ use super::expectations::Expected;
 use super::kept_members::{Counts, Doubt, History};
 use super::list_secrets::{ListData, Unreadable};
 use super::member::{self, Member, Readiness};
+use super::plan::batch_size;
 
 /// A condition names at most so many lines.
 const MAX_LINES: usize = 10;
@@ -34,13 +35,15 @@ pub(super) struct ListState {
     /// How many endpoints the list has, with the members that stay without a line. If it cannot be read: how many
     /// members stay.
     pub endpoints: usize,
+    /// How many valid lines the list has.
+    pub lines: usize,
     /// A sentence about the columns that may have the login, if the list seems to have none.
     pub ignored_columns: Option<String>,
     /// What the pool has to remember about a downloaded list.
     pub history: Option<History>,
     /// Whether another download could settle a doubt about the list, or replace a list that has stopped working.
     pub needs_download: bool,
-    /// Lines without a member, each with the name for it.
+    /// Lines without a member, each with the name for it. It has no more lines than one pass creates.
     pub missing: Vec<(String, ListedEndpoint)>,
     /// Members whose Secret has to be written.
     pub outdated_secrets: Vec<(Member, ListedEndpoint)>,
@@ -91,27 +94,37 @@ impl ListState {
             problem: problem(list),
             ignored_columns: describe_ignored(&list.ignored_columns),
             endpoints: list.endpoints.len(),
+            lines: list.endpoints.len(),
             ..Self::default()
         };
         let mut lines: Vec<_> = list.endpoints.iter().collect();
+        let batch = batch_size(members.len());
         let members = members.into_iter();
         let mut candidates: Vec<_> = members
-            .map(|(proxy, member)| Candidate::new(proxy, member, list))
+            .map(|(proxy, member)| Box::new(Candidate::new(proxy, member, list)))
             .collect();
         candidates.sort_by_cached_key(|candidate| {
             let Member { created, name, .. } = &candidate.member;
             (candidate.proxy.is_unlisted(), *created, name.clone())
         });
-        let ambiguous = ambiguous_logins(list, &candidates);
-        let unambiguous = |listed: &ListedEndpoint| {
-            Some(without_password(listed)).filter(|login| !ambiguous.contains(login))
-        };
         let mut pairs = pair(
             &mut lines,
             &mut candidates,
             |line| Some(line.clone()),
             |candidate| candidate.listed.clone(),
         );
+        let ambiguous = if lines.is_empty() || candidates.is_empty() {
+            HashSet::new()
+        } else {
+            let paired = pairs.iter().map(|(_, candidate)| candidate);
+            ambiguous_logins(
+                list,
+                paired.chain(&candidates).map(|candidate| &**candidate),
+            )
+        };
+        let unambiguous = |listed: &ListedEndpoint| {
+            Some(without_password(listed)).filter(|login| !ambiguous.contains(login))
+        };
         pairs.extend(pair(
             &mut lines,
             &mut candidates,
@@ -135,9 +148,9 @@ impl ListState {
                 candidate.listed.is_none().then(|| (name.clone(), endpoint))
             },
         ));
-        let mut staying = Vec::new();
+        let mut staying = Vec::with_capacity(pairs.len());
         for (line, candidate) in pairs {
-            let member = candidate.member.clone();
+            let member = &candidate.member;
             if list.download.is_some() && candidate.works_with_other_password(line) {
                 state.new_passwords.push((member.clone(), line.clone()));
             } else if candidate.needs_secret(line) {
@@ -146,9 +159,10 @@ impl ListState {
             if candidate.proxy.is_unlisted() {
                 state.relisted.push(member.clone());
             }
-            staying.push(member);
+            staying.push(candidate.member);
         }
-        for Candidate { proxy, member, .. } in candidates {
+        for candidate in candidates {
+            let Candidate { proxy, member, .. } = *candidate;
             let drained = proxy.condition(c::DRAINED);
             if !proxy.is_unlisted() {
                 state.unlisted.push(member);
@@ -156,7 +170,7 @@ impl ListState {
                 state.drained.push(member);
             }
         }
-        state.missing = name_members(pool, lines, taken_names, expected);
+        state.missing = name_members(pool, lines, taken_names, expected, batch);
         let working = staying.iter().filter(|member| works(member)).count();
         if working == 0 && state.problem.is_none() {
             let ignored = state.ignored_columns.clone();
@@ -276,12 +290,15 @@ fn works(member: &Member) -> bool {
 }
 
 /// Takes lines and members with equal keys out of both lists, in pairs.
-fn pair<'a, K: Eq + Hash>(
+fn pair<'a, C, K: Eq + Hash>(
     lines: &mut Vec<&'a ListedEndpoint>,
-    candidates: &mut Vec<Candidate>,
+    candidates: &mut Vec<C>,
     line_key: impl Fn(&ListedEndpoint) -> Option<K>,
-    member_key: impl Fn(&Candidate) -> Option<K>,
-) -> Vec<(&'a ListedEndpoint, Candidate)> {
+    member_key: impl Fn(&C) -> Option<K>,
+) -> Vec<(&'a ListedEndpoint, C)> {
+    if lines.is_empty() || candidates.is_empty() {
+        return Vec::new();
+    }
     let mut by_key: HashMap<K, VecDeque<usize>> = HashMap::new();
     for (index, candidate) in candidates.iter().enumerate() {
         if let Some(key) = member_key(candidate) {
@@ -313,19 +330,20 @@ fn pair<'a, K: Eq + Hash>(
 type Login = (Endpoint, Option<String>);
 
 /// What several lines or several members have in common, so that only the password tells them apart.
-fn ambiguous_logins(list: &ListData, candidates: &[Candidate]) -> HashSet<Login> {
+fn ambiguous_logins<'a>(
+    list: &ListData,
+    candidates: impl Iterator<Item = &'a Candidate>,
+) -> HashSet<Login> {
     let mut ambiguous = HashSet::new();
     let mut lines = HashSet::new();
-    for line in &list.endpoints {
+    for line in &*list.endpoints {
         let login = without_password(line);
         if !lines.insert(login.clone()) {
             ambiguous.insert(login);
         }
     }
     let mut members = HashSet::new();
-    let listed = candidates
-        .iter()
-        .filter(|candidate| !candidate.proxy.is_unlisted());
+    let listed = candidates.filter(|candidate| !candidate.proxy.is_unlisted());
     for member in listed.filter_map(|candidate| candidate.listed.as_ref()) {
         let login = without_password(member);
         if !members.insert(login.clone()) {
@@ -341,18 +359,22 @@ fn without_password(listed: &ListedEndpoint) -> Login {
     (listed.endpoint.clone(), username)
 }
 
-/// Chooses the names of new members. Leaves out those that were created and that the cache does not show.
+/// Chooses the names of at most `batch` new members. Leaves out those that were created and that the cache does not show.
 fn name_members(
     pool: &ProxyPool,
     lines: Vec<&ListedEndpoint>,
     taken_names: &HashSet<String>,
     expected: &Expected,
+    batch: usize,
 ) -> Vec<(String, ListedEndpoint)> {
     let mut chosen = HashSet::new();
     let mut members = Vec::new();
     // Thousands of lines may differ only in the password. Each continues where the last one stopped.
     let mut attempts = HashMap::new();
     for line in lines {
+        if members.len() == batch {
+            break;
+        }
         let attempts = attempts.entry(without_password(line)).or_insert(0..);
         let mut names = attempts.map(|attempt| member_name(pool, line, attempt));
         let name = names.find(|name| !taken_names.contains(name) && !chosen.contains(name));

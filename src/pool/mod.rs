@@ -28,6 +28,7 @@ mod placement;
 mod rollout;
 mod surplus;
 mod template;
+mod writes;
 
 // Members from a list of endpoints.
 mod endpoint_list;
@@ -37,6 +38,7 @@ mod list_permission;
 mod list_secrets;
 mod list_source;
 mod listed_members;
+mod member_secrets;
 
 // State in memory between passes.
 mod expectations;
@@ -48,6 +50,8 @@ mod banned_tests;
 mod list_tests;
 #[cfg(test)]
 mod rollout_tests;
+#[cfg(test)]
+mod scale_tests;
 #[cfg(test)]
 mod surplus_tests;
 #[cfg(test)]

@@ -72,10 +72,11 @@ pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<Str
 
 /// Which of the pool's placements a member is in.
 pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
-    let own = member.spec.placement.clone().unwrap_or_default();
+    let own = member.spec.placement.as_ref();
+    let own = own.map_or((None, false), |own| (own.zone.as_ref(), own.spot));
     pool.spec.placements.iter().position(|placement| {
         let (provider, merged) = merge(&pool.spec.template.spec, placement);
-        provider == member.spec.provider && (&merged.zone, merged.spot) == (&own.zone, own.spot)
+        provider == member.spec.provider && (merged.zone.as_ref(), merged.spot) == own
     })
 }
 
@@ -115,10 +116,14 @@ impl ExhaustedPlacements {
         let exhausted = pools.entry(pool.uid().unwrap_or_default()).or_default();
         exhausted.retain(|placement, until| *until > elapsed && placements.contains(placement));
         let mut messages = Vec::new();
-        for (index, placement) in placements.iter().enumerate() {
-            let members = members.iter().map(|member| &**member);
-            let members = members.filter(|member| index_of(pool, member) == Some(index));
-            let Some(cause) = exhaustion(placement, &members.collect::<Vec<_>>(), now) else {
+        let mut placed = vec![Vec::new(); placements.len()];
+        for member in members {
+            if let Some(index) = index_of(pool, member) {
+                placed[index].push(&**member);
+            }
+        }
+        for (placement, members) in placements.iter().zip(placed) {
+            let Some(cause) = exhaustion(placement, &members, now) else {
                 continue;
             };
             let until = elapsed + EXHAUSTED_FOR;

@@ -15,9 +15,14 @@ use super::rollout::{Rollout, Step};
 use super::state::PoolState;
 use super::surplus::plan_surplus;
 
-/// The maximum number of members that one pass creates, changes or deletes. It leaves time to
-/// correct a typo in `replicas`.
-const BATCH: usize = 50;
+/// How many members one pass may create, change or delete in a pool of any size.
+pub(super) const MIN_BATCH: usize = 50;
+
+/// How many members one pass creates, changes or deletes at most. The limit leaves time to correct a typo in `replicas`.
+/// It grows with the pool, because each pass looks at all members.
+pub(super) fn batch_size(members: usize) -> usize {
+    MIN_BATCH.max(members / 10)
+}
 
 /// What one pass does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +55,26 @@ pub(super) enum Action {
     CountLeases,
     /// Wait for the lease API, because the choice depends on leases.
     AwaitLeases,
+}
+
+impl Action {
+    /// How many members the action creates, changes or deletes.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Nothing | Self::CountLeases | Self::AwaitLeases => 0,
+            Self::Create(count, _) => *count,
+            Self::Adopt(members) => members.len(),
+            Self::CreateListed(lines) => lines.len(),
+            Self::WriteSecrets(members) | Self::TryPasswords(members) => members.len(),
+            Self::SetDeadlines(members) => members.len(),
+            Self::Unlist(members)
+            | Self::Relist(members)
+            | Self::MarkSurplus(members)
+            | Self::Reuse(members)
+            | Self::Delete(_, members)
+            | Self::Patch(members) => members.len(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +110,7 @@ enum Balance {
 )]
 pub(super) fn plan(state: &PoolState) -> Action {
     if !state.ownerless.is_empty() {
-        return Action::Adopt(first_batch(&state.ownerless)); // row: without an owner
+        return Action::Adopt(state.first_batch(&state.ownerless)); // row: without an owner
     }
     let rollout = Rollout::of(state);
     if let Some(action) = plan_surplus(state, &rollout) {
@@ -140,13 +165,13 @@ fn plan_list(state: &PoolState, list: &ListState) -> Action {
     } else if !outdated_secrets.is_empty() {
         Action::WriteSecrets(outdated_secrets.clone()) // row: password changed
     } else if !new_passwords.is_empty() {
-        Action::TryPasswords(first_batch(new_passwords)) // row: downloaded password changed
+        Action::TryPasswords(state.first_batch(new_passwords)) // row: downloaded password changed
     } else if !unlisted.is_empty() {
-        Action::Unlist(first_batch(unlisted)) // row: line removed
+        Action::Unlist(state.first_batch(unlisted)) // row: line removed
     } else if !drained.is_empty() {
-        Action::Delete(DeletionReason::Unlisted, first_batch(drained)) // row: drained
+        Action::Delete(DeletionReason::Unlisted, state.first_batch(drained)) // row: drained
     } else if !missing.is_empty() {
-        Action::CreateListed(first_batch(missing)) // row: new line
+        Action::CreateListed(state.first_batch(missing)) // row: new line
     } else if !patched.is_empty() {
         Action::Patch(patched) // row: changed in place
     } else {
@@ -154,12 +179,11 @@ fn plan_list(state: &PoolState, list: &ListState) -> Action {
     }
 }
 
-pub(super) fn first_batch<T: Clone>(all: &[T]) -> Vec<T> {
-    all.iter().take(BATCH).cloned().collect()
-}
-
 fn create(state: &PoolState, count: usize) -> Action {
-    Action::Create(count.min(BATCH), state.headroom.placement.clone())
+    Action::Create(
+        count.min(state.batch_size()),
+        state.headroom.placement.clone(),
+    )
 }
 
 /// Members that never had an address are deleted at once, before they get an instance. All others may have leases.
@@ -182,7 +206,7 @@ fn choose(
     action: impl FnOnce(Vec<Member>) -> Action,
 ) -> Action {
     let candidates = state.members.iter().filter(|member| is_candidate(member));
-    let count = count.min(BATCH);
+    let count = count.min(state.batch_size());
     let choice = deletion_order::choose(candidates, count, &state.lease_counts);
     match (choice.depends_on_leases, &state.lease_counts) {
         (true, LeaseCounts::NotRead) => Action::CountLeases,
@@ -238,7 +262,7 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
     members
         .iter()
         .filter(is_stuck)
-        .take(BATCH)
+        .take(state.batch_size())
         .cloned()
         .collect()
 }
@@ -247,5 +271,5 @@ fn members_to_patch(state: &PoolState) -> Vec<Member> {
     let surplus = state.surplus.iter().map(|surplus| &surplus.member);
     let members = state.members.iter().chain(surplus);
     let patched = members.filter(|member| member.patch.is_some());
-    patched.take(BATCH).cloned().collect()
+    patched.take(state.batch_size()).cloned().collect()
 }

@@ -9,12 +9,13 @@ use super::rollout::Rollout;
 use super::state::PoolState;
 
 /// Reasons of the pool's conditions that stay until somebody acts.
-const NEEDS_ACTION: [&str; 7] = [
+const NEEDS_ACTION: [&str; 8] = [
     c::REASON_ROLLOUT_HALTED,
     c::REASON_REPLICA_LIMIT,
     c::REASON_PRICE_LIMIT,
     c::REASON_LIST_SOURCE_INVALID,
     c::REASON_LIST_EMPTY,
+    c::REASON_LIST_TOO_LONG,
     c::REASON_INVALID_REFERENCE,
     c::REASON_SECRET_REF_NOT_PERMITTED,
 ];

@@ -48,7 +48,7 @@ pub(super) async fn read_list(
     pool: &ProxyPool,
 ) -> Poll<Option<Result<ListData, Unreadable>>> {
     let Some(secret) = pool.list_secret() else {
-        ctx.downloads.forget(&pool.uid().unwrap_or_default());
+        ctx.forget_list(&pool.uid().unwrap_or_default());
         return Poll::Ready(None);
     };
     let field = "spec.external.listFrom.secretRef.name";
@@ -86,9 +86,10 @@ pub(super) fn read(
     now: Timestamp,
     elapsed: Duration,
 ) -> Observed {
-    let mut proxies = cache.state();
+    let mut proxies =
+        cache.state_filter(|proxy| proxy.metadata.namespace == pool.metadata.namespace);
     let taken_names = match pool.list_secret() {
-        Some(_) => names_in(pool, &proxies),
+        Some(_) => proxies.iter().map(|proxy| proxy.name_any()).collect(),
         None => HashSet::new(),
     };
     proxies.retain(|proxy| membership::belongs_to(pool, proxy));
@@ -102,10 +103,4 @@ pub(super) fn read(
         taken_names,
         max_replicas_for_cooldowns: None,
     }
-}
-
-fn names_in(pool: &ProxyPool, proxies: &[Arc<Proxy>]) -> HashSet<String> {
-    let proxies = proxies.iter();
-    let in_namespace = proxies.filter(|proxy| proxy.namespace() == pool.namespace());
-    in_namespace.map(|proxy| proxy.name_any()).collect()
 }

@@ -11,6 +11,7 @@ use super::limits::{self, Headroom};
 use super::listed_members::ListState;
 use super::member::Member;
 use super::placement::{self, PlacementState};
+use super::plan::batch_size;
 use super::read::Observed;
 use super::surplus::SurplusMember;
 use super::template::Template;
@@ -61,7 +62,7 @@ impl PoolState {
             max_replicas_for_cooldowns,
         } = observed;
         let template = Template::of(pool);
-        let members: Vec<_> = proxies
+        let mut members: Vec<_> = proxies
             .iter()
             .filter(|proxy| proxy.metadata.deletion_timestamp.is_none())
             .map(|proxy| (Arc::clone(proxy), Member::new(pool, &template, proxy, now)))
@@ -79,13 +80,11 @@ impl PoolState {
             .filter(|(proxy, _)| proxy.pool().is_none())
             .map(|(proxy, member)| (member.clone(), proxy.metadata.resource_version.clone()))
             .collect();
-        let (surplus, members): (Vec<_>, Vec<_>) =
-            members.into_iter().partition(|(proxy, member)| {
+        let surplus: Vec<_> = members
+            .extract_if(.., |(proxy, member)| {
                 let written = expected.surplus.get(&member.uid);
                 written.map_or_else(|| proxy.is_surplus(), |(is_surplus, _)| *is_surplus)
-            });
-        let surplus: Vec<_> = surplus
-            .into_iter()
+            })
             .map(|(proxy, member)| SurplusMember::new(pool, &proxy, member, now))
             .collect();
         let (list, members) = match list {
@@ -136,5 +135,14 @@ impl PoolState {
             surplus,
             members,
         }
+    }
+
+    /// How many members this pass creates, changes or deletes at most.
+    pub(super) fn batch_size(&self) -> usize {
+        batch_size(self.members.len() + self.surplus.len() + self.terminating)
+    }
+
+    pub(super) fn first_batch<T: Clone>(&self, all: &[T]) -> Vec<T> {
+        all.iter().take(self.batch_size()).cloned().collect()
     }
 }

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use super::cooldown_growth::grows_for_cooldowns;
 use super::error::Error;
 use super::lease_counts::LeaseCounts;
-use super::limits::LimitedBy;
+use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
 use super::listed_members::ListState;
 use super::member::{Member, Readiness};
 use super::plan::{Action, plan};
@@ -48,6 +48,10 @@ pub(super) fn compute_status(
     match withheld(state, &rollout) {
         Some(condition) => set(condition),
         None => c::remove(&mut conditions, c::WITHHELD),
+    }
+    match too_large(state) {
+        Some(condition) => c::set(&mut conditions, condition, generation, now),
+        None => c::remove(&mut conditions, c::SIZE_SUPPORTED),
     }
     if state.surplus.is_empty() {
         c::remove(&mut conditions, c::SHRINKING);
@@ -114,6 +118,20 @@ fn list_valid(list: &ListState) -> ConditionUpdate {
         message = format!("{message}; {ignored}");
     }
     ConditionUpdate::new(c::LIST_VALID, true, c::REASON_LIST_READ, message)
+}
+
+fn too_large(state: &PoolState) -> Option<ConditionUpdate> {
+    let (field, size) = match &state.list {
+        Some(list) => ("spec.external.listFrom", list.lines),
+        None => ("spec.replicas", state.replicas),
+    };
+    (size > SUPPORTED_MEMBERS).then(|| {
+        let message = format!(
+            "{field} asks for {size} members, and pools are tested with up to {SUPPORTED_MEMBERS}. Split the pool, \
+             and raise the memory limits of both servers, whose defaults are for {SUPPORTED_MEMBERS} proxies in all"
+        );
+        ConditionUpdate::new(c::SIZE_SUPPORTED, false, c::REASON_POOL_TOO_LARGE, message)
+    })
 }
 
 fn ready(state: &PoolState, failure: Option<&Error>) -> ConditionUpdate {

@@ -14,7 +14,7 @@ use runtime_kit::plural::count;
 
 use super::lease_counts::LeaseCounts;
 use super::member::{Member, Outdated, Readiness};
-use super::plan::{Action, DeletionReason, first_batch};
+use super::plan::{Action, DeletionReason};
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
 
@@ -93,7 +93,7 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
     }
     let reused = members_to_reuse(state, rollout);
     if !reused.is_empty() {
-        return Some(Action::Reuse(first_batch(&reused))); // row: needed again
+        return Some(Action::Reuse(state.first_batch(&reused))); // row: needed again
     }
     if state.lease_counts == LeaseCounts::NotRead {
         return Some(Action::CountLeases);
@@ -101,7 +101,7 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
     let delete = |reason, applies: &dyn Fn(&SurplusMember) -> bool| {
         let chosen = state.surplus.iter().filter(|surplus| applies(surplus));
         let members: Vec<_> = chosen.map(|surplus| surplus.member.clone()).collect();
-        (!members.is_empty()).then(|| Action::Delete(reason, first_batch(&members)))
+        (!members.is_empty()).then(|| Action::Delete(reason, state.first_batch(&members)))
     };
     // A template that does not work must not cost any lease, so the other members are replaced first.
     let mut members = state.members.iter();
@@ -124,7 +124,7 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
         return candidates.iter().map(|it| it.member.clone()).collect();
     }
     // Among equals, the one that is closest to its deadline comes first.
-    candidates.sort_by_key(|surplus| {
+    candidates.sort_by_cached_key(|surplus| {
         let Member { outdated, name, .. } = &surplus.member;
         let age = std::cmp::Reverse(surplus.age);
         (!surplus.is_usable, outdated.is_some(), age, name.clone())
@@ -163,7 +163,7 @@ fn announce_deadlines(state: &PoolState) -> Option<Action> {
         .filter(|surplus| surplus.announced_deadline != surplus.deadline_to_announce)
         .map(|surplus| (surplus.member.clone(), surplus.deadline_to_announce))
         .collect();
-    (!changed.is_empty()).then(|| Action::SetDeadlines(first_batch(&changed)))
+    (!changed.is_empty()).then(|| Action::SetDeadlines(state.first_batch(&changed)))
 }
 
 /// The condition that says what the surplus members wait for, or `None` if their leases were not read in this pass.

@@ -219,6 +219,20 @@ async fn passwords_of_a_list_are_used_and_never_shown() {
     assert_eq!(now.uid(), member.uid());
     wait_until(&pools, "vendor", "a valid list", list_valid("ListRead")).await;
 
+    // The pool remembers the Secrets of its members, so it has to notice that somebody has deleted one.
+    let owned = format!("{name}-proxy-auth");
+    secrets
+        .delete(&owned, &DeleteParams::default())
+        .await
+        .unwrap();
+    wait_until(
+        &secrets,
+        &owned,
+        "the Secret to be written again",
+        |secret| secret.map(drop),
+    )
+    .await;
+
     write_list(&secrets, "# sold out").await;
     wait_until(&pools, "vendor", "an empty list", list_valid("ListEmpty")).await;
     let params = DeleteParams::default();
@@ -247,7 +261,6 @@ async fn passwords_of_a_list_are_used_and_never_shown() {
     }
 
     // The Secret of a member goes with it.
-    let owned = format!("{name}-proxy-auth");
     assert!(secrets.get_opt(&owned).await.unwrap().is_some());
     pools.delete("vendor", &params).await.unwrap();
     wait_until(&secrets, &owned, "the Secret to be deleted", deleted).await;

@@ -89,8 +89,8 @@ async fn only_a_complete_response_counts() {
         ),
         ("206 hunter2\r\n\r\nlist".to_owned(), "206 Partial Content"),
         (
-            format!("200 OK\r\n\r\n{}", "x".repeat((1 << 20) + 1)),
-            "1 MiB",
+            format!("200 OK\r\n\r\n{}", "x".repeat((4 << 20) + 1)),
+            "4 MiB",
         ),
         (redirect("/hunter2"), "more than 5 times"),
         (redirect("data:,hunter2"), "invalid URL"),

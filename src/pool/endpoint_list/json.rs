@@ -46,12 +46,12 @@ fn is_set(value: &Value) -> bool {
     value.is_number() || *value == true || value.as_str().is_some_and(|text| !text.is_empty())
 }
 
-fn unwrap_list(document: Value) -> Result<Vec<Value>, Unused> {
+fn unwrap_list(mut document: Value) -> Result<Vec<Value>, Unused> {
     if let Value::Array(entries) = document {
         return Ok(entries);
     }
     let mut inner = None;
-    for (name, value) in document.as_object().into_iter().flatten() {
+    for (name, value) in document.as_object_mut().into_iter().flatten() {
         let name = record::normalize(name);
         if is_set(value)
             && ["next", "nextpage", "nextpageurl", "nextcursor", "hasmore"].contains(&&*name)
@@ -59,7 +59,7 @@ fn unwrap_list(document: Value) -> Result<Vec<Value>, Unused> {
             return Err(Unused::Paginated);
         }
         let is_list = ENVELOPES.contains(&&*name) && (value.is_array() || value.is_object());
-        if is_list && inner.replace(value.clone()).is_some() {
+        if is_list && inner.replace(value.take()).is_some() {
             return Err(Unused::Conflict("list"));
         }
     }

@@ -258,6 +258,12 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);
         findings.push(finding.remedy("correct spec.allowedNamespaces of the pool"));
     }
+    for cases in failing(c::SIZE_SUPPORTED) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
+        findings.push(finding.remedy(
+            "split the pool, and raise operator.resources and leaseApiserver.resources in the chart",
+        ));
+    }
     for cases in failing(c::LIST_VALID) {
         let finding = cases.finding(Level::Warn, "lists", "", Topic::List);
         findings.push(finding.remedy(list_remedy(cases.reason)));

@@ -136,6 +136,19 @@ fn a_ready_pool_whose_list_has_a_problem_is_listed() {
 }
 
 #[test]
+fn pools_and_lists_above_the_limit_are_listed_with_a_remedy() {
+    let large = pool(
+        "eu",
+        &[(c::SIZE_SUPPORTED, false, c::REASON_POOL_TOO_LARGE)],
+    );
+    let long = pool("vendor", &[(c::LIST_VALID, false, c::REASON_LIST_TOO_LONG)]);
+    let findings = check_pools(&[large, long]);
+    let remedy = |text| find(&findings, text).remedy.clone().unwrap();
+    assert!(remedy("PoolTooLarge: crawlers/eu: details").contains("split the pool"));
+    assert!(remedy("ListTooLong: crawlers/vendor: details").contains("in parts"));
+}
+
+#[test]
 fn no_ready_proxy_at_all_is_a_failure() {
     let unhealthy = &[(c::HEALTHY, false, c::REASON_CONNECT_TIMEOUT)];
     let findings = check_proxies(&[proxy("a", Phase::Unhealthy, unhealthy)]);

@@ -22,6 +22,9 @@ pub(crate) fn list_remedy(reason: &str) -> &'static str {
         c::REASON_DOWNLOAD_FAILED | c::REASON_LIST_UNCONFIRMED => {
             "the members stay, and the list is downloaded again. If this lasts, check what the vendor's URL returns"
         },
+        c::REASON_LIST_TOO_LONG => {
+            "the members stay. Ask the vendor for the list in parts, and give each part its own pool"
+        },
         c::REASON_SECRET_NOT_FOUND
         | c::REASON_SECRET_FORBIDDEN
         | c::REASON_SECRET_UNREADABLE

@@ -1,0 +1,204 @@
+//! Remembers the credentials in the Secrets of a list's members, so that a pass does not read thousands of Secrets.
+//!
+//! The pool's own writes go straight into this cache. The watch of the Secrets' metadata reports the changes of others,
+//! and the next pass reads only those Secrets.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::names;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy_credentials::{self, Credentials};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{ListParams, ObjectMeta};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+
+use super::plan::batch_size;
+
+/// How often a pool reads its list and all Secrets of its members, in case the watch has missed a change or is forbidden.
+pub(super) const RESYNC: Duration = Duration::from_mins(5);
+
+/// How many Secrets one response has. A decoded Secret is many times larger than what is kept of it.
+const PAGE_SIZE: u32 = 250;
+
+/// Stands for an unknown resourceVersion, which may be newer than any other.
+const UNKNOWN_VERSION: u64 = u64::MAX;
+
+/// The credentials of a pool's members, by the name of their Secret.
+pub(super) type CredentialsBySecret = HashMap<String, StoredCredentials>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct StoredCredentials {
+    pub credentials: Credentials,
+    /// The UID of the Secret's owner.
+    pub owner: Option<String>,
+    /// The endpoint that may receive the credentials.
+    pub issued_for: Option<String>,
+    /// The Secret's resourceVersion.
+    pub version: Option<u64>,
+}
+
+/// The Secrets of the members of all pools, by the pool's UID.
+#[derive(Default)]
+pub(super) struct MemberSecrets(Mutex<HashMap<String, PoolSecrets>>);
+
+struct PoolSecrets {
+    pool: ObjectRef<ProxyPool>,
+    stored: Arc<CredentialsBySecret>,
+    /// The newest resourceVersion that the watch has reported since the last pass, by the name of the Secret.
+    reported: HashMap<String, u64>,
+    /// When all Secrets were listed, in monotonic time. `None` if `stored` may be incomplete.
+    listed_at: Option<Duration>,
+}
+
+impl PoolSecrets {
+    fn lacks(&self, name: &str, version: u64) -> bool {
+        self.stored.get(name).and_then(|stored| stored.version) < Some(version)
+    }
+
+    /// `secret` is `None` if it does not exist.
+    fn store(&mut self, name: &str, secret: Option<&Secret>) {
+        let secret = secret.filter(|secret| has_label(&secret.metadata, &self.pool.name));
+        let stored = Arc::make_mut(&mut self.stored);
+        match secret.and_then(credentials_in) {
+            Some(credentials) => stored.insert(name.to_owned(), credentials),
+            None => stored.remove(name),
+        };
+    }
+}
+
+impl MemberSecrets {
+    /// Returns the credentials of a pool's members, after it has read the Secrets that have changed. `now` is monotonic time.
+    pub(super) async fn read(
+        &self,
+        api: &Api<Secret>,
+        pool: &ProxyPool,
+        now: Duration,
+    ) -> Result<Arc<CredentialsBySecret>, kube::Error> {
+        let listed_at = if let Some((changed, listed_at)) = self.begin_read(pool, now) {
+            for name in changed {
+                let secret = api.get_opt(&name).await?;
+                self.edit(pool, |secrets| secrets.store(&name, secret.as_ref()));
+            }
+            listed_at
+        } else {
+            let all = list_all(api, pool).await?;
+            self.edit(pool, |secrets| secrets.stored = Arc::new(all));
+            now
+        };
+        let stored = self.edit(pool, |secrets| {
+            secrets.listed_at = Some(listed_at);
+            Arc::clone(&secrets.stored)
+        });
+        // An empty map would make the pool write all Secrets again, although it has just been deleted.
+        match stored {
+            Some(stored) => Ok(stored),
+            None => list_all(api, pool).await.map(Arc::new),
+        }
+    }
+
+    /// Returns the Secrets that have changed and the time of the last list, or `None` if all have to be listed. The cache
+    /// counts as incomplete until the read has succeeded.
+    fn begin_read(&self, pool: &ProxyPool, now: Duration) -> Option<(Vec<String>, Duration)> {
+        let mut pools = self.0.lock();
+        let secrets = pools.entry(pool.uid().unwrap_or_default());
+        let secrets = secrets.or_insert_with(|| PoolSecrets {
+            pool: ObjectRef::from_obj(pool),
+            stored: Arc::default(),
+            reported: HashMap::new(),
+            listed_at: None,
+        });
+        let reported = std::mem::take(&mut secrets.reported).into_iter();
+        let listed_at = secrets.listed_at.take()?;
+        let changed = reported.filter(|(name, version)| secrets.lacks(name, *version));
+        let changed: Vec<_> = changed.map(|(name, _)| name).collect();
+        let are_few = changed.len() <= batch_size(secrets.stored.len());
+        (are_few && now < listed_at + RESYNC).then_some((changed, listed_at))
+    }
+
+    /// Records a write of the pool. `written` is `None` if it has failed, in which case it may still have taken effect.
+    pub(super) fn record_write(&self, pool: &ProxyPool, name: &str, written: Option<&Secret>) {
+        self.edit(pool, |secrets| {
+            if written.is_some() {
+                secrets.store(name, written);
+            } else {
+                secrets.reported.insert(name.to_owned(), UNKNOWN_VERSION);
+            }
+        });
+    }
+
+    /// Records that a Secret was created, changed or deleted. Returns the pools that have to read it.
+    pub(super) fn record_change(&self, secret: &ObjectMeta) -> Vec<ObjectRef<ProxyPool>> {
+        let name = secret.name.as_deref().unwrap_or_default();
+        let version = version_of(secret).unwrap_or(UNKNOWN_VERSION);
+        let mut affected = Vec::new();
+        for secrets in self.0.lock().values_mut() {
+            let is_of_pool = secrets.pool.namespace == secret.namespace
+                && (has_label(secret, &secrets.pool.name) || secrets.stored.contains_key(name));
+            if is_of_pool && secrets.lacks(name, version) {
+                let reported = secrets.reported.entry(name.to_owned()).or_default();
+                *reported = version.max(*reported);
+                affected.push(secrets.pool.clone());
+            }
+        }
+        affected
+    }
+
+    /// Forgets a pool that was deleted, or has no list.
+    pub(super) fn forget(&self, pool_uid: &str) {
+        self.0.lock().remove(pool_uid);
+    }
+
+    fn edit<T>(&self, pool: &ProxyPool, change: impl FnOnce(&mut PoolSecrets) -> T) -> Option<T> {
+        let mut pools = self.0.lock();
+        pools.get_mut(&pool.uid().unwrap_or_default()).map(change)
+    }
+}
+
+async fn list_all(api: &Api<Secret>, pool: &ProxyPool) -> Result<CredentialsBySecret, kube::Error> {
+    let label = format!("{}={}", names::LABEL_POOL, pool.name_any());
+    let mut params = ListParams::default().labels(&label).limit(PAGE_SIZE);
+    let mut all = HashMap::new();
+    loop {
+        let page = api.list(&params).await?;
+        for secret in &page.items {
+            all.extend(credentials_in(secret).map(|stored| (secret.name_any(), stored)));
+        }
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+fn has_label(secret: &ObjectMeta, pool: &str) -> bool {
+    let labels = secret.labels.as_ref();
+    let label = labels.and_then(|labels| labels.get(names::LABEL_POOL));
+    label.is_some_and(|label| label == pool)
+}
+
+fn version_of(secret: &ObjectMeta) -> Option<u64> {
+    secret.resource_version.as_ref()?.parse().ok()
+}
+
+fn credentials_in(secret: &Secret) -> Option<StoredCredentials> {
+    let field = |key| {
+        let value: &ByteString = secret.data.as_ref()?.get(key)?;
+        String::from_utf8(value.0.clone()).ok()
+    };
+    let credentials = Credentials {
+        username: field("username")?,
+        password: field("password")?,
+    };
+    let owner = secret.owner_references().first();
+    Some(StoredCredentials {
+        credentials,
+        owner: owner.map(|owner| owner.uid.clone()),
+        issued_for: proxy_credentials::issued_for(secret).map(str::to_owned),
+        version: version_of(&secret.metadata),
+    })
+}
