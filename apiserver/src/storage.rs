@@ -19,7 +19,7 @@ use crate::args::{StoreArgs, StoreUrl};
 /// Small, because reads of objects are served from the watch cache.
 const DATABASE_CACHE_BYTES: usize = 4 << 20;
 /// Small, because only the watch cache reads the latest events, and at once.
-const WINDOW_BYTES: usize = 2 << 20;
+const WINDOW_BYTES: usize = 1 << 20;
 const ETCD_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct OpenedStore {

@@ -26,7 +26,9 @@ impl ControllerContext {
             self.allocator.set_token_floor(floor);
         }
         // An unreadable endpoint could never be updated, and the drain of its proxy would not end.
-        self.collections.endpoints.try_list()?;
+        for endpoint in self.collections.endpoints.try_iter() {
+            endpoint?;
+        }
         let records = self.store.list(KEY_PREFIX, None, None, None).await?.records;
         for stored in records {
             let uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
@@ -55,14 +57,10 @@ impl ControllerContext {
                 record.map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
             self.allocator.restore_session(record);
         }
-        let mut leases = self.collections.leases.try_list()?;
-        // Waiting leases keep their order.
-        leases.sort_by_cached_key(|lease| {
-            let metadata = &lease.metadata;
-            (metadata.creation_timestamp.clone(), metadata.name.clone())
-        });
         let (mut active, mut ended) = (0_usize, 0_usize);
-        for lease in &leases {
+        let mut waiting = Vec::new();
+        for lease in self.collections.leases.try_iter() {
+            let lease = &lease?;
             let stored = status::stored_lease(lease);
             match &stored.state {
                 StoredState::Ended => {
@@ -77,9 +75,19 @@ impl ControllerContext {
                 StoredState::Bound(_) | StoredState::Pending(..) => {
                     active += 1;
                     self.past_bindings.log().restore(lease);
-                    self.allocator.restore_lease(stored);
+                    if matches!(stored.state, StoredState::Pending(..)) {
+                        waiting.push((lease.metadata.creation_timestamp.clone(), stored));
+                    } else {
+                        self.allocator.restore_lease(stored);
+                    }
                 },
             }
+        }
+        // Waiting leases keep their order.
+        waiting
+            .sort_by_cached_key(|(created, lease)| (created.clone(), Arc::clone(&lease.key.name)));
+        for (_, lease) in waiting {
+            self.allocator.restore_lease(lease);
         }
         let cooldowns = cooldowns.len();
         tracing::info!(active, ended, cooldowns, "leases and cooldowns restored");

@@ -19,13 +19,21 @@ impl ControllerContext {
 
     /// Updates all leases once, in the order in which they end.
     async fn extend_all_leases(&self) {
-        let mut leases = self.collections.leases.list();
-        leases.retain(|lease| status::phase(lease) == LeasePhase::Bound);
-        leases.sort_by_cached_key(|lease| {
-            let expires_at = lease.status.as_ref()?.expires_at.as_ref()?;
-            Some(expires_at.0)
-        });
-        self.for_each(leases, |context, mut lease| async move {
+        // An unreadable lease has already stopped the start.
+        let leases = self.collections.leases.try_iter().flatten();
+        let mut ends: Vec<_> = leases
+            .filter(|lease| status::phase(lease) == LeasePhase::Bound)
+            .map(|lease| {
+                let key = fields::key(&lease);
+                let end = lease.status.and_then(|status| status.expires_at);
+                (end.map(|time| time.0), key)
+            })
+            .collect();
+        ends.sort_unstable();
+        self.for_each(ends, |context, (_, key)| async move {
+            let Some(mut lease) = context.collections.leases.get(&key.namespace, &key.name) else {
+                return;
+            };
             loop {
                 match context.extend_lease(lease.clone()).await {
                     Ok(None) => return,

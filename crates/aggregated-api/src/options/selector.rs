@@ -1,7 +1,7 @@
 //! Label and field selectors, in the grammar of `k8s.io/apimachinery/pkg/labels` and `fields`.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use runtime_kit::names::{label_key_errors, label_value_errors};
 use serde_json::Value;
@@ -48,15 +48,15 @@ impl LabelSelector {
         self.0.is_empty()
     }
 
-    /// Whether an object with these labels matches.
-    pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+    /// Whether an object matches. `value_of` looks up its labels.
+    pub(crate) fn matches<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.0.iter().all(|requirement| {
-            let value = labels.get(&requirement.key);
+            let value = value_of(&requirement.key);
             match &requirement.operator {
                 Operator::Exists => value.is_some(),
                 Operator::Absent => value.is_none(),
-                Operator::In(set) => value.is_some_and(|v| set.contains(v)),
-                Operator::NotIn(set) => value.is_none_or(|v| !set.contains(v)),
+                Operator::In(set) => value.is_some_and(|v| set.iter().any(|it| it == v)),
+                Operator::NotIn(set) => value.is_none_or(|v| !set.iter().any(|it| it == v)),
                 Operator::Greater(bound) => number(value).is_some_and(|n| n > *bound),
                 Operator::Less(bound) => number(value).is_some_and(|n| n < *bound),
             }
@@ -64,7 +64,7 @@ impl LabelSelector {
     }
 }
 
-fn number(value: Option<&String>) -> Option<i64> {
+fn number(value: Option<&str>) -> Option<i64> {
     value.and_then(|v| v.parse().ok())
 }
 
@@ -412,11 +412,12 @@ mod tests {
 
     use super::*;
 
-    fn labels(text: &str) -> BTreeMap<String, String> {
-        text.split(',')
-            .filter_map(|pair| pair.split_once('='))
-            .map(|(k, v)| (k.to_owned(), v.to_owned()))
-            .collect()
+    /// Looks up the labels of a text such as `a=x,b=y`.
+    fn labels<'a>(text: &'a str) -> impl Fn(&str) -> Option<&'a str> {
+        move |key| {
+            let mut pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+            pairs.find_map(|(other, value)| (other == key).then_some(value))
+        }
     }
 
     #[test]
@@ -441,7 +442,7 @@ mod tests {
         ] {
             let parsed = LabelSelector::parse(selector).unwrap();
             assert_eq!(
-                parsed.matches(&labels(object)),
+                parsed.matches(labels(object)),
                 expected,
                 "{selector} on {object}"
             );
@@ -463,7 +464,7 @@ mod tests {
         ] {
             let parsed = LabelSelector::parse(selector).expect(selector);
             assert_eq!(
-                parsed.matches(&labels(object)),
+                parsed.matches(labels(object)),
                 expected,
                 "{selector} on {object}"
             );

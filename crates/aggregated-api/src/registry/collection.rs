@@ -111,11 +111,16 @@ impl<T: Object> Collection<T> {
     /// # Errors
     /// An object cannot be decoded. The error has its key.
     pub fn try_list(&self) -> Result<Vec<T>, ApiError> {
-        let objects = self.kind.snapshot().objects;
-        objects
-            .values()
-            .map(|entry| self.versions.decode(entry))
-            .collect()
+        self.try_iter().collect()
+    }
+
+    /// As [`Self::try_list`], but decodes one object at a time. A decoded object takes several times the memory of a
+    /// cached one, so use this for large collections.
+    pub fn try_iter(&self) -> impl Iterator<Item = Result<T, ApiError>> {
+        let entries: Vec<_> = self.kind.snapshot().objects.values().cloned().collect();
+        entries
+            .into_iter()
+            .map(|entry| self.versions.decode(&entry))
     }
 
     /// As [`Self::try_list`], but objects that cannot be decoded are logged and left out.

@@ -43,12 +43,35 @@ pub(crate) struct Entry {
     /// Empty at cluster scope.
     pub(crate) namespace: Box<str>,
     pub(crate) name: Box<str>,
-    pub(crate) labels: BTreeMap<String, String>,
+    labels: Labels,
     /// Whether it was deleted, and finalizers keep it.
     pub(super) is_terminating: bool,
+    /// Boxed, because most objects are never asked for in another form.
+    other_forms: OnceLock<Box<OtherForms>>,
+}
+
+/// Forms of an object that are computed when a client first asks for them.
+#[derive(Debug, Default)]
+struct OtherForms {
     metadata_body: OnceLock<Bytes>,
     /// The same object in other versions, by the index of the version.
-    versions: Mutex<Vec<(usize, Arc<Self>)>>,
+    versions: Mutex<Vec<(usize, Arc<Entry>)>>,
+}
+
+/// The labels of an object, sorted by key. A `BTreeMap` would take over 500 bytes for a single label.
+#[derive(Clone, Debug)]
+struct Labels(Box<[(Box<str>, Box<str>)]>);
+
+impl Labels {
+    fn new(labels: Option<BTreeMap<String, String>>) -> Self {
+        let labels = labels.unwrap_or_default().into_iter();
+        Self(labels.map(|(k, v)| (k.into(), v.into())).collect())
+    }
+
+    fn get(&self, key: &str) -> Option<&str> {
+        let index = self.0.binary_search_by(|(other, _)| (**other).cmp(key));
+        self.0.get(index.ok()?).map(|(_, value)| &**value)
+    }
 }
 
 impl Entry {
@@ -85,10 +108,9 @@ impl Entry {
             body,
             namespace: metadata.namespace.unwrap_or_default().into(),
             name: metadata.name.unwrap_or_default().into(),
-            labels: metadata.labels.unwrap_or_default(),
+            labels: Labels::new(metadata.labels),
             is_terminating: metadata.deletion_timestamp.is_some(),
-            metadata_body: OnceLock::new(),
-            versions: Mutex::default(),
+            other_forms: OnceLock::new(),
         })
     }
 
@@ -112,10 +134,9 @@ impl Entry {
             },
             namespace: metadata.namespace.unwrap_or_default().into(),
             name: metadata.name.unwrap_or_default().into(),
-            labels: metadata.labels.unwrap_or_default(),
+            labels: Labels::new(metadata.labels),
             is_terminating: metadata.deletion_timestamp.is_some(),
-            metadata_body: OnceLock::new(),
-            versions: Mutex::default(),
+            other_forms: OnceLock::new(),
         })
     }
 
@@ -146,9 +167,12 @@ impl Entry {
             name: self.name.clone(),
             labels: self.labels.clone(),
             is_terminating: self.is_terminating,
-            metadata_body: OnceLock::new(),
-            versions: Mutex::default(),
+            other_forms: OnceLock::new(),
         }
+    }
+
+    fn other_forms(&self) -> &OtherForms {
+        self.other_forms.get_or_init(Box::default)
     }
 
     /// The object in the version with this index. Only the first call converts it.
@@ -157,7 +181,7 @@ impl Entry {
         index: usize,
         convert: impl FnOnce() -> Result<Arc<Self>, E>,
     ) -> Result<Arc<Self>, E> {
-        let mut versions = self.versions.lock();
+        let mut versions = self.other_forms().versions.lock();
         if let Some((_, entry)) = versions.iter().find(|(other, _)| *other == index) {
             return Ok(Arc::clone(entry));
         }
@@ -168,7 +192,7 @@ impl Entry {
 
     /// Whether the selectors of `options` match.
     pub(crate) fn matches(&self, options: &ListOptions) -> bool {
-        options.labels.matches(&self.labels)
+        options.labels.matches(|key| self.labels.get(key))
             && options
                 .fields
                 .matches(&self.namespace, &self.name, || self.value())
@@ -176,7 +200,7 @@ impl Entry {
 
     /// Estimated memory, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        let labels = self.labels.iter();
+        let labels = self.labels.0.iter();
         let labels: usize = labels.map(|(k, v)| k.len() + v.len() + 48).sum();
         self.body.len() + labels + self.key.len() + 256
     }
@@ -206,7 +230,7 @@ impl Entry {
             api_version: &'static str,
             metadata: &'a RawValue,
         }
-        self.metadata_body.get_or_init(|| {
+        self.other_forms().metadata_body.get_or_init(|| {
             serde_json::from_slice::<Object<'_>>(&self.body)
                 .and_then(|object| {
                     serde_json::to_vec(&PartialObjectMetadata {
@@ -288,7 +312,7 @@ mod tests {
         assert_eq!(entry.value()["metadata"]["resourceVersion"], "42");
         assert_eq!(entry.value()["metadata"]["name"], "n");
         assert_eq!((&*entry.namespace, &*entry.name), ("s", "n"));
-        assert_eq!(entry.labels["a"], "b");
+        assert_eq!(entry.labels.get("a"), Some("b"));
         let partial: Value = serde_json::from_slice(entry.metadata_body()).unwrap();
         assert_eq!(partial["kind"], "PartialObjectMetadata");
         assert_eq!(partial["metadata"]["resourceVersion"], "42");
