@@ -2,7 +2,7 @@
 //!
 //! Thousands of clients send reports, so these are stored in steps of 15 seconds, and a crash may lose the last few.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +12,20 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_BATCH: usize = 20;
 
-/// Proxies are identified by uid.
+/// Proxies are identified by uid. The controller uses it after each change of a proxy, so no function looks at all of them.
 #[derive(Default)]
 pub(super) struct EndpointSchedule {
-    /// Proxies whose `ProxyEndpoint` must be written; `true` if that is urgent.
-    changed: BTreeMap<Arc<str>, bool>,
+    /// Proxies whose `ProxyEndpoint` must be written at once.
+    urgent: BTreeSet<Arc<str>>,
+    /// Proxies with changes that are not urgent.
+    changed: HashSet<Arc<str>>,
+    /// Those of them that were not written within the last [`INTERVAL`], in the order in which they get their turn. It may
+    /// also have proxies that an urgent change has written meanwhile.
+    queue: VecDeque<Arc<str>>,
     /// Time of the last write, for proxies that were written within the last [`INTERVAL`].
     written_at: HashMap<Arc<str>, Duration>,
+    /// All writes within the last [`INTERVAL`], oldest first.
+    writes: VecDeque<(Duration, Arc<str>)>,
     /// Time of the next batch of changes that are not urgent.
     next_batch: Duration,
 }
@@ -26,46 +33,59 @@ pub(super) struct EndpointSchedule {
 impl EndpointSchedule {
     pub(super) fn add(&mut self, changed: Vec<(Arc<str>, bool)>) {
         for (uid, urgent) in changed {
-            *self.changed.entry(uid).or_default() |= urgent;
+            if urgent {
+                self.urgent.insert(uid);
+            } else if self.changed.insert(Arc::clone(&uid)) && !self.written_at.contains_key(&uid) {
+                self.queue.push_back(uid);
+            }
         }
     }
 
     /// Takes the proxies whose `ProxyEndpoint` must be written now.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Arc<str>, bool)> {
-        let mut room = if self.next_batch <= now { MAX_BATCH } else { 0 };
-        let due = self.changed.extract_if(.., |uid, urgent| {
-            let is_in_batch = !*urgent && room > 0 && !self.written_at.contains_key(uid);
-            room -= usize::from(is_in_batch);
-            *urgent || is_in_batch
-        });
-        let due: Vec<_> = due.collect();
-        if due.iter().any(|(_, urgent)| !urgent) {
-            self.next_batch = now + BATCH_INTERVAL;
+        let mut due = Vec::new();
+        for uid in std::mem::take(&mut self.urgent) {
+            self.changed.remove(&uid);
+            due.push((uid, true));
         }
-        let written = due.iter().map(|(uid, _)| (Arc::clone(uid), now));
-        self.written_at.extend(written);
+        let room = if self.next_batch <= now { MAX_BATCH } else { 0 };
+        let most = due.len() + room;
+        while due.len() < most
+            && let Some(uid) = self.queue.pop_front()
+        {
+            if !self.written_at.contains_key(&uid) && self.changed.remove(&uid) {
+                due.push((uid, false));
+                self.next_batch = now + BATCH_INTERVAL;
+            }
+        }
+        for (uid, _) in &due {
+            self.written_at.insert(Arc::clone(uid), now);
+            self.writes.push_back((now, Arc::clone(uid)));
+        }
         due
     }
 
     /// Takes the proxies that have not changed since their last write an [`INTERVAL`] ago.
     pub(super) fn take_idle(&mut self, now: Duration) -> Vec<Arc<str>> {
         let mut idle = Vec::new();
-        self.written_at.retain(|uid, at| {
-            let is_recent = *at + INTERVAL > now;
-            if !is_recent && !self.changed.contains_key(uid) {
-                idle.push(Arc::clone(uid));
+        while let Some((at, uid)) = self.writes.pop_front_if(|(at, _)| *at + INTERVAL <= now) {
+            if self.written_at.get(&uid) != Some(&at) {
+                continue; // It was written again.
             }
-            is_recent
-        });
+            self.written_at.remove(&uid);
+            if self.changed.contains(&uid) {
+                self.queue.push_back(uid);
+            } else {
+                idle.push(uid);
+            }
+        }
         idle
     }
 
     /// When to call [`Self::take_due`] and [`Self::take_idle`] again; `None` if nothing is scheduled.
     pub(super) fn next(&self) -> Option<Duration> {
-        let interval_end = self.written_at.values().min().map(|at| *at + INTERVAL);
-        let mut changed = self.changed.keys();
-        let is_waiting = changed.any(|uid| !self.written_at.contains_key(uid));
-        let next_batch = is_waiting.then_some(self.next_batch);
+        let interval_end = self.writes.front().map(|(at, _)| *at + INTERVAL);
+        let next_batch = (!self.queue.is_empty()).then_some(self.next_batch);
         interval_end.into_iter().chain(next_batch).min()
     }
 }
@@ -93,6 +113,36 @@ mod tests {
             }
             assert_eq!(writes, 200, "in second {second}");
         }
+    }
+
+    #[test]
+    fn each_busy_proxy_gets_its_turn_although_there_are_more_than_can_be_written() {
+        let mut schedule = EndpointSchedule::default();
+        let mut written = HashSet::new();
+        for batch in 0..100 {
+            let now = BATCH_INTERVAL * batch;
+            schedule.take_idle(now);
+            schedule.add(proxies(100 * MAX_BATCH, false));
+            written.extend(schedule.take_due(now));
+        }
+        assert_eq!(written.len(), 100 * MAX_BATCH);
+    }
+
+    #[test]
+    fn a_change_after_an_urgent_write_waits_for_the_interval_and_is_not_lost() {
+        let mut schedule = EndpointSchedule::default();
+        let at = Duration::from_secs;
+        for second in [10, 12] {
+            schedule.add(proxies(1, false));
+            schedule.add(proxies(1, true));
+            assert_eq!(schedule.take_due(at(second)), proxies(1, true));
+        }
+        schedule.add(proxies(1, false));
+        assert!(schedule.take_idle(at(16)).is_empty());
+        assert_eq!(schedule.take_due(at(16)), []);
+        assert_eq!(schedule.next(), Some(at(17)));
+        assert!(schedule.take_idle(at(17)).is_empty());
+        assert_eq!(schedule.take_due(at(17)), proxies(1, false));
     }
 
     #[test]
