@@ -17,14 +17,15 @@ use crate::resources::proxyleases::status::{self, EndReason};
 use crate::resources::proxysites::fields;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// If more sites change at once, the interval grows, so that the store gets about so many writes in a second.
+/// If more sites change at once, their status is written less often, so that the store gets about so many writes in a second.
 const WRITES_PER_SECOND: u32 = 50;
 
 impl ControllerContext {
     pub(super) async fn sync_sites(self) {
         // The state that each object shows. It is `None` if the object must be written in any case.
-        let stored = self.collections.sites.try_list().unwrap_or_default();
-        let mut shown: HashMap<_, _> = stored.iter().map(|it| (fields::key(it), None)).collect();
+        let stored = self.collections.sites.try_iter().flatten();
+        let mut shown: HashMap<_, _> = stored.map(|it| (fields::key(&it), None)).collect();
+        let mut next_writes = Duration::ZERO;
         loop {
             for key in self.allocator.take_written_sites() {
                 shown.insert(key.clone(), None);
@@ -40,12 +41,16 @@ impl ControllerContext {
                 }
             })
             .await;
-            let writes = self.write_sites(&mut shown).await;
+            // A block does not wait for this, because the writes of thousands of sites are minutes apart.
+            if next_writes <= self.clock.elapsed() || shown.is_empty() {
+                let writes = self.write_sites(&mut shown).await;
+                let spread = Duration::from_secs(1) * writes / WRITES_PER_SECOND;
+                next_writes = self.clock.elapsed() + spread;
+            }
             if shown.is_empty() {
                 self.allocator.notifiers().sites.notified().await;
             } else {
-                let spread = Duration::from_secs(1) * writes / WRITES_PER_SECOND;
-                self.clock.sleep(INTERVAL.max(spread)).await;
+                self.clock.sleep(INTERVAL).await;
             }
         }
     }

@@ -13,6 +13,8 @@ mod learning;
 mod scope;
 mod shares;
 mod site;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -121,7 +123,9 @@ impl Sites {
 
     /// The uids of the leases that have a proxy although their site is blocked.
     pub(crate) fn blocked_leases(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.by_domain.values().flat_map(|site| {
+        let sites = self.by_domain.values();
+        let sites = sites.filter(|site| site.scopes.values().any(|scope| scope.limits.blocked));
+        sites.flat_map(|site| {
             let blocked = site.leases().filter(|(_, lease)| {
                 let mut scopes = site.scopes_of(&lease.namespace, &lease.proxy_namespace);
                 scopes.any(|(_, scope)| scope.limits.blocked)

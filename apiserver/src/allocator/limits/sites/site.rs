@@ -8,10 +8,14 @@ use crawl_api::pace::{Pace, PaceReport, Rate, RateLimit};
 
 use super::learning::{EXIT_MEMORY, Learner, Observation};
 use super::scope::{Scope, SiteLimits, SiteState};
-use super::shares::{self, Claim, Held};
+use super::shares::{self, Claim, Division, Held};
 
 /// All holders of a site together send about so many reports in a second at most.
 const REPORTS_PER_SECOND: f64 = 100.0;
+/// A site with more leases keeps its divisions between reports. For fewer, they are computed for each pace.
+const FEW_HOLDERS: usize = 128;
+/// Divisions are kept for at most this long, because they do not notice when the rate of an exit changes.
+const DIVISION_SECONDS: f64 = 1.0;
 
 /// A lease that has a proxy, as far as it matters for its pace.
 #[derive(Clone, Debug)]
@@ -51,6 +55,31 @@ pub(super) struct Site {
     on_exit: HashMap<Arc<str>, Vec<Arc<str>>>,
     /// When a lease last gave an exit up. The next one waits for the rest of its interval.
     left_at: HashMap<Arc<str>, f64>,
+    /// Every change of a holder must be counted in these, with [`Self::count_claim`].
+    divisions: HashMap<Total, Division>,
+    /// When the divisions were last dropped.
+    divided_at: f64,
+    /// Number of claims from which divisions were computed.
+    #[cfg(test)]
+    pub(super) sorted_claims: usize,
+}
+
+/// A limit for all exits together, with the namespace that has it.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Total {
+    Learned(Arc<str>),
+    Ceiling(Arc<str>),
+}
+
+impl Total {
+    /// Whether the lease gets a share of it.
+    fn includes(&self, lease: &SiteLease) -> bool {
+        lease.keeps_pace
+            && match self {
+                Self::Learned(namespace) => lease.namespace == *namespace,
+                Self::Ceiling(namespace) => lease.is_in(namespace),
+            }
+    }
 }
 
 impl SiteLease {
@@ -63,6 +92,19 @@ impl SiteLease {
 impl Holder {
     fn is_in(&self, namespace: &str) -> bool {
         self.lease.is_in(namespace)
+    }
+
+    /// What it has and could use of the rate of its exit.
+    fn claim(&self) -> Claim {
+        Claim {
+            held: self.held,
+            wanted: if self.wants_more {
+                f64::INFINITY
+            } else {
+                // The margin lets a holder speed up before its next report.
+                self.used * 1.25 + 0.01
+            },
+        }
     }
 
     fn told_rate(&self) -> Option<f64> {
@@ -121,9 +163,11 @@ impl Site {
             wants_more: true,
         };
         self.holders.insert(Arc::clone(uid), holder);
+        self.count_claim(uid, 1.0);
     }
 
     pub(super) fn leave(&mut self, uid: &str, now: f64) {
+        self.count_claim(uid, -1.0);
         let Some(exit) = self.holders.remove(uid).and_then(|left| left.lease.exit) else {
             return;
         };
@@ -165,6 +209,7 @@ impl Site {
         refusal: Option<RateRefusal>,
         now: f64,
     ) -> bool {
+        self.count_claim(uid, -1.0);
         let Some(holder) = self.holders.get_mut(uid) else {
             return refusal.is_some();
         };
@@ -188,6 +233,7 @@ impl Site {
         holder.used = holder.used.min(kept);
 
         let lease = holder.lease.clone();
+        self.count_claim(uid, 1.0);
         for (name, scope) in &mut self.scopes {
             if lease.is_in(name) {
                 scope.count(report.successes, refusal.is_some(), now);
@@ -226,8 +272,13 @@ impl Site {
 
     /// Decides the pace of a lease, and reserves its rate. It is `None` if nothing limits the lease.
     pub(super) fn tell(&mut self, uid: &str, serial: i64, now: f64) -> Option<Pace> {
+        self.divide_totals(uid, now);
         let holder = self.holders.get(uid).filter(|own| own.lease.keeps_pace)?;
         let pace = self.pace(holder, serial, now);
+        if self.holders.len() <= FEW_HOLDERS {
+            self.divisions = HashMap::new();
+        }
+        self.count_claim(uid, -1.0);
         let holder = self.holders.get_mut(uid)?;
         holder.told = pace.clone().map(|pace| (pace, now));
         holder.held = match (holder.held, holder.told_rate()) {
@@ -236,6 +287,7 @@ impl Site {
             (Held::Rate(held), Some(told)) => Held::Rate(held.max(told)),
             (Held::Unlimited, Some(told)) => Held::Rate(told),
         };
+        self.count_claim(uid, 1.0);
         pace
     }
 
@@ -309,39 +361,82 @@ impl Site {
             .min_by(|a, b| a.0.total_cmp(&b.0))
     }
 
-    /// The rate that each limit leaves to a lease.
+    /// What a holder has and could use of a limit for all exits together.
+    fn claim_of_total(&self, holder: &Holder) -> Claim {
+        let most = self.exit_rate(holder);
+        let claim = holder.claim();
+        Claim {
+            wanted: most.map_or(claim.wanted, |(rate, _)| claim.wanted.min(rate)),
+            ..claim
+        }
+    }
+
+    /// Removes the claim of a holder from the divisions before it changes (`sign` is -1), or adds it afterwards (1).
+    fn count_claim(&mut self, uid: &str, sign: f64) {
+        if self.divisions.is_empty() {
+            return;
+        }
+        let Some(holder) = self.holders.get(uid) else {
+            return;
+        };
+        let claim = self.claim_of_total(holder);
+        for (total, division) in &mut self.divisions {
+            if total.includes(&holder.lease) {
+                division.count(claim, sign);
+            }
+        }
+    }
+
+    /// The limits for all exits together that bind a holder, with their rates.
+    fn totals_of(&self, own: &Holder) -> Vec<(Total, f64)> {
+        let lease = &own.lease;
+        let learned = self.learner_of(own).and_then(Learner::total_rate);
+        let learned = learned.map(|rate| (Total::Learned(Arc::clone(&lease.namespace)), rate));
+        let scopes = self.scopes_of(&lease.namespace, &lease.proxy_namespace);
+        let ceilings = scopes.filter_map(|(name, scope)| {
+            let rate = scope.limits.ceiling?;
+            Some((Total::Ceiling(Arc::clone(name)), rate))
+        });
+        learned.into_iter().chain(ceilings).collect()
+    }
+
+    /// Computes the divisions that the pace of a lease needs, unless they are up to date.
+    fn divide_totals(&mut self, uid: &str, now: f64) {
+        if self.holders.len() <= FEW_HOLDERS || now >= self.divided_at + DIVISION_SECONDS {
+            self.divisions.clear();
+            self.divided_at = now;
+        }
+        let Some(own) = self.holders.get(uid).filter(|own| own.lease.keeps_pace) else {
+            return;
+        };
+        for (total, rate) in self.totals_of(own) {
+            if self.divisions.get(&total).is_some_and(|it| it.fits(rate)) {
+                continue;
+            }
+            let holders = self.holders.values().filter(|it| total.includes(&it.lease));
+            let claims: Vec<_> = holders.map(|it| self.claim_of_total(it)).collect();
+            #[cfg(test)]
+            {
+                self.sorted_claims += claims.len();
+            }
+            self.divisions.insert(total, Division::new(rate, &claims));
+        }
+    }
+
+    /// The rate that each limit leaves to a lease. [`Self::divide_totals`] must come first.
     fn rates(&self, own: &Holder) -> Vec<(f64, RateLimit)> {
         let lease = &own.lease;
         let mut rates = Vec::new();
-        let on_exit = |holder: &Holder| Claim {
-            held: holder.held,
-            wanted: if holder.wants_more {
-                f64::INFINITY
-            } else {
-                // The margin lets a holder speed up before its next report.
-                holder.used * 1.25 + 0.01
-            },
-        };
         if let Some((rate, limit)) = self.exit_rate(own) {
-            let claims: Vec<_> = self.sharing_exit(own).map(on_exit).collect();
-            rates.push((shares::fair_share(rate, on_exit(own), &claims), limit));
+            let claims: Vec<_> = self.sharing_exit(own).map(Holder::claim).collect();
+            rates.push((Division::new(rate, &claims).fair_share(own.claim()), limit));
         }
-        let in_fleet = |holder: &Holder| {
-            let most = self
-                .exit_rate(holder)
-                .map_or(f64::INFINITY, |(rate, _)| rate);
-            let claim = on_exit(holder);
-            Claim {
-                wanted: claim.wanted.min(most),
-                ..claim
-            }
-        };
-        let keeping_pace = || self.holders.values().filter(|it| it.lease.keeps_pace);
-        if let Some(total) = self.learner_of(own).and_then(Learner::total_rate) {
-            let holders = keeping_pace().filter(|it| it.lease.namespace == lease.namespace);
-            let claims: Vec<_> = holders.map(in_fleet).collect();
-            let share = shares::fair_share(total, in_fleet(own), &claims);
-            rates.push((share, RateLimit::SiteTotal));
+        let claim = self.claim_of_total(own);
+        let learned = Total::Learned(Arc::clone(&lease.namespace));
+        if self.learner_of(own).and_then(Learner::total_rate).is_some()
+            && let Some(division) = self.divisions.get(&learned)
+        {
+            rates.push((division.fair_share(claim), RateLimit::SiteTotal));
         }
         for (name, scope) in self.scopes_of(&lease.namespace, &lease.proxy_namespace) {
             if let Some(ceiling) = scope
@@ -350,16 +445,15 @@ impl Site {
                 .filter(|_| lease.exit.is_some())
             {
                 let holders = self.sharing_exit(own).filter(|it| it.is_in(name));
-                let claims: Vec<_> = holders.map(on_exit).collect();
-                let available = shares::available(ceiling, on_exit(own), &claims);
+                let claims: Vec<_> = holders.map(Holder::claim).collect();
+                let available = Division::new(ceiling, &claims).available(own.claim());
                 rates.push((available, RateLimit::CeilingPerExit));
             }
-            if let Some(ceiling) = scope.limits.ceiling {
-                let holders = keeping_pace().filter(|it| it.is_in(name));
-                let claims: Vec<_> = holders.map(in_fleet).collect();
-                let share = shares::fair_share(ceiling, in_fleet(own), &claims);
-                let available = shares::available(ceiling, in_fleet(own), &claims);
-                rates.push((share.min(available), RateLimit::Ceiling));
+            if scope.limits.ceiling.is_some()
+                && let Some(division) = self.divisions.get(&Total::Ceiling(Arc::clone(name)))
+            {
+                let rate = division.fair_share(claim).min(division.available(claim));
+                rates.push((rate, RateLimit::Ceiling));
             }
         }
         rates
@@ -369,6 +463,9 @@ impl Site {
     pub(super) fn reached_limit(&self, namespace: &str, now: f64) -> Option<RateLimit> {
         let scope = self.scopes.get(namespace)?;
         let total = scope.learner.as_ref().and_then(Learner::total_rate);
+        if total.is_none() && scope.limits.ceiling.is_none() {
+            return None;
+        }
         let holders = || self.holders.values().filter(|it| it.is_in(namespace));
         let taken = |holder: &Holder| match holder.told_rate() {
             Some(rate) if holder.wants_more || !holder.is_reporting(now) => rate,

@@ -1,0 +1,109 @@
+//! How a ceiling is divided among thousands of leases.
+
+use std::sync::Arc;
+
+use crawl_api::pace::{Pace, PaceReport};
+
+use super::shares::{Held, number};
+use super::site::{Site, SiteLease};
+
+const LEASES: usize = 2000;
+const CEILING: f64 = 1000.0;
+
+/// A site with a ceiling, and the last pace of each of its holders. The time stands still, so that no division is computed
+/// again merely because of its age.
+struct Crawl {
+    site: Site,
+    paces: Vec<Pace>,
+    serial: i64,
+}
+
+fn rate(pace: &Pace) -> f64 {
+    pace.requests_per_second.unwrap().0
+}
+
+impl Crawl {
+    fn start() -> Self {
+        let namespace: Arc<str> = "crawlers".into();
+        let mut crawl = Self {
+            site: Site::default(),
+            paces: Vec::new(),
+            serial: 0,
+        };
+        crawl.site.scope(&namespace).limits.ceiling = Some(CEILING);
+        for holder in 0..LEASES {
+            let uid: Arc<str> = holder.to_string().into();
+            let lease = SiteLease {
+                namespace: Arc::clone(&namespace),
+                proxy_namespace: Arc::clone(&namespace),
+                exit: Some(Arc::clone(&uid)),
+                keeps_pace: true,
+            };
+            crawl.site.join(&uid, lease, Held::Rate(0.0));
+            let pace = crawl.tell(holder);
+            crawl.paces.push(pace);
+        }
+        crawl
+    }
+
+    fn tell(&mut self, holder: usize) -> Pace {
+        self.serial += 1;
+        self.site
+            .tell(&holder.to_string(), self.serial, 0.0)
+            .unwrap()
+    }
+
+    /// Each holder that is left reports three times. The first `busy` ones use their rate, and the others send nothing.
+    fn report(&mut self, busy: usize) {
+        let mut sum: f64 = self.paces.iter().map(rate).sum();
+        for holder in (0..self.paces.len()).cycle().take(3 * self.paces.len()) {
+            let mut report = PaceReport::default();
+            report.serial = Some(self.paces[holder].serial);
+            report.requests_per_second = self.paces[holder].requests_per_second;
+            report.milliseconds = 20_000;
+            report.held_back = holder < busy;
+            report.successes = if holder < busy { 20_000 } else { 0 };
+            self.site.observe(&holder.to_string(), &report, None, 0.0);
+            let pace = self.tell(holder);
+            sum += rate(&pace) - rate(&self.paces[holder]);
+            assert!(sum <= CEILING + 1e-6, "the rates add up to {sum}");
+            self.paces[holder] = pace;
+        }
+    }
+
+    /// The busy holders divide equally what the idle ones leave, which is all but 0.01 requests a second for each.
+    fn assert_fair(&self, busy: usize) {
+        let idle = number(self.paces.len()) - number(busy);
+        let fair = (CEILING - 0.01 * idle) / number(busy);
+        let rates = || self.paces[..busy].iter().map(rate);
+        let sum: f64 = rates().sum();
+        assert!(sum >= 0.98 * fair * number(busy), "only {sum} is used");
+        assert!(rates().all(|rate| rate <= 1.02 * fair));
+    }
+}
+
+#[test]
+fn thousands_of_leases_share_a_ceiling_fairly_and_never_exceed_it() {
+    let mut crawl = Crawl::start();
+    for busy in [LEASES, LEASES / 4, LEASES] {
+        crawl.report(busy);
+        crawl.assert_fair(busy);
+    }
+    for holder in LEASES / 2..LEASES {
+        crawl.site.leave(&holder.to_string(), 0.0);
+    }
+    crawl.paces.truncate(LEASES / 2);
+    crawl.report(LEASES);
+    crawl.assert_fair(LEASES / 2);
+}
+
+#[test]
+fn a_pace_does_not_sort_all_leases_of_its_site() {
+    let mut crawl = Crawl::start();
+    // The claims are sorted again whenever their number has grown by a hundredth.
+    let for_each_grant = crawl.site.sorted_claims / LEASES;
+    assert!(for_each_grant <= 110, "{for_each_grant}");
+    crawl.site.sorted_claims = 0;
+    crawl.report(LEASES);
+    assert!(crawl.site.sorted_claims <= LEASES);
+}
