@@ -119,6 +119,7 @@ impl Queue {
         let due = self
             .by_deadline
             .iter()
+            .take(limit)
             .take_while(|(deadline, _)| *deadline <= now)
             .count();
         let mut taken = Vec::new();

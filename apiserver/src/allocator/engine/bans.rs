@@ -15,7 +15,7 @@ use crate::allocator::model::constraints::Candidates;
 
 /// For how many targets an exit can rest because of the reports of one namespace. Otherwise a single lease could fill the
 /// store with cooldowns for invented sites.
-const MAX_REPORTED_TARGETS: usize = 100;
+pub(crate) const MAX_REPORTED_TARGETS: usize = 100;
 
 /// How many cooldowns one change removes when they end together.
 const MAX_ENDED: usize = 256;
@@ -76,10 +76,7 @@ impl State {
         let extends_rest = histories
             .iter()
             .all(|key| wanted_end > self.ban_history.rest_end(key).max(now) + MIN_EXTENSION);
-        let cooldowns = self.proxies.cooldowns();
-        let has_too_many =
-            cooldowns.reported_targets(exit, lease_namespace) >= MAX_REPORTED_TARGETS;
-        if has_too_many {
+        if self.has_reported_too_many(report) {
             return None;
         }
         if is_repeated && !extends_rest {
@@ -127,6 +124,12 @@ impl State {
         };
         self.start_cooldown(cooldown.clone());
         Some(cooldown)
+    }
+
+    /// Whether the exit already rests for [`MAX_REPORTED_TARGETS`] because of the reporter.
+    pub(crate) fn has_reported_too_many(&self, report: &RefusalReport) -> bool {
+        let cooldowns = self.proxies.cooldowns();
+        cooldowns.reported_targets(&report.exit, &report.lease_namespace) >= MAX_REPORTED_TARGETS
     }
 
     /// The pools in which a report counts against the limit on foreign bans, with their number of proxies.

@@ -320,20 +320,23 @@ fn count_active(
 /// What [`main_reason`] would mean if the lease were denied now.
 fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> Shortage {
     let mut shortage = Shortage::Unusable;
-    let visited = explain::visit_candidates(state, request, |_, _, _, verdict| {
-        shortage = shortage.max(verdict.err().map_or(Shortage::InUse, Reason::shortage));
-        if shortage == Shortage::InUse {
-            Err(())
-        } else {
-            Ok(())
+    // In a busy pool, the first candidates decide. Collecting all of them for each waiting lease would take long.
+    for limit in [PROXIES_PER_LOCK, usize::MAX] {
+        let candidates = state.proxies.first_candidates(&request.candidates, limit);
+        let visited = explain::visit_candidates(state, request, &candidates, |_, _, _, verdict| {
+            shortage = shortage.max(verdict.err().map_or(Shortage::InUse, Reason::shortage));
+            if shortage == Shortage::InUse {
+                Err(())
+            } else {
+                Ok(())
+            }
+        });
+        state.pause();
+        if visited.is_err() || candidates.len() < limit {
+            break;
         }
-    });
-    state.pause();
-    if visited.is_ok() {
-        shortage
-    } else {
-        Shortage::InUse
     }
+    shortage
 }
 
 /// The proxies in cooldown for a site, and enough others for its leases: the most that a site needs. 0 if no proxy is in

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::retry_time::{self, TargetFreeAt};
 use super::{LockedState, PROXIES_PER_LOCK, State, WritePending};
+use crate::allocator::index::recent_denials::MIN_CANDIDATES;
 use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::model::denial::{Denial, Exclusion, Verdict};
 use crate::allocator::model::proxy_auth::ProxyAuth;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
-use crate::allocator::rules::{LeaseFacts, Reason, Shortage};
+use crate::allocator::rules::{AcceptedExits, LeaseFacts, Reason, Shortage};
 
 /// Why no denial can be given.
 pub(crate) enum NoDenial {
@@ -24,14 +25,14 @@ impl From<WritePending> for NoDenial {
     }
 }
 
-/// Calls `visit` with the verdict for each candidate, until it fails. There is no pause before the first ones, and none
-/// after the last that it has seen.
+/// Calls `visit` with the verdict for each of these candidates, until it fails. There is no pause before the first
+/// ones, and none after the last that it has seen.
 pub(super) fn visit_candidates<E>(
     state: &mut impl LockedState,
     request: &LeaseRequest,
+    candidates: &[ProxyId],
     mut visit: impl FnMut(&State, &LeaseFacts<'_>, ProxyId, Result<(), Reason>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let candidates = state.proxies.candidates(&request.candidates);
     for (number, chunk) in candidates.chunks(PROXIES_PER_LOCK).enumerate() {
         if number > 0 {
             state.pause();
@@ -52,10 +53,11 @@ pub(super) fn visit_candidates<E>(
 fn visit_exclusions<E: From<WritePending>>(
     state: &mut impl LockedState,
     request: &LeaseRequest,
+    candidates: &[ProxyId],
     mut visit: impl FnMut(&ProxyInfo, Option<Exclusion>) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut target_free_at = TargetFreeAt::new();
-    visit_candidates(state, request, |state, lease, id, verdict| {
+    visit_candidates(state, request, candidates, |state, lease, id, verdict| {
         let Some(proxy) = state.proxies.facts(id) else {
             return Ok(());
         };
@@ -90,7 +92,8 @@ pub(crate) fn review(
     request: &LeaseRequest,
 ) -> Result<Vec<Verdict>, WritePending> {
     let mut verdicts = Vec::new();
-    visit_exclusions::<WritePending>(state, request, |info, excluded| {
+    let candidates = state.proxies.candidates(&request.candidates);
+    visit_exclusions::<WritePending>(state, request, &candidates, |info, excluded| {
         verdicts.push(Verdict {
             namespace: Arc::clone(&info.namespace),
             name: Arc::clone(&info.name),
@@ -107,22 +110,68 @@ pub(crate) fn denial(
     state: &mut impl LockedState,
     request: &LeaseRequest,
 ) -> Result<Denial, NoDenial> {
-    let now = state.now;
-    let mut denial = if let Some(recent) = state.recent_denials.get(request, now) {
-        recent
-    } else {
-        let denial = count_reasons(state, request)?;
-        state.recent_denials.add(request, &denial, now);
-        denial
+    let size = state.proxies.size_of(&request.candidates);
+    let lease = (size >= MIN_CANDIDATES).then(|| state.lease_facts(request));
+    let mut denial = match lease.filter(|lease| !lease.is_blocked) {
+        Some(LeaseFacts {
+            exits: AcceptedExits::Only(own),
+            ..
+        }) => count_reasons(state, request, &own, size.saturating_sub(own.len()))?,
+        Some(lease) if is_denied_like_any_other(state, &lease) => {
+            count_all_reasons(state, &for_any_site_and_exit(request))?
+        },
+        Some(_) | None => count_all_reasons(state, request)?,
     };
     denial.expected_at = state.expected_at(request, &denial);
     Ok(denial)
 }
 
-/// Everything but [`Denial::expected_at`].
-fn count_reasons(state: &mut impl LockedState, request: &LeaseRequest) -> Result<Denial, NoDenial> {
+/// Whether the pool is full, and neither the site nor the session of the lease adds a reason. Such leases share one
+/// count of the reasons, so that thousands of sites do not cause thousands of counts in a second.
+fn is_denied_like_any_other(state: &State, lease: &LeaseFacts<'_>) -> bool {
+    lease.exits == AcceptedExits::Any
+        && lease.turn.paced_until.is_none()
+        && lease.turn.missing_exits <= 1
+        && state.proxies.is_full_for_any_target(lease.request)
+}
+
+fn for_any_site_and_exit(request: &LeaseRequest) -> LeaseRequest {
+    let mut request = request.clone();
+    (request.host, request.target) = (None, None);
+    if let Some(session) = &mut request.session {
+        (session.required, session.waits) = (false, false);
+    }
+    request
+}
+
+/// As [`count_reasons`] for all candidates, unless they were counted a moment ago.
+fn count_all_reasons(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+) -> Result<Denial, NoDenial> {
+    let now = state.now;
+    if let Some(recent) = state.recent_denials.get(request, now) {
+        return Ok(recent);
+    }
+    let candidates = state.proxies.candidates(&request.candidates);
+    let denial = count_reasons(state, request, &candidates, 0)?;
+    state.recent_denials.add(request, &denial, now);
+    Ok(denial)
+}
+
+/// Everything but [`Denial::expected_at`]. Besides `candidates`, there are `other_exits` that lack the exit of the session.
+fn count_reasons(
+    state: &mut impl LockedState,
+    request: &LeaseRequest,
+    candidates: &[ProxyId],
+    other_exits: usize,
+) -> Result<Denial, NoDenial> {
     let mut denial = Denial::default();
-    visit_exclusions::<NoDenial>(state, request, |info, excluded| {
+    if other_exits > 0 {
+        denial.candidates = other_exits;
+        denial.counts.insert(Reason::OtherExit.name(), other_exits);
+    }
+    visit_exclusions::<NoDenial>(state, request, candidates, |info, excluded| {
         let Exclusion { reason, ends_at } = excluded.ok_or(NoDenial::ProxyFree)?;
         if reason == Reason::CredentialsUnavailable.name() && denial.credentials_problem.is_none() {
             denial.credentials_problem = info.auth.as_ref().and_then(ProxyAuth::problem);

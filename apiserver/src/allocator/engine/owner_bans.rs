@@ -106,15 +106,17 @@ impl State {
     /// The owner's bans of a pool's members, sorted by member and site.
     pub(crate) fn member_bans(&mut self, pool: &PoolKey) -> Vec<MemberBan> {
         let members = self.proxies.candidates(&Candidates::Pool(pool.clone()));
+        let blocks_any = self.sites.blocks_any(&pool.namespace);
         let mut bans: Vec<_> = members
             .into_iter()
-            .flat_map(|id| self.bans_of(id))
+            .flat_map(|id| self.bans_of(id, blocks_any))
             .collect();
         bans.sort_by(|a, b| (&a.member, &a.site).cmp(&(&b.member, &b.site)));
         bans
     }
 
-    fn bans_of(&self, id: ProxyId) -> Vec<MemberBan> {
+    /// `blocks_any` says whether the owner has blocked any site.
+    fn bans_of(&self, id: ProxyId, blocks_any: bool) -> Vec<MemberBan> {
         let Some(proxy) = self.proxies.get(id) else {
             return Vec::new();
         };
@@ -142,7 +144,7 @@ impl State {
             described.seconds_left = u32::try_from(left.as_secs()).unwrap_or(u32::MAX);
             described.inherited = ban.proxy_uid != *proxy.uid();
             described.refused_at_once = ban.refused_at_once && !described.inherited;
-            let is_blocked = self.is_kept_away(proxy, site);
+            let is_blocked = self.is_kept_away(proxy, site, blocks_any);
             described.kept_for = is_blocked.then_some(KeptFor::SiteBlocked).or(need);
             described
         });
@@ -180,10 +182,10 @@ impl State {
 
     /// Whether the owner keeps a proxy away from a site, with a block, with `deniedTargets` or with a cooldown of their own.
     /// A ban that names no site may come from any site.
-    fn is_kept_away(&self, proxy: &TrackedProxy, site: &str) -> bool {
+    fn is_kept_away(&self, proxy: &TrackedProxy, site: &str, blocks_any: bool) -> bool {
         let (owner, is_any) = (proxy.namespace_and_name().0, site == ALL_TARGETS);
         let is_blocked = if is_any {
-            self.sites.blocks_any(owner)
+            blocks_any
         } else {
             let mut limits = self.sites.limits(site, owner, owner);
             limits.any(|limits| limits.blocked)

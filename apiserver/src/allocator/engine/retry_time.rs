@@ -113,11 +113,7 @@ impl State {
         } else {
             return None;
         };
-        let waiting: usize = self
-            .waiting
-            .unserved(&request.candidates)
-            .map(|(_, n)| n)
-            .sum();
+        let waiting = self.waiting.number_unserved(&request.candidates);
         let earlier = waiting + turn.missing_slots.saturating_sub(1);
         self.proxies.plan_retry(request, target, earlier, self.now)
     }

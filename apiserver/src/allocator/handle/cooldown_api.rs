@@ -11,6 +11,7 @@ use crawl_api::cooldown::prefix_of;
 use super::Allocator;
 use super::pending_write::store_op;
 use super::shared_state::SharedState;
+pub(crate) use crate::allocator::engine::bans::MAX_REPORTED_TARGETS;
 pub use crate::allocator::engine::bans::RefusalReport;
 use crate::allocator::limits::ban_record::{BanKey, BanRecord};
 use crate::allocator::limits::cooldowns::{
@@ -94,6 +95,11 @@ impl Allocator {
             .update(|state| state.count_refusal(report, now, random))?;
         let pending = self.pending_cooldown(&counted.key);
         Some((counted, pending))
+    }
+
+    /// Whether the exit already rests for [`MAX_REPORTED_TARGETS`] because of the reporter, so that reports change nothing.
+    pub(crate) fn has_reported_too_many(&self, report: &RefusalReport) -> bool {
+        self.0.read().has_reported_too_many(report)
     }
 
     /// A request of a lease to a target succeeded. Each success after a rest undoes one refusal.

@@ -16,45 +16,48 @@ pub(crate) struct LeaseIndex {
     leases: HashMap<Arc<str>, Box<TrackedLease>>,
     /// Committed leases by the time at which they end.
     ends: BTreeSet<(Duration, Arc<str>)>,
+    /// The leases that hold a slot.
     slot_ends: BTreeSet<SlotEnd>,
+    /// The leases that have a proxy, by target.
+    target_ends: HashMap<Arc<str>, BTreeSet<SlotEnd>>,
     /// Uids of leases by the uid of their pod.
     pods: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
     /// Uid of the lease that a request made.
     requests: HashMap<RequestKey, Arc<str>>,
-    /// By namespace and name.
-    names: HashMap<(Arc<str>, Arc<str>), Arc<str>>,
     /// Number of leases of a session on a proxy and for a target.
     sessions: HashMap<Arc<SessionKey>, HashMap<SessionUse, usize>>,
-    /// Number of leases by namespace.
-    namespaces: HashMap<Arc<str>, usize>,
+    namespaces: HashMap<Arc<str>, Namespace>,
+}
+
+#[derive(Debug, Default)]
+struct Namespace {
+    /// Number of leases. Two of them can have the same name while one is being deleted.
+    leases: usize,
+    /// Uids by name.
+    names: HashMap<Arc<str>, Arc<str>>,
 }
 
 /// Proxy and target; no proxy while the lease waits.
 type SessionUse = (Option<ProxyId>, Option<Arc<str>>);
 
-/// Proxy, target, the time at which the slot becomes free, uid of the lease. A lease with a target has two
-/// entries: one with its target, and one with `None` for lookups by proxy alone.
-type SlotEnd = (ProxyId, Option<Arc<str>>, Duration, Arc<str>);
+/// Proxy, the time at which the slot or the target becomes free, and uid of the lease.
+type SlotEnd = (ProxyId, Duration, Arc<str>);
 
-fn slot_ends(lease: &TrackedLease) -> [Option<SlotEnd>; 2] {
-    let Some(proxy) = lease.proxy else {
-        return [None, None];
-    };
-    // While a release is pending, the slot can already be granted again. The target is free when it is stored.
+/// It is `None` while the lease waits for a proxy.
+fn slot_end(lease: &TrackedLease) -> Option<SlotEnd> {
     let end = if lease.releasing {
         Duration::ZERO
     } else {
         lease.ends_at()
     };
-    let entry = |target| (proxy, target, end, Arc::clone(&lease.key.uid));
-    [
-        (!lease.releasing).then(|| entry(None)),
-        lease.target.clone().map(|target| entry(Some(target))),
-    ]
+    Some((lease.proxy?, end, Arc::clone(&lease.key.uid)))
 }
 
-fn namespaced_name(key: &LeaseKey) -> (Arc<str>, Arc<str>) {
-    (Arc::clone(&key.namespace), Arc::clone(&key.name))
+/// Returns the value of a name, and replaces the name with the copy in the table, so that all leases share one.
+fn entry_of<'a, V: Default>(table: &'a mut HashMap<Arc<str>, V>, name: &mut Arc<str>) -> &'a mut V {
+    let entry = table.entry(Arc::clone(name));
+    *name = Arc::clone(entry.key());
+    entry.or_default()
 }
 
 impl LeaseIndex {
@@ -63,7 +66,7 @@ impl LeaseIndex {
     }
 
     /// Adds a lease, or replaces the one with the same uid.
-    pub(crate) fn insert(&mut self, lease: TrackedLease) {
+    pub(crate) fn insert(&mut self, mut lease: TrackedLease) {
         let uid = Arc::clone(&lease.key.uid);
         self.remove(&uid);
         if lease.committed {
@@ -78,37 +81,51 @@ impl LeaseIndex {
         if let Some(request) = &lease.request {
             self.requests.insert(request.clone(), Arc::clone(&uid));
         }
-        self.slot_ends
-            .extend(slot_ends(&lease).into_iter().flatten());
-        self.names
-            .insert(namespaced_name(&lease.key), Arc::clone(&uid));
+        if let Some(end) = slot_end(&lease) {
+            if let Some(target) = &mut lease.target {
+                entry_of(&mut self.target_ends, target).insert(end.clone());
+            }
+            // While a release is pending, the slot can already be granted again. The target is free when it is stored.
+            if !lease.releasing {
+                self.slot_ends.insert(end);
+            }
+        }
         if let Some(session) = &lease.session {
             let uses = self.sessions.entry(Arc::clone(session)).or_default();
             *uses.entry((lease.proxy, lease.target.clone())).or_default() += 1;
         }
-        let namespace = Arc::clone(&lease.key.namespace);
-        *self.namespaces.entry(namespace).or_default() += 1;
+        let namespace = entry_of(&mut self.namespaces, &mut lease.key.namespace);
+        namespace.leases += 1;
+        let name = Arc::clone(&lease.key.name);
+        namespace.names.insert(name, Arc::clone(&uid));
         self.leases.insert(uid, Box::new(lease));
     }
 
     pub(crate) fn remove(&mut self, uid: &str) -> Option<TrackedLease> {
         let lease = *self.leases.remove(uid)?;
         shrink_if_sparse(&mut self.leases);
-        shrink_if_sparse(&mut self.names);
+        shrink_if_sparse(&mut self.target_ends);
         shrink_if_sparse(&mut self.requests);
         self.ends
             .remove(&(lease.ends_at(), Arc::clone(&lease.key.uid)));
-        for end in slot_ends(&lease).into_iter().flatten() {
+        if let Some(end) = slot_end(&lease) {
             self.slot_ends.remove(&end);
+            if let Some(target) = &lease.target
+                && let Some(ends) = self.target_ends.get_mut(target)
+                && ends.remove(&end)
+                && ends.is_empty()
+            {
+                self.target_ends.remove(target);
+            }
         }
-        // Another lease may have taken the name or the request since.
-        let name = namespaced_name(&lease.key);
-        if self.names.get(&name) == Some(&lease.key.uid) {
-            self.names.remove(&name);
-        }
-        if let Some(number) = self.namespaces.get_mut(&lease.key.namespace) {
-            *number -= 1;
-            if *number == 0 {
+        if let Some(namespace) = self.namespaces.get_mut(&lease.key.namespace) {
+            // Another lease may have taken the name or the request since.
+            if namespace.names.get(&lease.key.name) == Some(&lease.key.uid) {
+                namespace.names.remove(&lease.key.name);
+                shrink_if_sparse(&mut namespace.names);
+            }
+            namespace.leases -= 1;
+            if namespace.leases == 0 {
                 self.namespaces.remove(&lease.key.namespace);
             }
         }
@@ -173,9 +190,10 @@ impl LeaseIndex {
 
     /// The lease of an earlier create that `new` repeats: it has the same uid, name or request.
     pub(crate) fn find_duplicate(&self, new: &NewLease) -> Option<&TrackedLease> {
+        let namespace = self.namespaces.get(&new.key.namespace);
         let uids = [
             Some(&new.key.uid),
-            self.names.get(&namespaced_name(&new.key)),
+            namespace.and_then(|namespace| namespace.names.get(&new.key.name)),
             new.request
                 .as_ref()
                 .and_then(|request| self.requests.get(request)),
@@ -183,10 +201,10 @@ impl LeaseIndex {
         uids.into_iter().flatten().find_map(|uid| self.get(uid))
     }
 
-    /// Looks at all leases.
+    /// The leases for a target that have a proxy.
     pub(crate) fn for_target(&self, target: &str) -> impl Iterator<Item = &TrackedLease> {
-        let leases = self.leases.values().map(Box::as_ref);
-        leases.filter(move |lease| lease.target.as_deref() == Some(target))
+        let ends = self.target_ends.get(target).into_iter().flatten();
+        ends.filter_map(|(_, _, uid)| self.get(uid))
     }
 
     pub(crate) fn of_request(&self, request: &RequestKey) -> Option<&TrackedLease> {
@@ -237,7 +255,7 @@ impl LeaseIndex {
     }
 
     pub(crate) fn number_in(&self, namespace: &str) -> usize {
-        self.namespaces.get(namespace).copied().unwrap_or(0)
+        self.namespaces.get(namespace).map_or(0, |it| it.leases)
     }
 
     /// Uids of all pods that have leases.
@@ -252,10 +270,13 @@ impl LeaseIndex {
         proxy: ProxyId,
         target: Option<&'a Arc<str>>,
     ) -> impl Iterator<Item = (&'a Arc<str>, Duration)> {
-        let first = (proxy, target.cloned(), Duration::ZERO, Arc::default());
-        self.slot_ends
-            .range(first..)
-            .take_while(move |(on, given, ..)| *on == proxy && given.as_ref() == target)
-            .map(|(_, _, end, uid)| (uid, *end))
+        let ends = match target {
+            Some(target) => self.target_ends.get(target),
+            None => Some(&self.slot_ends),
+        };
+        ends.into_iter()
+            .flat_map(move |ends| ends.range((proxy, Duration::ZERO, Arc::<str>::default())..))
+            .take_while(move |(on, ..)| *on == proxy)
+            .map(|(_, end, uid)| (uid, *end))
     }
 }

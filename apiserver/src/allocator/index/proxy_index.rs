@@ -34,7 +34,8 @@ use crate::allocator::rules::{self, LeaseClass, LeaseFacts, ProxyFacts, Reason, 
 
 #[derive(Debug, Default)]
 pub(crate) struct ProxyIndex {
-    proxies: HashMap<ProxyId, TrackedProxy>,
+    /// Boxed, because up to half of the table is empty.
+    proxies: HashMap<ProxyId, Box<TrackedProxy>>,
     ids: HashMap<Arc<str>, ProxyId>,
     limits: ExitLimits,
     leased_exits: LeasedExits,
@@ -125,15 +126,15 @@ impl ProxyIndex {
     }
 
     pub(crate) fn get(&self, id: ProxyId) -> Option<&TrackedProxy> {
-        self.proxies.get(&id)
+        self.proxies.get(&id).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, id: ProxyId) -> Option<&mut TrackedProxy> {
-        self.proxies.get_mut(&id)
+        self.proxies.get_mut(&id).map(Box::as_mut)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &TrackedProxy> {
-        self.proxies.values()
+        self.proxies.values().map(Box::as_ref)
     }
 
     pub(crate) fn get_or_insert(&mut self, uid: &Arc<str>) -> ProxyId {
@@ -142,7 +143,7 @@ impl ProxyIndex {
         }
         self.last_id += 1;
         let id = self.last_id;
-        let mut proxy = TrackedProxy::new(Arc::clone(uid));
+        let mut proxy = Box::new(TrackedProxy::new(Arc::clone(uid)));
         proxy.cooldowns = self.limits.cooldowns.of_exit(&proxy.exit, |_| true);
         proxy.sessions = self.sessions_of_exit(&proxy.exit);
         self.limits
@@ -319,11 +320,28 @@ impl ProxyIndex {
 
 impl ProxyIndex {
     pub(crate) fn candidates(&mut self, candidates: &Candidates) -> Vec<ProxyId> {
+        self.first_candidates(candidates, usize::MAX)
+    }
+
+    pub(crate) fn first_candidates(
+        &mut self,
+        candidates: &Candidates,
+        limit: usize,
+    ) -> Vec<ProxyId> {
         let id = self.group_id(candidates);
         self.groups
             .get(&id)
-            .map(|group| group.members.iter().copied().collect())
+            .map(|group| group.members.iter().take(limit).copied().collect())
             .unwrap_or_default()
+    }
+
+    /// Whether no candidate has a free slot, and none treats the target of the request differently from other targets.
+    pub(crate) fn is_full_for_any_target(&self, request: &LeaseRequest) -> bool {
+        self.group(&request.candidates).is_some_and(|group| {
+            !group.free.has_any(request.schemes)
+                && !group.has_target_lists()
+                && group.cooldowns.get(request.target.as_deref()) == 0
+        })
     }
 
     /// Whether one of the proxies from which these waiting leases choose may have a free slot.

@@ -8,7 +8,7 @@ use crate::allocator::model::denial::Denial;
 use crate::allocator::model::request::LeaseRequest;
 
 /// In smaller pools, the reasons are always counted.
-const MIN_CANDIDATES: usize = 1000;
+pub(crate) const MIN_CANDIDATES: usize = 1000;
 const MAX_AGE: Duration = Duration::from_secs(1);
 
 /// By request without the session, and whether there is one. A session that accepts only its own exit is included.

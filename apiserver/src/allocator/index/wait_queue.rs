@@ -59,6 +59,10 @@ struct Queue {
     by_request: HashMap<Arc<LeaseRequest>, BTreeSet<Position>>,
     /// The oldest waiter for each set of constraints. If no proxy is free for it, none is free for the others.
     first: BTreeMap<Position, Arc<LeaseRequest>>,
+    /// Number of waiters.
+    len: usize,
+    /// Number of waiters of each session.
+    sessions: HashMap<Arc<SessionKey>, usize>,
 }
 
 impl QueueKey {
@@ -82,7 +86,16 @@ impl Queue {
         if let Some(first) = positions.first() {
             self.first.remove(first);
         }
+        let before = positions.len();
         change(positions);
+        self.len = self.len + positions.len() - before;
+        if let Some(session) = &request.session {
+            let waiters = self.sessions.entry(Arc::clone(&session.key)).or_default();
+            *waiters = *waiters + positions.len() - before;
+            if *waiters == 0 {
+                self.sessions.remove(&session.key);
+            }
+        }
         if let Some(first) = positions.first() {
             self.first.insert(*first, Arc::clone(request));
         } else {
@@ -166,19 +179,25 @@ impl WaitQueue {
         &'a self,
         candidates: &'a Candidates,
     ) -> impl Iterator<Item = (&'a LeaseRequest, usize)> {
-        let queues = self.queues.iter();
-        queues
-            .filter(move |(key, _)| key.candidates == *candidates)
-            .flat_map(|(_, queue)| &queue.by_request)
+        self.queues_for(candidates)
+            .flat_map(|queue| &queue.by_request)
             .map(|(request, positions)| (&**request, positions.len()))
+    }
+
+    /// Number of leases that wait for these proxies without a reserved slot.
+    pub(crate) fn number_unserved(&self, candidates: &Candidates) -> usize {
+        self.queues_for(candidates).map(|queue| queue.len).sum()
     }
 
     /// Whether a lease of this session waits without a reserved slot.
     pub(crate) fn has_unserved_session(&self, key: &SessionKey) -> bool {
-        let mut sessions = self
-            .unserved(&key.candidates)
-            .filter_map(|(request, _)| request.session.as_ref());
-        sessions.any(|session| *session.key == *key)
+        let mut queues = self.queues_for(&key.candidates);
+        queues.any(|queue| queue.sessions.contains_key(key))
+    }
+
+    fn queues_for<'a>(&'a self, candidates: &'a Candidates) -> impl Iterator<Item = &'a Queue> {
+        let queues = self.queues.iter();
+        queues.filter_map(move |(key, queue)| (key.candidates == *candidates).then_some(queue))
     }
 
     /// The different selectors with which leases of a namespace wait.

@@ -125,6 +125,53 @@ fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
     );
 }
 
+/// A pool whose slots are all in use. The session `uid-0` has the exit of the first proxy.
+fn start_full_pool() -> Simulation {
+    let simulation = Simulation::new();
+    for number in 0..PROXIES {
+        let proxy = proxy(&number.to_string(), 1);
+        if number == 0 {
+            remember(&simulation, &proxy.uid, &exit_id(None, &proxy.uid));
+        }
+        fill(&simulation, &proxy.uid);
+        simulation.allocator.observe_proxy(proxy);
+    }
+    simulation
+}
+
+#[test]
+fn denied_creates_for_many_sites_share_one_look_at_a_full_pool() {
+    let mut simulation = start_full_pool();
+    rest(&simulation, &exit_id(None, "uid-7"), "shop.example");
+    for site in 0..100 {
+        let lease = for_target(Some(&format!("site-{site}.example")));
+        let denial = simulation.start_grant(&lease).unwrap().unwrap_err();
+        assert_eq!(denial.counts, [(denial::AT_CAPACITY, PROXIES)].into());
+        assert_eq!(denial.free_at, Some(simulation.now() + TTL));
+    }
+    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    assert_eq!(inspected, PROXIES);
+
+    let denial = simulation.start_grant(&for_target(SHOP)).unwrap();
+    let expected = [(denial::AT_CAPACITY, PROXIES - 1), (denial::IN_COOLDOWN, 1)];
+    assert_eq!(denial.unwrap_err().counts, expected.into());
+}
+
+#[test]
+fn a_denied_create_that_needs_the_exit_of_its_session_looks_at_no_other() {
+    let mut simulation = start_full_pool();
+    let mut lease = for_session(SHOP, "uid-0");
+    lease.session.as_mut().unwrap().required = true;
+    let denial = simulation.start_grant(&lease).unwrap().unwrap_err();
+    let expected = [(denial::AT_CAPACITY, 1), (denial::OTHER_EXIT, PROXIES - 1)];
+    assert_eq!(
+        (denial.candidates, denial.counts),
+        (PROXIES, expected.into())
+    );
+    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    assert_eq!(inspected, 1);
+}
+
 #[test]
 fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
     let proxies = setting("ALLOCATOR_PROXIES", PROXIES);

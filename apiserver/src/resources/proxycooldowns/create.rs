@@ -128,7 +128,9 @@ impl CooldownStrategy {
         let CooldownKey { namespace, name } = &cooldown.key;
         let number = self.cooldowns.counts(namespace).all;
         if number >= MAX_COOLDOWNS {
-            let why = format!("namespace {namespace:?} has {number} cooldowns, which is the limit");
+            let why = format!(
+                "namespace {namespace:?} has {number} cooldowns, which is the limit: delete some, or block a site for all exits with a ProxySite"
+            );
             return Err(ApiError::forbidden(self.cooldowns.resource(), name, &why));
         }
         self.check_limit_of_exit(cooldown)

@@ -26,7 +26,7 @@ use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
 use super::{LeaseStrategy, fields, pace, response_metadata};
 use crate::allocator::Allocator;
 use crate::allocator::ban_history::BanKind;
-use crate::allocator::cooldown_api::RefusalReport;
+use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::lease::{LeaseKey, StoredLease};
 use crate::binding_log::{BindingLog, EndedBinding};
 use crate::ended_leases::{EndedLeases, will_be_kept};
@@ -278,6 +278,12 @@ impl LeaseStrategy {
         report: &RefusalReport,
     ) -> Result<bool, ApiError> {
         let Some((cooldown, pending)) = self.allocator.report_refusal(report) else {
+            if self.allocator.has_reported_too_many(report) {
+                ctx.warn(format!(
+                    "the report does not count, because the exit is in cooldown for {MAX_REPORTED_TARGETS} sites, which is \
+                     the limit: replace its proxy, or create a ProxyCooldown without spec.target"
+                ));
+            }
             return Ok(false);
         };
         let namespace = &report.lease_namespace;

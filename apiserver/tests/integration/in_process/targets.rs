@@ -179,3 +179,31 @@ async fn a_create_warns_of_entries_that_match_nothing() {
         "{warnings}"
     );
 }
+
+#[tokio::test]
+async fn a_report_about_one_site_too_many_gets_a_warning() {
+    let server = Server::start().await;
+    server.proxy_with_exit("a", 1, "203.0.113.7");
+    assert_eq!(
+        server.create(&CRAWLER, &lease("x", &json!({}))).await.0,
+        201
+    );
+    for site in 0..=100 {
+        let body = json!({"spec": {"result": "Banned", "target": format!("site-{site}.example")}});
+        let request = Request::post(format!("{LEASES}/x/report"))
+            .header("x-user", CRAWLER.name)
+            .header("content-type", "application/json")
+            .body(Full::new(Bytes::from(body.to_string())));
+        let response = server
+            .service
+            .clone()
+            .oneshot(request.unwrap())
+            .await
+            .unwrap();
+        assert!(response.status().is_success(), "site {site}");
+        let mut warnings = response.headers().get_all("warning").iter();
+        let is_warned = warnings.any(|text| text.to_str().unwrap().contains("for 100 sites"));
+        assert_eq!(is_warned, site == 100, "site {site}");
+    }
+    assert_eq!(server.cooldowns().await.len(), 100);
+}

@@ -177,7 +177,7 @@ impl ProxyIndex {
         for rank in ranking.iter(SchemeSet::ALL) {
             inspected += 1;
             let can_serve = |proxy: &&TrackedProxy| self.limits.may_serve(class, rank.proxy, proxy);
-            let free = self.proxies.get(&rank.proxy).filter(can_serve);
+            let free = self.get(rank.proxy).filter(can_serve);
             exits.extend(free.map(|proxy| &proxy.exit));
             let info = free.and_then(|proxy| proxy.info.as_ref());
             let is_gateway = info.is_some_and(ProxyInfo::is_gateway);
