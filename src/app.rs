@@ -266,6 +266,7 @@ impl Startup {
         )
         .with_health_engine(health_engine.clone())
         .with_interruptions(pools.store(), tasks.shutdown())
+        .with_max_list_proxies(args.max_list_proxies)
         .with_unreadable(proxies.unreadable());
         metrics::register_proxy_count(registry, proxies.store())?;
         let replacements = &proxy_context.replacements;

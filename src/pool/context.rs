@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::expectations::Expectations;
 use super::lease_counts::LeaseCounter;
+use super::limits::SUPPORTED_MEMBERS;
 use super::list_downloads::ListDownloads;
 use super::list_secrets::ParsedLists;
 use super::member_secrets::MemberSecrets;
@@ -37,6 +38,7 @@ pub struct Context {
     pub(super) expectations: Expectations,
     pub(super) exhausted: ExhaustedPlacements,
     pub(super) downloads: ListDownloads,
+    pub(super) max_list_proxies: usize,
     pub(super) parsed_lists: ParsedLists,
     pub(super) member_secrets: MemberSecrets,
     pools: Option<Store<ProxyPool>>,
@@ -66,6 +68,7 @@ impl Context {
             expectations: Expectations::default(),
             exhausted: ExhaustedPlacements::default(),
             downloads: ListDownloads::default(),
+            max_list_proxies: SUPPORTED_MEMBERS,
             parsed_lists: ParsedLists::default(),
             member_secrets: MemberSecrets::default(),
             pools: None,
@@ -83,6 +86,13 @@ impl Context {
     /// `unreadable` are the Proxies of which the cache has only a part.
     pub(crate) fn with_unreadable(self, unreadable: UnreadableObjects<Proxy>) -> Self {
         Self { unreadable, ..self }
+    }
+
+    pub(crate) fn with_max_list_proxies(self, max_list_proxies: usize) -> Self {
+        Self {
+            max_list_proxies,
+            ..self
+        }
     }
 
     /// Lets a long pass end early when its pool changes in this cache, and when the process stops.

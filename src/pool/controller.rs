@@ -16,6 +16,7 @@ use tracing::Instrument;
 use super::context::Context;
 use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
+use super::list_secrets::ListData;
 use super::plan::{self, Action};
 use super::state::PoolState;
 use super::{act, banned, cooldown_growth, list_downloads, member_secrets, read, status};
@@ -98,6 +99,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         now,
         elapsed,
     );
+    let check = |list: ListData| list.within_limit(ctx.max_list_proxies, &observed.proxies);
+    let list = list.map(|list| list.and_then(check));
     observed.list = list;
     let hundreds = u32::try_from(observed.proxies.len() / 100).unwrap_or(0);
     *pause = PAUSE_PER_HUNDRED_MEMBERS * hundreds;

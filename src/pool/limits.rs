@@ -4,8 +4,8 @@ use crawl_api::pool::{PoolLimits, PoolPlacement};
 
 use super::placement::{self, PlacementState};
 
-/// The size up to which pools are tested. Larger ones are not refused, because released versions have accepted them.
-pub(super) const SUPPORTED_MEMBERS: usize = 10_000;
+/// The size up to which pools are tested. More `replicas` are not refused, because released versions have accepted them.
+pub(crate) const SUPPORTED_MEMBERS: usize = 10_000;
 
 /// How many more members a pool may have.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -23,9 +23,7 @@ pub(super) const POLL: Duration = Duration::from_secs(1);
 /// The longest pause after a download that has failed, or whose list is in doubt or has stopped working.
 const RETRY: Duration = Duration::from_mins(1);
 
-/// A file of up to this size is used however many proxies it has, as in released versions. It would also fit into a Secret.
-const ALWAYS_ACCEPTED_BYTES: usize = 1024 * 1024;
-/// A larger file is not parsed if it has more lines and fields than this, because each of them takes memory.
+/// A file is not parsed if it has more lines and fields than this, because each of them takes memory.
 const MAX_FIELDS: usize = 50 * SUPPORTED_MEMBERS;
 
 type Downloaded = Result<ListData, Unreadable>;
@@ -147,9 +145,8 @@ async fn download(downloader: Downloader, list: RemoteList) -> Downloaded {
 
 /// Parses a response, unless it is too long or not a list.
 pub(super) fn parse_download(file: &File, scheme: Scheme) -> Downloaded {
-    let is_large = file.content.len() > ALWAYS_ACCEPTED_BYTES;
     let separators = file.content.iter().filter(|byte| b"\n,[{".contains(*byte));
-    if is_large && separators.count() > MAX_FIELDS {
+    if separators.count() > MAX_FIELDS {
         return Err(too_long(&format!(
             "has more than {MAX_FIELDS} lines and fields"
         )));
@@ -166,9 +163,6 @@ pub(super) fn parse_download(file: &File, scheme: Scheme) -> Downloaded {
             "the response is empty or not a list of proxies{lines}"
         )));
     }
-    if is_large && parsed.endpoints.len() > SUPPORTED_MEMBERS {
-        return Err(too_long(&format!("has {} proxies", parsed.endpoints.len())));
-    }
     let download = Some(Download {
         may_be_cut_off: file.may_be_cut_off,
         ..Download::default()
@@ -180,8 +174,7 @@ fn too_long(problem: &str) -> Unreadable {
     Unreadable {
         reason: c::REASON_LIST_TOO_LONG,
         message: format!(
-            "the list at list-url {problem}. A pool takes up to {SUPPORTED_MEMBERS} proxies, so split the list among \
-             several pools, or download it in a shorter format"
+            "the list at list-url {problem}. Split it among several pools, or download it in a shorter format"
         ),
     }
 }

@@ -57,6 +57,29 @@ impl ListData {
             ..Self::default()
         }
     }
+
+    /// Refuses a list with more than `limit` proxies, unless the pool is above the limit already. Released versions had
+    /// none, and their pools have to keep working.
+    pub(super) fn within_limit(
+        self,
+        limit: usize,
+        members: &[Arc<Proxy>],
+    ) -> Result<Self, Unreadable> {
+        let count = self.endpoints.len();
+        let staying = members
+            .iter()
+            .filter(|member| !member.is_unlisted() && member.metadata.deletion_timestamp.is_none());
+        if count <= limit || staying.count() > limit {
+            return Ok(self);
+        }
+        Err(Unreadable {
+            reason: c::REASON_LIST_TOO_LONG,
+            message: format!(
+                "the list in spec.external.listFrom has {count} proxies, and the limit is {limit}: split it among \
+                 several pools, or raise the operator's --max-list-proxies and the memory limits of both servers"
+            ),
+        })
+    }
 }
 
 /// The lists that are in Secrets, by the UID of their pool. Each is parsed again only when its file has changed.

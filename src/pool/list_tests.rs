@@ -348,7 +348,7 @@ fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
 }
 
 #[test]
-fn a_list_above_the_limit_says_so_and_is_still_used() {
+fn a_list_that_is_used_above_the_tested_size_says_so() {
     let lines = (1..=10_001).map(|port| format!("203.0.113.7:{port}:me:secret"));
     let state = Cluster::default().state(Ok(&lines.collect::<Vec<_>>().join("\n")));
     assert_eq!(plan(&state).size(), 50);

@@ -61,5 +61,6 @@ pub use self::context::Context;
 pub use self::controller::{error_policy, reconcile};
 pub(crate) use self::cooldown_growth::pool_of_scaler;
 pub use self::error::Error;
+pub(crate) use self::limits::SUPPORTED_MEMBERS;
 pub(crate) use self::member::pool_in_name;
 pub use self::membership::pool_of;

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::expectations::Expectations;
+use super::limits::SUPPORTED_MEMBERS;
 use super::list_downloads::parse_download;
 use super::list_secrets::{ListData, Unreadable};
 use super::member_secrets::{MemberSecrets, RESYNC};
@@ -80,21 +81,30 @@ fn json_list(proxies: usize) -> String {
 }
 
 #[test]
-fn a_large_download_may_have_10_000_proxies_and_no_more() {
-    assert_eq!(download(json_list(10_000)).unwrap().endpoints.len(), 10_000);
-    let refusal = download(json_list(10_001)).unwrap_err();
+fn a_list_may_have_10_000_proxies_and_no_more() {
+    let read = |proxies| {
+        download(json_list(proxies))
+            .unwrap()
+            .within_limit(SUPPORTED_MEMBERS, &[])
+    };
+    assert_eq!(read(10_000).unwrap().endpoints.len(), 10_000);
+    let refusal = read(10_001).unwrap_err();
     assert_eq!(refusal.reason, "ListTooLong");
-    assert!(refusal.message.contains("list-url has 10001 proxies"));
+    assert!(
+        refusal
+            .message
+            .contains("has 10001 proxies, and the limit is 10000")
+    );
     let lines = download("x\n".repeat(1_000_000)).unwrap_err();
     assert_eq!(lines.reason, "ListTooLong");
 }
 
-/// Version 0.2.0 accepted any list of up to 1 MiB.
 #[test]
-fn a_download_that_earlier_versions_accepted_is_not_refused() {
-    let lines = (1..=10_001).map(|port| format!("203.0.113.7:{port}:me:secret"));
-    let list = download(lines.collect::<Vec<_>>().join("\n")).unwrap();
-    assert_eq!(list.endpoints.len(), 10_001);
+fn a_pool_that_is_above_the_limit_already_keeps_following_its_list() {
+    let members = ["a", "b", "c"].map(|name| Arc::new(member(name, 0)));
+    let list = download(json_list(4)).unwrap();
+    assert!(list.clone().within_limit(2, &members).is_ok());
+    assert!(list.within_limit(3, &members).is_err());
 }
 
 /// An API server that has Secrets, and accepts Proxies up to a quota.
