@@ -52,10 +52,10 @@ impl Controllers {
             let ctx = Arc::clone(&ctx);
             move |proxy: &Proxy| ctx.forget(&proxy.uid().unwrap_or_default())
         };
-        let members = proxies.store();
+        let members = Arc::clone(&ctx);
         self.controller(proxies, self.concurrency, forget)
             .watches_shared_stream(pools.touched_objects(), move |pool| {
-                proxy::withheld_members(&members, &pool)
+                members.members_to_wake(&pool)
             })
             .reconcile_on(triggers)
             .run(

@@ -262,10 +262,11 @@ const WARNING_IF_TRUE: [&str; 7] = [
 
 /// Whether a condition follows the one before it as in a start without a problem.
 fn is_step_of_start(before: &[Condition], condition: &Condition) -> bool {
-    const STEPS: [&str; 6] = [
+    const STEPS: [&str; 7] = [
         c::REASON_PENDING,
         c::REASON_PROVISIONING,
         c::REASON_CREATED,
+        c::REASON_EXTERNAL_ENDPOINT,
         c::REASON_NO_ENDPOINT,
         c::REASON_PROBE_PENDING,
         c::REASON_PROBE_SUCCEEDED,

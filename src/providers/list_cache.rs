@@ -1,97 +1,249 @@
-//! Caches a list of instances, so that polling a thousand proxies costs one list a minute and not a
-//! thousand calls.
+//! The shared list: a cached list of the cluster's instances, so that polling a thousand proxies costs
+//! one list a minute and not a thousand calls.
 //!
-//! The list is read only if two instances are needed within its maximum age. Instances that are not
-//! in the list, or that were created or deleted since, are read one by one.
+//! The longer the list is, the longer it is kept. Otherwise the cost of a growing pool would rise with the square of
+//! its size. Instances that are not in the list, or that were deleted since, are read one by one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use runtime_kit::Clock;
+use runtime_kit::{Classify, Clock, ErrorClass};
 
-use super::{Error, Instance, Listing};
+use super::{Error, Instance, InstanceState, Listing, RateLimiter};
+
+/// A list is kept for at least this long for each instance in it.
+const KEEP_PER_INSTANCE: Duration = Duration::from_millis(1);
+/// While an account is short of calls, its list uses at most one in 4 of them.
+const LIST_SHARE: u32 = 4;
+/// A new instance that is missing from the list is waited for at most this long before it is read by itself. Lists
+/// leave out instances that could not start.
+const MAX_LAG: Duration = Duration::from_secs(10);
 
 /// The result of [`super::Provider::get_cached`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The present state of the instance; `None`: it does not exist.
     Fresh(Option<Instance>),
-    /// The instance is from a list that is a few seconds old. Call [`super::Provider::get`] before
-    /// acting on it.
+    /// The instance is from a list that may be out of date. Call [`super::Provider::get`] before
+    /// deleting or replacing it.
     Cached(Instance),
 }
 
 /// The last list of a provider. Times are monotonic.
-#[derive(Default)]
 pub(super) struct ListCache {
+    clock: Arc<dyn Clock>,
+    rate_limiter: RateLimiter,
+    consistency_delay: Duration,
     /// Locked while the list is read, so that concurrent callers share it.
-    list: tokio::sync::Mutex<CachedList>,
-    /// When instances were created or deleted, by id.
-    changed: Mutex<HashMap<String, Duration>>,
+    reading: tokio::sync::Mutex<()>,
+    state: Mutex<State>,
 }
 
 #[derive(Default)]
-struct CachedList {
-    /// When the list was requested.
-    requested_at: Option<Duration>,
-    instances: HashMap<String, Instance>,
+struct State {
+    list: Option<List>,
+    /// When the first list was requested. Earlier leaders have sent all their creates before that.
+    first_requested_at: Option<Duration>,
+    /// When instances were deleted, by id.
+    deleted: HashMap<String, Duration>,
+    /// The instances that were created and are in no list yet, and when they were created.
+    created: HashMap<String, (Duration, Instance)>,
     /// The last instance that was needed while there was no list, and when.
     last_miss: Option<(String, Duration)>,
 }
 
+#[derive(Default)]
+struct List {
+    requested_at: Duration,
+    answered_at: Duration,
+    instances: HashMap<String, Instance>,
+    /// The UIDs of the Proxies that have an instance. `None` unless every zone was read.
+    proxies: Option<HashSet<String>>,
+    calls: u32,
+}
+
 impl ListCache {
-    /// Records that an instance was created or deleted, so that older lists are not used for it.
-    pub(super) fn invalidate(&self, id: &str, clock: &dyn Clock) {
-        self.changed.lock().insert(id.to_owned(), clock.elapsed());
+    pub(super) fn new(
+        clock: Arc<dyn Clock>,
+        rate_limiter: RateLimiter,
+        consistency_delay: Duration,
+    ) -> Self {
+        Self {
+            clock,
+            rate_limiter,
+            consistency_delay,
+            reading: tokio::sync::Mutex::default(),
+            state: Mutex::default(),
+        }
     }
 
-    /// Returns the instance from a list that was requested at most `max_age` ago. Runs `read_list`
-    /// if there is no such list and a second instance is needed. If this returns `None`, the caller
-    /// has to read the instance itself.
+    /// Records the response to a create. The instance counts as starting until a list shows it.
+    pub(super) fn record_created(&self, instance: &Instance) {
+        let starting = Instance {
+            state: InstanceState::Provisioning,
+            ip: None,
+            ..instance.clone()
+        };
+        let entry = (self.clock.elapsed(), starting);
+        self.state.lock().created.insert(instance.id.clone(), entry);
+    }
+
+    /// Records that an instance was deleted, so that older lists are not used for it.
+    pub(super) fn record_deleted(&self, id: &str) {
+        let mut state = self.state.lock();
+        state.created.remove(id);
+        state.deleted.insert(id.to_owned(), self.clock.elapsed());
+    }
+
+    /// Returns an instance that probably runs. If the list is out of date, `read_list` runs only when a second instance
+    /// is needed, or when the account is short of calls. If this returns `None`, the caller has to read the instance.
     pub(super) async fn get(
         &self,
         id: &str,
         max_age: Duration,
-        clock: &dyn Clock,
         read_list: impl Future<Output = Result<Listing, Error>>,
     ) -> Option<Instance> {
-        let mut list = self.list.lock().await;
-        let now = clock.elapsed();
-        let is_recent = |at: Duration| clock.elapsed().saturating_sub(at) <= max_age;
-        if !list.requested_at.is_some_and(is_recent) {
-            let last_miss = list.last_miss.as_ref();
-            if last_miss.is_none_or(|(other, at)| other == id || !is_recent(*at)) {
-                list.last_miss = Some((id.to_owned(), now));
+        let _reading = self.reading.lock().await;
+        if !self.is_current(max_age) {
+            if self.is_only_miss(id, max_age) && !self.rate_limiter.is_short_of_calls() {
                 return None;
             }
-            // Both are set before the list is read. So a failed list is not repeated immediately,
-            // and no old instances have the new time if the caller is cancelled.
-            list.requested_at = Some(now);
-            list.instances.clear();
-            list.instances = match read_list.await {
-                Ok(Listing { instances, .. }) => by_id(instances),
-                Err(error) => {
-                    let error = runtime_kit::chain(&error).to_string();
-                    tracing::debug!(error, "cannot list the instances, reading them one by one");
-                    HashMap::new()
-                },
-            };
-            self.changed.lock().retain(|_, at| *at >= now);
+            self.refresh(read_list).await;
         }
-        let requested_at = list.requested_at.filter(|at| is_recent(*at))?;
-        let changed_at = self.changed.lock().get(id).copied();
-        if changed_at.is_some_and(|at| at >= requested_at) {
-            return None;
+        self.state.lock().listed(id)
+    }
+
+    /// The same for an instance that starts. It is polled often, so even a single one uses the list.
+    pub(super) async fn get_starting(
+        &self,
+        id: &str,
+        max_age: Duration,
+        read_list: impl Future<Output = Result<Listing, Error>>,
+    ) -> Option<Instance> {
+        let created_at = self.state.lock().created.get(id).map(|(at, _)| *at);
+        let is_new = created_at.is_some_and(|at| self.clock.elapsed() < at + max_age);
+        let _reading = self.reading.lock().await;
+        if !is_new && !self.is_current(max_age) {
+            self.refresh(read_list).await;
         }
-        list.instances.get(id).cloned()
+        let state = self.state.lock();
+        let created = state.created.get(id).map(|(_, instance)| instance.clone());
+        created.or_else(|| state.listed(id))
+    }
+
+    /// Whether a complete list has no instance of this Proxy. If an earlier leader may have sent a create for it, the
+    /// list must be late enough to show that instance.
+    pub(super) async fn lacks_proxy(
+        &self,
+        uid: &str,
+        is_inherited: bool,
+        max_age: Duration,
+        read_list: impl Future<Output = Result<Listing, Error>>,
+    ) -> bool {
+        let _reading = self.reading.lock().await;
+        if !self.is_current(max_age) {
+            self.refresh(read_list).await;
+        }
+        let state = self.state.lock();
+        let (Some(list), Some(first)) = (&state.list, state.first_requested_at) else {
+            return false;
+        };
+        let is_late_enough = !is_inherited || list.requested_at >= first + self.consistency_delay;
+        is_late_enough && list.proxies.as_ref().is_some_and(|all| !all.contains(uid))
+    }
+
+    /// For how much longer the list is kept, however fresh a caller needs it.
+    pub(super) fn kept_for(&self) -> Duration {
+        let state = self.state.lock();
+        let Some(list) = &state.list else {
+            return Duration::ZERO;
+        };
+        let size = u32::try_from(list.instances.len()).unwrap_or(u32::MAX);
+        // Passes wait while the list is read, so it is kept at least as long as it took.
+        let took = list.answered_at.saturating_sub(list.requested_at);
+        let mut keep = took.max(KEEP_PER_INSTANCE * size);
+        if self.rate_limiter.is_short_of_calls() {
+            let calls = list.calls.saturating_mul(LIST_SHARE);
+            keep = keep.max(self.rate_limiter.time_to_regain(calls));
+        }
+        (list.answered_at + keep).saturating_sub(self.clock.elapsed())
+    }
+
+    fn is_current(&self, max_age: Duration) -> bool {
+        let answered_at = self.state.lock().list.as_ref().map(|list| list.answered_at);
+        answered_at.is_some_and(|at| self.clock.elapsed() <= at + max_age)
+            || !self.kept_for().is_zero()
+    }
+
+    /// Records that an instance is needed. Returns whether no other one was needed within `max_age`.
+    fn is_only_miss(&self, id: &str, max_age: Duration) -> bool {
+        let now = self.clock.elapsed();
+        let last = self.state.lock().last_miss.replace((id.to_owned(), now));
+        last.is_none_or(|(other, at)| other == id || now > at + max_age)
+    }
+
+    /// A list that fails counts as empty and incomplete, so that it is not repeated immediately.
+    async fn refresh(&self, read_list: impl Future<Output = Result<Listing, Error>>) {
+        let requested_at = self.clock.elapsed();
+        // Dropped first, so that two long lists are never in memory together.
+        let calls = self.state.lock().list.take().map_or(0, |list| list.calls);
+        let list = match read_list.await {
+            Ok(listing) => List::of(listing),
+            Err(error) => {
+                let is_refused = error.class() == ErrorClass::RateLimited;
+                let error = runtime_kit::chain(&error).to_string();
+                tracing::debug!(error, "cannot list the instances, reading them one by one");
+                List {
+                    calls: if is_refused { 0 } else { calls },
+                    ..List::default()
+                }
+            },
+        };
+        let lag = self.consistency_delay.min(MAX_LAG);
+        let mut state = self.state.lock();
+        state.first_requested_at.get_or_insert(requested_at);
+        state.last_miss = None;
+        state.deleted.retain(|_, at| *at >= requested_at);
+        state
+            .created
+            .retain(|id, (at, _)| !list.instances.contains_key(id) && *at + lag >= requested_at);
+        state.list = Some(List {
+            requested_at,
+            answered_at: self.clock.elapsed(),
+            ..list
+        });
     }
 }
 
-fn by_id(instances: Vec<Instance>) -> HashMap<String, Instance> {
-    let pair = |instance: Instance| (instance.id.clone(), instance);
-    instances.into_iter().map(pair).collect()
+impl State {
+    fn listed(&self, id: &str) -> Option<Instance> {
+        let found = self.list.as_ref()?.instances.get(id);
+        found.filter(|_| !self.deleted.contains_key(id)).cloned()
+    }
+}
+
+impl List {
+    fn of(listing: Listing) -> Self {
+        let Listing {
+            instances,
+            unreadable_zones,
+            calls,
+        } = listing;
+        let uids = instances.iter().filter_map(Instance::proxy_uid);
+        let proxies = unreadable_zones
+            .is_empty()
+            .then(|| uids.map(str::to_owned).collect());
+        let with_id = |instance: Instance| (instance.id.clone(), instance);
+        Self {
+            instances: instances.into_iter().map(with_id).collect(),
+            proxies,
+            calls,
+            ..Self::default()
+        }
+    }
 }
 
 #[cfg(test)]

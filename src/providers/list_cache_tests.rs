@@ -1,13 +1,12 @@
 //! When a list is read, and for which instances it is used.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jiff::Timestamp;
-use runtime_kit::{ErrorClass, SteppedClock};
+use runtime_kit::SteppedClock;
 
 use super::*;
-use crate::providers::{InstanceState, Tags, UnreadableZone};
+use crate::providers::{Limits, Tags, UnreadableZone};
 
 const AGE: Duration = Duration::from_secs(5);
 
@@ -24,6 +23,14 @@ fn instance(id: &str) -> Instance {
     }
 }
 
+const DELAY: Duration = Duration::from_mins(1);
+
+fn cache(clock: &SteppedClock) -> ListCache {
+    let clock: Arc<dyn Clock> = Arc::new(clock.clone());
+    let limiter = RateLimiter::new("test", Limits::default(), Arc::clone(&clock));
+    ListCache::new(clock, limiter, DELAY)
+}
+
 struct Cloud {
     cache: ListCache,
     clock: SteppedClock,
@@ -33,9 +40,10 @@ struct Cloud {
 
 impl Cloud {
     fn with(ids: &[&'static str]) -> Self {
+        let clock = SteppedClock::default();
         Self {
-            cache: ListCache::default(),
-            clock: SteppedClock::default(),
+            cache: cache(&clock),
+            clock,
             lists: AtomicUsize::new(0),
             ids: ids.to_vec(),
         }
@@ -53,7 +61,7 @@ impl Cloud {
                 calls: 2,
             })
         };
-        let found = self.cache.get(id, AGE, &self.clock, list).await;
+        let found = self.cache.get(id, AGE, list).await;
         found.is_some_and(|found| found.id == id)
     }
 
@@ -105,7 +113,7 @@ async fn an_instance_that_changed_since_the_list_is_read_itself() {
     let cloud = Cloud::with(&["1", "2"]);
     assert!(!cloud.finds("1").await);
     assert!(cloud.finds("2").await);
-    cloud.cache.invalidate("2", &cloud.clock);
+    cloud.cache.record_deleted("2");
     assert!(!cloud.finds("2").await);
     assert!(cloud.finds("1").await);
     // The next list is requested after the change.
@@ -117,31 +125,101 @@ async fn an_instance_that_changed_since_the_list_is_read_itself() {
 
 #[tokio::test]
 async fn a_failed_list_is_not_repeated_immediately() {
-    let cache = ListCache::default();
-    let clock = SteppedClock::default();
+    let cache = cache(&SteppedClock::default());
     let tries = Arc::new(AtomicUsize::new(0));
     for id in ["1", "2", "3", "4"] {
         let list = async {
             tries.fetch_add(1, Ordering::Relaxed);
             Err(Error::new(ErrorClass::Transient, "no answer"))
         };
-        assert_eq!(cache.get(id, AGE, &clock, list).await, None);
+        assert_eq!(cache.get(id, AGE, list).await, None);
     }
     assert_eq!(tries.load(Ordering::Relaxed), 1);
 }
 
+fn listing(instances: Vec<Instance>) -> std::future::Ready<Result<Listing, Error>> {
+    std::future::ready(Ok(Listing {
+        instances,
+        ..Listing::default()
+    }))
+}
+
+/// Otherwise each instance of a large fleet would be read by itself.
 #[tokio::test]
-async fn a_list_that_took_longer_than_its_maximum_age_is_not_used() {
-    let cache = ListCache::default();
+async fn a_slow_list_is_kept_for_as_long_as_it_took() {
     let clock = SteppedClock::default();
-    let slow = || async {
-        clock.advance(AGE * 2);
-        Ok(Listing {
-            instances: vec![instance("1"), instance("2")],
-            unreadable_zones: Vec::new(),
-            calls: 1,
-        })
+    let cache = cache(&clock);
+    let slow = async {
+        clock.advance(AGE * 3);
+        listing(vec![instance("1")]).await
     };
-    assert_eq!(cache.get("1", AGE, &clock, slow()).await, None);
-    assert_eq!(cache.get("2", AGE, &clock, slow()).await, None);
+    assert!(cache.get_starting("1", AGE, slow).await.is_some());
+    clock.advance(AGE * 2);
+    assert!(cache.get("1", AGE, listing(Vec::new())).await.is_some());
+    assert_eq!(cache.kept_for(), AGE);
+}
+
+#[tokio::test]
+async fn the_listed_instances_of_a_growing_fleet_rise_linearly_with_its_size() {
+    let clock = SteppedClock::default();
+    let cache = cache(&clock);
+    let (mut listed, per_second) = (0, 100);
+    for size in (per_second..=10_000).step_by(per_second) {
+        clock.advance(Duration::from_secs(1));
+        let list = async {
+            listed += size;
+            listing((0..size).map(|id| instance(&id.to_string())).collect()).await
+        };
+        let found = cache.get_starting("0", Duration::ZERO, list).await;
+        assert!(found.is_some());
+    }
+    // A list in every second would have 505,000 instances in all.
+    assert!(listed <= 11 * 10_000, "{listed}");
+}
+
+#[tokio::test]
+async fn a_new_instance_counts_as_starting_until_lists_should_show_it() {
+    let clock = SteppedClock::default();
+    let cache = cache(&clock);
+    cache.record_created(&instance("1"));
+    let state = async || {
+        let found = cache.get_starting("1", AGE, listing(Vec::new())).await;
+        found.map(|found| found.state)
+    };
+    assert_eq!(state().await, Some(InstanceState::Provisioning));
+    clock.advance(MAX_LAG);
+    assert_eq!(state().await, Some(InstanceState::Provisioning));
+    clock.advance(MAX_LAG);
+    assert_eq!(state().await, None);
+}
+
+#[tokio::test]
+async fn only_a_complete_list_that_is_late_enough_shows_that_a_proxy_has_no_instance() {
+    let clock = SteppedClock::default();
+    let cache = cache(&clock);
+    let mut owned = instance("1");
+    let tag = crawl_api::names::TAG_PROXY_UID;
+    owned.tags.insert(tag.into(), "owner".into());
+    let lacks = async |uid: &str, is_inherited: bool| {
+        let list = listing(vec![owned.clone()]);
+        cache.lacks_proxy(uid, is_inherited, AGE, list).await
+    };
+    assert!(lacks("new", false).await);
+    assert!(!lacks("owner", false).await);
+    assert!(!lacks("inherited", true).await);
+    clock.advance(DELAY);
+    assert!(lacks("inherited", true).await);
+
+    let error = || Error::new(ErrorClass::Transient, "no answer");
+    let incomplete = Listing {
+        unreadable_zones: vec![UnreadableZone {
+            zone: "b".into(),
+            error: error(),
+        }],
+        ..Listing::default()
+    };
+    for list in [Ok(incomplete), Err(error())] {
+        clock.advance(DELAY);
+        assert!(!cache.lacks_proxy("new", false, AGE, async { list }).await);
+    }
 }

@@ -67,13 +67,14 @@ impl Middleware {
         clock: Arc<dyn Clock>,
         rate_limiter: RateLimiter,
     ) -> Self {
+        let delay = inner.consistency_delay();
         Self {
+            list_cache: ListCache::new(Arc::clone(&clock), rate_limiter.clone(), delay),
             name,
             inner,
             metrics,
             clock,
             rate_limiter,
-            list_cache: ListCache::default(),
             proxies: Mutex::default(),
             quota_errors: Mutex::default(),
         }
@@ -187,7 +188,7 @@ impl Provider for Middleware {
         };
         let created = self.call("create", create).await?;
         let instance = &created.instance;
-        self.list_cache.invalidate(&instance.id, &*self.clock);
+        self.list_cache.record_created(instance);
         self.remember_proxy(&instance.id, Some(instance));
         Ok(created)
     }
@@ -196,22 +197,54 @@ impl Provider for Middleware {
         self.read(id, Priority::High).await
     }
 
+    // The shared list has high priority, because starting instances need it while creates use up the account's calls.
+    // The cache limits its share of them.
     async fn get_cached(&self, id: &str, tags: &Tags, max_age: Duration) -> Result<Lookup, Error> {
-        let list = self.read_list(tags, Priority::Low);
-        let cached = self.list_cache.get(id, max_age, &*self.clock, list).await;
-        match cached {
+        let list = self.read_list(tags, Priority::High);
+        match self.list_cache.get(id, max_age, list).await {
             Some(instance) => Ok(Lookup::Cached(instance)),
             None => self.read(id, Priority::Low).await.map(Lookup::Fresh),
         }
+    }
+
+    async fn get_starting(
+        &self,
+        id: &str,
+        tags: &Tags,
+        max_age: Duration,
+    ) -> Result<Lookup, Error> {
+        let list = self.read_list(tags, Priority::High);
+        match self.list_cache.get_starting(id, max_age, list).await {
+            Some(instance) => Ok(Lookup::Cached(instance)),
+            None => self.read(id, Priority::High).await.map(Lookup::Fresh),
+        }
+    }
+
+    async fn shared_list_lacks(
+        &self,
+        proxy_uid: &str,
+        is_inherited: bool,
+        tags: &Tags,
+        max_age: Duration,
+    ) -> bool {
+        let list = self.read_list(tags, Priority::High);
+        let cache = &self.list_cache;
+        cache
+            .lacks_proxy(proxy_uid, is_inherited, max_age, list)
+            .await
+    }
+
+    fn time_to_next_list(&self) -> Duration {
+        self.list_cache.kept_for()
     }
 
     async fn delete(&self, id: &str) -> Result<(), Error> {
         let proxy = self.proxy_of(id);
         self.rate_limiter.take_delete(&proxy)?;
         // Also before the call, because the delete may take effect although the response is lost.
-        self.list_cache.invalidate(id, &*self.clock);
+        self.list_cache.record_deleted(id);
         self.call("delete", self.inner.delete(id)).await?;
-        self.list_cache.invalidate(id, &*self.clock);
+        self.list_cache.record_deleted(id);
         Ok(())
     }
 
@@ -271,6 +304,10 @@ impl Provider for Middleware {
 
     fn check_create_limit(&self) -> Result<(), Error> {
         self.rate_limiter.check_create()
+    }
+
+    fn check_turn_to_create(&self, proxy_uid: &str, has_searched: bool) -> Result<(), Error> {
+        self.rate_limiter.check_turn(proxy_uid, has_searched)
     }
 
     fn has_unique_names(&self) -> bool {

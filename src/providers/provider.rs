@@ -139,8 +139,9 @@ pub trait Provider: Send + Sync {
         None
     }
 
-    /// Reads an instance that probably runs. May use a list of the instances with these tags that
-    /// is at most `max_age` old. Only [`super::Middleware`] implements this.
+    /// Reads an instance that probably runs. May use the shared list, which has the instances with
+    /// these tags. It is at most `max_age` old, unless it is too long to be read that often. Only
+    /// [`super::Middleware`] implements this.
     async fn get_cached(
         &self,
         id: &str,
@@ -148,6 +149,34 @@ pub trait Provider: Send + Sync {
         _max_age: Duration,
     ) -> Result<Lookup, Error> {
         self.get(id).await.map(Lookup::Fresh)
+    }
+
+    /// Like [`Self::get_cached`], for an instance that probably starts. Only [`super::Middleware`] implements this.
+    async fn get_starting(
+        &self,
+        id: &str,
+        tags: &Tags,
+        max_age: Duration,
+    ) -> Result<Lookup, Error> {
+        self.get_cached(id, tags, max_age).await
+    }
+
+    /// Whether the shared list of [`Self::get_cached`] shows that a Proxy has no instance. If it does not, the caller
+    /// has to search. `is_inherited` says whether an earlier leader may have sent a create for the Proxy. Only
+    /// [`super::Middleware`] implements this.
+    async fn shared_list_lacks(
+        &self,
+        _proxy_uid: &str,
+        _is_inherited: bool,
+        _tags: &Tags,
+        _max_age: Duration,
+    ) -> bool {
+        false
+    }
+
+    /// The time until the shared list may be read again. Only [`super::Middleware`] implements this.
+    fn time_to_next_list(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Lists the instances that have all these tags.
@@ -165,6 +194,16 @@ pub trait Provider: Send + Sync {
     /// [`ErrorClass::RateLimited`], with the time to wait.
     fn check_create_limit(&self) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Like [`Self::check_create_limit`], but each Proxy that has to wait gets a time of its own. `has_searched` says
+    /// whether the Proxy has just made a call, and so has waited for the account's limit already. Only
+    /// [`super::Middleware`] implements this.
+    ///
+    /// # Errors
+    /// [`ErrorClass::RateLimited`], with the time to wait.
+    fn check_turn_to_create(&self, _proxy_uid: &str, _has_searched: bool) -> Result<(), Error> {
+        self.check_create_limit()
     }
 
     /// The state of the account, without a call. Only [`super::Middleware`] implements this.

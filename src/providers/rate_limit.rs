@@ -21,6 +21,12 @@ const PROXY_SHARE: u32 = 10;
 const HIGH_PRIORITY_SHARE: u32 = 5;
 /// With more Proxies, those without recent calls are removed.
 const MAX_PROXIES: usize = 1_024;
+/// Creates leave one in 10 calls of a burst to deletes and to the shared list.
+const NOT_FOR_CREATES_SHARE: u32 = 10;
+/// A new Proxy costs at most this many calls.
+const CALLS_PER_CREATE: u32 = 2;
+/// A Proxy that waits for its turn to create asks again after this time, because those before it may have been deleted.
+const MAX_WAIT_FOR_TURN: Duration = Duration::from_mins(5);
 
 /// Which calls are made first when only few are left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +144,10 @@ struct Usage {
     /// The latest [`ProxyUsage::retry_at`] of each priority.
     last_retry_low: Duration,
     last_retry_high: Duration,
+    /// The latest [`ProxyUsage::turn_at`].
+    last_turn: Duration,
+    /// How many Proxies were left when those without recent calls were last removed.
+    proxies_kept: usize,
     paused_until: Duration,
     /// While the provider does not answer: when the next call may be made. All others would only wait for their timeout,
     /// and Proxies of other providers with them.
@@ -150,6 +160,8 @@ struct ProxyUsage {
     /// When to try again after the account had no calls left. Each Proxy gets another time, so that
     /// they do not all wait for the same call. A Proxy that tries earlier keeps its time.
     retry_at: Duration,
+    /// The same for a create.
+    turn_at: Duration,
 }
 
 /// A token bucket. Stores only the time at which it is full again.
@@ -220,6 +232,58 @@ impl RateLimiter {
         self.check_pause(&usage)
     }
 
+    /// Checks whether a Proxy may create its instance now, and takes nothing. Unless it has just searched for its
+    /// instance, the account must have calls left too.
+    ///
+    /// # Errors
+    /// [`ErrorClass::RateLimited`] with the time until its turn. If all Proxies tried again at the same time, each
+    /// create would cost a pass over all of them.
+    pub(super) fn check_turn(&self, proxy: &str, has_searched: bool) -> Result<(), Error> {
+        let mut usage = self.0.usage.lock();
+        self.check_pause(&usage)?;
+        let now = self.0.clock.elapsed();
+        let known = usage.proxies.get(proxy).copied().unwrap_or_default();
+        let Limits { calls, creates } = self.0.limits;
+        let (mut spacing, mut is_idle, mut refusal) = (Duration::ZERO, false, None);
+        if let Some(rate) = calls.filter(|_| !has_searched) {
+            self.check_share(known.calls, rate)?;
+            let (count, seconds) = (rate.count, rate.window.as_secs());
+            let reserve = rate.capacity() / NOT_FOR_CREATES_SHARE;
+            let usable = rate.capacity().saturating_sub(reserve);
+            let wait = usage.calls.wait(now, rate.interval(), usable);
+            spacing = rate.interval() * CALLS_PER_CREATE;
+            is_idle = !self.is_short(&usage);
+            if !wait.is_zero() {
+                refusal = Some((wait, CallRefused::AccountLimit { count, seconds }));
+            }
+        }
+        if let Some(rate) = creates {
+            let (count, seconds) = (rate.count, rate.window.as_secs());
+            let wait = usage.creates.wait(now, rate.interval(), rate.capacity());
+            spacing = spacing.max(rate.interval());
+            is_idle = (is_idle || calls.is_none()) && usage.creates.until_full(now).is_zero();
+            if !wait.is_zero() {
+                refusal = refusal.or(Some((wait, CallRefused::CreateLimit { count, seconds })));
+            }
+        }
+        let Some((wait, why)) = refusal else {
+            if is_idle {
+                // Nobody uses the turns that were given out.
+                usage.last_turn = now;
+            }
+            return Ok(());
+        };
+        let soonest = now + wait;
+        let turn_at = if now < known.turn_at && known.turn_at <= usage.last_turn {
+            known.turn_at.max(soonest)
+        } else {
+            soonest.max(usage.last_turn + spacing)
+        };
+        usage.last_turn = usage.last_turn.max(turn_at);
+        usage.proxy(proxy, now).turn_at = turn_at;
+        Err(self.refuse(turn_at.saturating_sub(now).min(MAX_WAIT_FOR_TURN), why))
+    }
+
     fn check_creates_left(&self, usage: &Usage) -> Result<(), Error> {
         let Some(rate) = self.0.limits.creates else {
             return Ok(());
@@ -241,7 +305,7 @@ impl RateLimiter {
         self.charge_write(&mut self.0.usage.lock(), Some(proxy))
     }
 
-    /// A write does not wait for calls of the account, because the read before it has done so. Otherwise, with few calls
+    /// A write does not wait for calls of the account, because the read or the turn before it has done so. Otherwise, with few calls
     /// left, each Proxy would read, and none would write.
     fn charge_write(&self, usage: &mut Usage, proxy: Option<&str>) -> Result<(), Error> {
         self.check_pause(usage)?;
@@ -301,13 +365,10 @@ impl RateLimiter {
         let (count, seconds) = (rate.count, rate.window.as_secs());
         let (cost, capacity) = (rate.interval(), rate.capacity());
         let known = proxy.and_then(|proxy| usage.proxies.get(proxy).copied());
-        let ProxyUsage { calls, retry_at } = known.unwrap_or_default();
-        // The bucket of a Proxy has the same capacity, and a call costs ten times as much. So a
-        // Proxy has a tenth of the rate and of the burst.
-        let wait = calls.wait(now, cost * PROXY_SHARE, capacity);
-        if !wait.is_zero() {
-            return Err(self.refuse(wait, CallRefused::ProxyLimit { count, seconds }));
-        }
+        let ProxyUsage {
+            calls, retry_at, ..
+        } = known.unwrap_or_default();
+        self.check_share(calls, rate)?;
         let usable = match priority {
             Priority::High => capacity,
             Priority::Low => capacity.saturating_sub(capacity / HIGH_PRIORITY_SHARE),
@@ -335,6 +396,18 @@ impl RateLimiter {
         }
         let refused = CallRefused::AccountLimit { count, seconds };
         Err(self.refuse(retry_at.saturating_sub(now), refused))
+    }
+
+    /// The bucket of a Proxy has the same capacity as that of the account, and a call costs ten times as much. So a
+    /// Proxy has a tenth of the rate and of the burst.
+    fn check_share(&self, calls: Bucket, rate: Rate) -> Result<(), Error> {
+        let now = self.0.clock.elapsed();
+        let wait = calls.wait(now, rate.interval() * PROXY_SHARE, rate.capacity());
+        if wait.is_zero() {
+            return Ok(());
+        }
+        let (count, seconds) = (rate.count, rate.window.as_secs());
+        Err(self.refuse(wait, CallRefused::ProxyLimit { count, seconds }))
     }
 
     fn charge(&self, usage: &mut Usage, proxy: Option<&str>, calls: u32) {
@@ -390,6 +463,25 @@ impl RateLimiter {
         Some(u32::try_from(calls).unwrap_or(u32::MAX))
     }
 
+    /// Whether more than half of a burst is used.
+    pub(super) fn is_short_of_calls(&self) -> bool {
+        self.is_short(&self.0.usage.lock())
+    }
+
+    fn is_short(&self, usage: &Usage) -> bool {
+        let used = usage.calls.until_full(self.0.clock.elapsed());
+        self.0
+            .limits
+            .calls
+            .is_some_and(|rate| used > rate.capacity() / 2)
+    }
+
+    /// The time in which the account gets this many calls back.
+    pub(super) fn time_to_regain(&self, calls: u32) -> Duration {
+        let rate = self.0.limits.calls;
+        rate.map_or(Duration::ZERO, |rate| rate.interval().saturating_mul(calls))
+    }
+
     fn refuse(&self, wait: Duration, why: CallRefused) -> Error {
         let message = format!("calls to the account {} are paused", self.0.name);
         Error::new(ErrorClass::RateLimited, message)
@@ -400,11 +492,14 @@ impl RateLimiter {
 
 impl Usage {
     fn proxy(&mut self, uid: &str, now: Duration) -> &mut ProxyUsage {
-        if self.proxies.len() >= MAX_PROXIES && !self.proxies.contains_key(uid) {
+        // Not for each new Proxy, because thousands may be waiting.
+        let limit = MAX_PROXIES.max(self.proxies_kept * 2);
+        if self.proxies.len() >= limit && !self.proxies.contains_key(uid) {
             self.proxies.retain(|_, proxy| {
                 let has_called = !proxy.calls.until_full(now).is_zero();
-                has_called || proxy.retry_at > now
+                has_called || proxy.retry_at.max(proxy.turn_at) > now
             });
+            self.proxies_kept = self.proxies.len();
         }
         self.proxies.entry(uid.into()).or_default()
     }

@@ -309,3 +309,26 @@ fn a_proxy_that_could_read_can_also_write() {
     }
     assert!(written > 0);
 }
+
+#[test]
+fn each_proxy_has_its_own_turn_to_create_and_unused_turns_are_given_out_again() {
+    let (limiter, clock) = account(Limits {
+        calls: Rate::new(3_600, HOUR, u32::MAX),
+        creates: Rate::new(60, Duration::from_mins(1), u32::MAX),
+    });
+    let wait = |proxy: &str| limiter.check_turn(proxy, false).err()?.retry_after();
+    let use_up_creates = || {
+        while wait("first").is_none() {
+            limiter.take_create(None).unwrap();
+        }
+    };
+    use_up_creates();
+    let waits: Vec<_> = (0..5_000).map(|n| wait(&n.to_string()).unwrap()).collect();
+    assert!(waits[..100].windows(2).all(|pair| pair[0] < pair[1]));
+    assert_eq!(wait("7"), Some(waits[7]));
+    assert_eq!(waits.last(), Some(&MAX_WAIT_FOR_TURN));
+    // All of them are deleted.
+    clock.advance(MAX_WAIT_FOR_TURN);
+    use_up_creates();
+    assert!(wait("later").unwrap() < Duration::from_secs(10));
+}

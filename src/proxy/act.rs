@@ -18,6 +18,7 @@ use super::budget::Withheld;
 use super::budget_state::CreateFailure;
 use super::context::Context;
 use super::failure::{Error, ProvisioningFailure};
+use super::in_memory_state::Creates;
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
@@ -272,8 +273,13 @@ impl Executor<'_> {
         else {
             return Ok(Effect::Nothing);
         };
-        let created = if provider.has_unique_names() {
-            provider.create(request).await
+        let uid = self.proxy.uid().unwrap_or_default();
+        // Before the attempt is stored, or each Proxy that waits would write its status again and again.
+        let turn = provider.check_turn_to_create(&uid, self.observed.has_searched);
+        let created = if let Err(error) = turn {
+            Err(error)
+        } else if provider.has_unique_names() {
+            self.send_create(provider, request).await
         } else {
             self.create_with_attempt(provider, request.clone()).await?
         };
@@ -314,16 +320,28 @@ impl Executor<'_> {
         }
     }
 
+    /// Sends a create. Unless it is refused, the shared list is no longer enough to look for the instance.
+    async fn send_create(
+        &self,
+        provider: &dyn Provider,
+        request: &InstanceRequest,
+    ) -> Result<Created, providers::Error> {
+        let in_memory = &self.ctx.in_memory;
+        let before = in_memory.set_creates(self.proxy, Creates::Sent);
+        let created = provider.create(request).await;
+        let class = created.as_ref().err().map(Classify::class);
+        if matches!(class, Some(ErrorClass::Quota | ErrorClass::RateLimited)) {
+            in_memory.set_creates(self.proxy, before);
+        }
+        created
+    }
+
     /// Stores the attempt, and then sends the create. Returns the provider's answer.
     async fn create_with_attempt(
         &mut self,
         provider: &dyn Provider,
         mut request: InstanceRequest,
     ) -> Result<Result<Created, providers::Error>, Error> {
-        // Otherwise each Proxy that waits for its turn would write its status again and again.
-        if let Err(error) = provider.check_create_limit() {
-            return Ok(Err(error));
-        }
         let mut attempt = attempt::next(self.proxy, self.ctx.clock.now());
         if !self.write_attempt(&attempt).await? {
             let message = "the API server drops status.createAttempt, without which an instance could \
@@ -332,7 +350,7 @@ impl Executor<'_> {
         }
         self.ctx.in_memory.record_create(self.proxy);
         attempt::add_to_request(&mut request, &attempt);
-        let created = provider.create(&request).await;
+        let created = self.send_create(provider, &request).await;
         let class = created.as_ref().err().map(Classify::class);
         attempt.pending = class == Some(ErrorClass::Transient);
         self.attempt = Some(attempt);
@@ -396,6 +414,14 @@ impl Executor<'_> {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
+        // An instance that was only missing from an answer may appear again.
+        let class = self.failure.as_ref().map(|failure| failure.class);
+        let creates = if class == Some(ErrorClass::Quota) {
+            Creates::Inherited
+        } else {
+            Creates::Sent
+        };
+        self.ctx.in_memory.set_creates(self.proxy, creates);
         self.create_failure = if self.failure.is_some() {
             Some(CreateFailure::Refused)
         } else if cause == Some(TerminationCause::ProvisioningTimedOut) {

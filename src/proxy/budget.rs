@@ -7,6 +7,7 @@
 //! why the instance is in its state. A mass deletion is acknowledged with a time and not with a switch, which somebody
 //! would leave on.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
@@ -30,7 +31,7 @@ pub(super) const FAILURE_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// How long a failed create counts.
 pub(super) const FAILED_CREATES_WINDOW: Duration = Duration::from_mins(15);
 /// After more failed creates than this, only one is tried every [`FAILED_CREATES_PAUSE`].
-const MAX_FAILED_CREATES: usize = 3;
+pub(super) const MAX_FAILED_CREATES: usize = 3;
 const FAILED_CREATES_PAUSE: Duration = Duration::from_mins(5);
 /// The window of `limits.createsPerHour`.
 pub(super) const CREATES_WINDOW: Duration = Duration::from_hours(1);
@@ -137,6 +138,7 @@ pub(super) fn check_disruption(
 ) -> Result<(), Withheld> {
     let total = fleet.members.len();
     let allowed = (total / DISRUPTION_SHARE).max(1);
+    let in_flight: HashSet<_> = in_flight.iter().collect();
     let others = fleet.members.iter().filter(|member| member.uid != uid);
     let unavailable = others
         .filter(|member| !member.available || in_flight.contains(&member.uid))
@@ -147,8 +149,8 @@ pub(super) fn check_disruption(
     Err(Withheld {
         reason: c::REASON_DISRUPTION_BUDGET,
         message: format!(
-            "the spec asks for another instance; it is replaced when fewer than {allowed} of the \
-             {total} proxies of {} are unavailable ({unavailable} are)",
+            "the spec asks for another instance; it is replaced when fewer proxies of {} are \
+             unavailable: one in {DISRUPTION_SHARE} may be, and at least one",
             fleet.name
         ),
         retry_after: None,
@@ -192,6 +194,7 @@ pub(super) fn check_remediation(
 ) -> Result<(), Withheld> {
     let total = fleet.members.len();
     let allowed = (total / REMEDIATION_SHARE).max(1);
+    let in_flight: HashSet<_> = in_flight.iter().collect();
     let others = fleet.members.iter().filter(|member| member.uid != uid);
     let others = others.filter(|member| member.failing || in_flight.contains(&member.uid));
     // This proxy fails too, even if its object does not show that yet.
@@ -200,9 +203,8 @@ pub(super) fn check_remediation(
         return Err(Withheld {
             reason: c::REASON_REMEDIATION_PAUSED,
             message: format!(
-                "{failing} of the {total} proxies of {} fail, or were replaced and are not ready yet: \
-                 look for the cause outside the instances; none is replaced while more than {allowed} \
-                 fail",
+                "more than one in {REMEDIATION_SHARE} proxies of {} fail, or were replaced and are not \
+                 ready yet: look for the cause outside the instances; none is replaced until fewer fail",
                 fleet.name
             ),
             retry_after: None,
@@ -251,6 +253,7 @@ pub(crate) fn recent_failures(
 /// proxies that lost theirs within [`LOSS_WINDOW`] and have a new one already.
 pub(super) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<(), Withheld> {
     let total = fleet.members.len();
+    let recreated: HashSet<_> = recreated.iter().collect();
     let lost = fleet
         .members
         .iter()

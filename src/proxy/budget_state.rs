@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
+use crawl_api::{conditions as c, names};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
@@ -21,6 +21,17 @@ use super::budget::{self, Budget, Fleet, FleetMember, RecentCreates, Withheld};
 
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// In a larger fleet, counting the members for each one that waits would take too long. There, a refusal because of the
+/// other members applies to all of them for [`REFUSAL_LASTS`], or until the pool changes.
+const SMALL_FLEET: usize = 100;
+const REFUSAL_LASTS: Duration = Duration::from_secs(1);
+/// The reasons that depend on the state of the other members.
+const BECAUSE_OF_OTHERS: [&str; 3] = [
+    c::REASON_DISRUPTION_BUDGET,
+    c::REASON_REMEDIATION_PAUSED,
+    c::REASON_MASS_EXTERNAL_DELETION,
+];
 
 /// The budgets of all fleets.
 pub(super) struct Budgets {
@@ -52,6 +63,19 @@ struct BudgetState {
     failed: Vec<(Duration, String)>,
     /// Creates without a response. They count as failed until the instance is found.
     without_response: Vec<(Duration, String)>,
+    /// The last refusal of each budget in a large fleet.
+    refusals: Vec<Refusal>,
+    /// The generation and the last `kubectl px resume` of the pool when all its waiting members were last woken.
+    woken_for: Option<(Option<i64>, Option<String>)>,
+}
+
+#[derive(Debug)]
+struct Refusal {
+    budget: Budget,
+    at: Duration,
+    /// The resourceVersion of the pool.
+    pool_version: Option<String>,
+    withheld: Withheld,
 }
 
 /// Why a create did not lead to a running instance.
@@ -97,11 +121,15 @@ impl Budgets {
         let mut states = self.states.lock();
         let state = states.entry(key.clone()).or_default();
         state.remove_expired(elapsed);
-        // Only when it is needed: for each create of a new pool, the time would grow with the square of its size.
-        let fleet = || self.fleet(&key, pool.as_deref());
-        let in_flight: Vec<_> = state.replacing.keys().cloned().collect();
+        let pool = pool.as_deref();
+        let in_flight =
+            |state: &BudgetState| -> Vec<_> { state.replacing.keys().cloned().collect() };
         match budget {
-            Budget::Replace => budget::check_disruption(&fleet(), &uid, &in_flight)?,
+            Budget::Replace => {
+                self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
+                    budget::check_disruption(fleet, &uid, &in_flight(state))
+                })?;
+            },
             Budget::Remediate => {
                 let status = proxy.status.as_ref();
                 let failures = status.map_or(&[][..], |status| status.instance_failures.as_slice());
@@ -109,25 +137,95 @@ impl Budgets {
                     let generation = proxy.metadata.generation;
                     budget::check_cloud_init(failures, generation, resumed_at)?;
                 }
-                budget::check_remediation(&fleet(), &uid, &in_flight, failures, clock.now())?;
+                self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
+                    budget::check_remediation(fleet, &uid, &in_flight(state), failures, clock.now())
+                })?;
             },
             Budget::Create => {
                 if FleetMember::new(proxy, resumed_at).lost {
-                    let recreated = self.recreated(state, pool.as_deref());
-                    budget::check_recreation(&fleet(), &recreated)?;
+                    self.check_fleet(state, &key, pool, budget, elapsed, |fleet, state| {
+                        budget::check_recreation(fleet, &self.recreated(state, pool))
+                    })?;
                 }
-                let limits = pool.as_ref().and_then(|pool| pool.spec.limits.as_ref());
-                let creates = RecentCreates {
-                    limit: limits.and_then(|limits| limits.creates_per_hour),
-                    ..state.recent_creates(&uid, key.pool.is_some(), elapsed)
-                };
-                budget::check_creation(&key.without_members(pool.as_deref()), &creates)?;
+                let limits = pool.and_then(|pool| pool.spec.limits.as_ref());
+                let limit = limits.and_then(|limits| limits.creates_per_hour);
+                let failed = state.failed.len() + state.without_response.len();
+                // Only when it is needed: for each create of a new pool, the time would grow with the square of its size.
+                if limit.is_some() || failed > budget::MAX_FAILED_CREATES {
+                    let creates = RecentCreates {
+                        limit,
+                        ..state.recent_creates(&uid, key.pool.is_some(), elapsed)
+                    };
+                    budget::check_creation(&key.without_members(pool), &creates)?;
+                }
                 state.creating.insert(uid, elapsed);
                 return Ok(());
             },
         }
         state.replacing.insert(uid, elapsed);
         Ok(())
+    }
+
+    /// Runs a check that needs all members, unless a large fleet has just been refused.
+    fn check_fleet(
+        &self,
+        state: &mut BudgetState,
+        key: &FleetKey,
+        pool: Option<&ProxyPool>,
+        budget: Budget,
+        elapsed: Duration,
+        check: impl FnOnce(&Fleet, &BudgetState) -> Result<(), Withheld>,
+    ) -> Result<(), Withheld> {
+        let pool_version = pool.and_then(ResourceExt::resource_version);
+        let applies =
+            |last: &Refusal| last.pool_version == pool_version && elapsed < last.at + REFUSAL_LASTS;
+        state.refusals.retain(applies);
+        if let Some(last) = state.refusals.iter().find(|last| last.budget == budget) {
+            return Err(last.withheld.clone());
+        }
+        let fleet = self.fleet(key, pool);
+        let result = check(&fleet, state);
+        if let Err(withheld) = &result
+            && fleet.members.len() > SMALL_FLEET
+            && BECAUSE_OF_OTHERS.contains(&withheld.reason)
+        {
+            state.refusals.push(Refusal {
+                budget,
+                at: elapsed,
+                pool_version,
+                withheld: withheld.clone(),
+            });
+        }
+        result
+    }
+
+    /// The waiting members that may go on after a change of their pool. A new status matters only to those that wait for
+    /// other members, and makes room for few of them. The others try again at their next poll.
+    pub(super) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
+        let key = FleetKey {
+            namespace: pool.namespace(),
+            pool: pool.uid(),
+        };
+        let resume = pool.annotations().get(names::ANNOTATION_RESUME).cloned();
+        let settings = Some((pool.metadata.generation, resume));
+        let mut states = self.states.lock();
+        let woken_for = &mut states.entry(key).or_default().woken_for;
+        let has_new_settings = *woken_for != settings;
+        *woken_for = settings;
+        drop(states);
+        let mut members = withheld_members(&self.proxies, pool);
+        if !has_new_settings && members.len() > SMALL_FLEET {
+            members.retain(|member| {
+                let member = self.proxies.get(member);
+                let withheld = member
+                    .as_ref()
+                    .and_then(|member| member.condition(c::WITHHELD));
+                withheld
+                    .is_some_and(|withheld| BECAUSE_OF_OTHERS.contains(&withheld.reason.as_str()))
+            });
+            members.truncate(SMALL_FLEET);
+        }
+        members
     }
 
     /// Ends the reservation of a replacement that the object shows.
@@ -216,12 +314,12 @@ impl Budgets {
     /// resume` do not count.
     fn recreated(&self, state: &BudgetState, pool: Option<&ProxyPool>) -> Vec<String> {
         let proxies = self.proxies.state();
-        let is_acknowledged = |uid: &str, at: Timestamp| {
-            let mut proxies = proxies.iter();
-            let proxy = proxies.find(|proxy| proxy.uid().as_deref() == Some(uid));
-            let until = proxy.and_then(|proxy| last_resume(proxy, pool));
-            until.is_some_and(|until| at <= until)
-        };
+        let resumed: HashMap<_, _> = proxies
+            .iter()
+            .filter_map(|proxy| Some((proxy.metadata.uid.as_deref()?, last_resume(proxy, pool)?)))
+            .collect();
+        let is_acknowledged =
+            |uid: &str, at: Timestamp| resumed.get(uid).is_some_and(|until| at <= *until);
         let lost = state.lost.iter();
         lost.filter(|(uid, (_, at))| !is_acknowledged(uid, *at))
             .map(|(uid, _)| uid.clone())
@@ -262,8 +360,11 @@ impl BudgetState {
             .retain(|_, (at, _)| within(*at, budget::LOSS_WINDOW));
         self.creating
             .retain(|_, at| within(*at, budget::CREATES_WINDOW));
-        self.created
-            .retain(|(at, _)| within(*at, budget::CREATES_WINDOW));
+        // The first is about the oldest, and looking at all of them for each create would take too long.
+        let is_recent = |(at, _): &(Duration, String)| within(*at, budget::CREATES_WINDOW);
+        if !self.created.first().is_none_or(is_recent) {
+            self.created.retain(is_recent);
+        }
         for failed in [&mut self.failed, &mut self.without_response] {
             failed.retain(|(at, _)| within(*at, budget::FAILED_CREATES_WINDOW));
         }
@@ -279,6 +380,7 @@ impl BudgetState {
         // A repeated create has the same instance name, so it makes no second instance.
         let others = self.creating.iter().filter(|(by, _)| in_pool && *by != uid);
         let mut created = ages(&self.created);
+        created.retain(|age| *age < budget::CREATES_WINDOW);
         created.extend(others.map(|(_, at)| age(at)));
         RecentCreates {
             created,
@@ -297,13 +399,11 @@ fn last_resume(proxy: &Proxy, pool: Option<&ProxyPool>) -> Option<Timestamp> {
     read(proxy.annotations()).max(pool)
 }
 
-/// The members of a pool whose action is withheld. When the pool changes, the controller runs a
-/// pass for each.
+/// The members of a pool whose action is withheld.
 pub fn withheld_members(proxies: &Store<Proxy>, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
     let uid = pool.uid();
     let is_withheld = |proxy: &Proxy| {
-        proxy.condition(crawl_api::conditions::WITHHELD).is_some()
-            && proxy.pool().map(|pool| &pool.uid) == uid.as_ref()
+        proxy.condition(c::WITHHELD).is_some() && proxy.pool().map(|pool| &pool.uid) == uid.as_ref()
     };
     let all = proxies.state();
     let members = all.iter().filter(|proxy| is_withheld(proxy));

@@ -1,6 +1,6 @@
 //! Reservations, recorded creates and losses, and what `kubectl px resume` changes.
 
-use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::conditions::ConditionUpdate;
 use crawl_api::pool::{PoolLimits, ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
 use crawl_api::proxy::{ProxySpec, ProxyStatus, Termination, TerminationCause};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -231,4 +231,63 @@ fn only_members_of_the_pool_with_a_withheld_action_are_found() {
     let found = withheld_members(&reader, &pool(None));
     let names: Vec<_> = found.iter().map(|found| found.name.as_str()).collect();
     assert_eq!(names, ["waiting"]);
+}
+
+/// Members of a large pool that are not ready, and whose action is withheld.
+fn waiting_members(reason: &str) -> Vec<Proxy> {
+    let waiting = |index: usize| {
+        let mut proxy = member(&index.to_string());
+        state(&mut proxy, c::READY, false, c::REASON_PENDING);
+        state(&mut proxy, c::WITHHELD, true, reason);
+        proxy
+    };
+    (0..3 * SMALL_FLEET).map(waiting).collect()
+}
+
+#[test]
+fn a_new_status_of_a_large_pool_wakes_few_members_and_a_new_spec_wakes_all() {
+    for (reason, woken) in [
+        (c::REASON_CREATE_LIMIT, 0),
+        (c::REASON_DISRUPTION_BUDGET, SMALL_FLEET),
+    ] {
+        let (mut pool, members) = (pool(None), waiting_members(reason));
+        let budgets = budgets(&pool, &members);
+        for generation in 1..3 {
+            pool.metadata.generation = Some(generation);
+            assert_eq!(budgets.members_to_wake(&pool).len(), members.len());
+            assert_eq!(budgets.members_to_wake(&pool).len(), woken);
+        }
+        pool.annotations_mut()
+            .insert(names::ANNOTATION_RESUME.into(), clock().now().to_string());
+        assert_eq!(budgets.members_to_wake(&pool).len(), members.len());
+    }
+}
+
+#[test]
+fn the_members_of_a_large_fleet_are_counted_once_for_many_refusals() {
+    let (mut pool, members) = (pool(None), waiting_members(c::REASON_DISRUPTION_BUDGET));
+    let budgets = budgets(&pool, &members);
+    let (key, mut state) = (FleetKey::of(&members[0]), BudgetState::default());
+    let mut counts = |pool: &ProxyPool, elapsed| {
+        let mut counts = 0;
+        for _ in &members {
+            let refused = budgets.check_fleet(
+                &mut state,
+                &key,
+                Some(pool),
+                Budget::Replace,
+                elapsed,
+                |fleet, _| {
+                    counts += 1;
+                    budget::check_disruption(fleet, "0", &[])
+                },
+            );
+            assert_eq!(reason(refused), Some(c::REASON_DISRUPTION_BUDGET));
+        }
+        counts
+    };
+    assert_eq!(counts(&pool, Duration::ZERO), 1);
+    assert_eq!(counts(&pool, REFUSAL_LASTS), 1);
+    pool.metadata.resource_version = Some("2".into());
+    assert_eq!(counts(&pool, REFUSAL_LASTS), 1);
 }

@@ -119,6 +119,11 @@ impl Context {
             .collect()
     }
 
+    /// The members that need a pass because their pool has changed.
+    pub(crate) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
+        self.budgets.members_to_wake(pool)
+    }
+
     /// Forgets a Proxy that was deleted.
     pub fn forget(&self, uid: &str) {
         self.health.remove(uid);

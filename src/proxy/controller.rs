@@ -20,8 +20,9 @@ use super::plan::{self, Action};
 use super::probes::update_probes;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{instance, object, read};
+use super::{first_probe, instance, object, read};
 use crate::post_params;
+use crate::providers::Provider;
 use crate::watch::exists;
 
 /// Runs one pass over a Proxy.
@@ -92,14 +93,19 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         ctx.health.remove(&proxy.uid().unwrap_or_default());
         return Ok(Next::await_change());
     }
-    if outcome.action == Action::AddFinalizer && !proxy.has_status() {
+    let prepares = matches!(
+        outcome.action,
+        Action::AddFinalizer | Action::GenerateCredentials
+    );
+    if prepares && outcome.failure.is_none() && !proxy.has_status() {
         // The next pass follows at once, and writes the first status.
         return Ok(next);
     }
     // A failure of an earlier pass is shown too, because its status write may have been refused.
     let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
     let earlier_failure = backoff.map(|(_, failure)| failure);
-    let status = status::compute_status(&Pass {
+    let providers = ctx.providers.names().collect::<Vec<_>>().join(", ");
+    let pass = Pass {
         proxy,
         observed: &observed,
         action: outcome.action,
@@ -107,11 +113,14 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         effect: &outcome.effect,
         attempt: outcome.attempt.as_ref(),
         failure: outcome.failure.as_ref().or(earlier_failure.as_ref()),
-        providers: &ctx.providers.names().collect::<Vec<_>>().join(", "),
+        providers: &providers,
         now,
-    });
-    if proxy.status.as_ref() != Some(&status) {
+    };
+    let mut status = status::compute_status(&pass);
+    let wait = first_probe::await_verdict(ctx, &pass, &mut status);
+    if wait.is_none() && proxy.status.as_ref() != Some(&status) {
         write_status(ctx, proxy, &status, outcome.resource_version).await?;
+        ctx.in_memory.forget_unpublished(proxy);
     }
     if let Some(failure) = outcome.create_failure {
         let elapsed = ctx.clock.elapsed();
@@ -122,7 +131,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         // It was deleted during the pass.
         ctx.forget(&proxy.uid().unwrap_or_default());
     }
-    Ok(next)
+    Ok(wait.map_or(next, Next::requeue))
 }
 
 async fn write_status(
@@ -199,8 +208,11 @@ fn schedule_next(
         return Next::requeue(next_poll);
     }
     let delay = match outcome.action {
-        Action::Create | Action::AwaitInstance | Action::StoreId | Action::AwaitRunning => {
-            polls.provisioning
+        Action::Create | Action::AwaitInstance | Action::StoreId => polls.provisioning,
+        Action::AwaitRunning => {
+            // An earlier pass would see the same list again.
+            let next_list = ctx.provider_of(proxy).map(Provider::time_to_next_list);
+            polls.provisioning.max(next_list.unwrap_or_default())
         },
         Action::Drain(_) | Action::Delete(_) | Action::AwaitDeletion => polls.deletion,
         Action::PublishEndpoint | Action::Wait if is_draining => polls.deletion,

@@ -99,7 +99,7 @@ impl Provider for Cloud {
     }
 }
 
-fn pool(creates_per_hour: Option<u32>) -> ProxyPool {
+pub(super) fn pool(creates_per_hour: Option<u32>) -> ProxyPool {
     let template = ProxyTemplate {
         metadata: TemplateMetadata::default(),
         spec: ProxySpec::managed("local"),

@@ -4,11 +4,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use crawl_api::endpoint::Endpoint;
 use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
 use super::failure::ProvisioningFailure;
+use super::object;
 use crawl_api::proxy_credentials::Credentials;
 
 #[derive(Debug, Default)]
@@ -26,6 +28,29 @@ struct InMemoryState {
     console: Option<(String, ConsoleResult)>,
     /// When this process first reconciled the Proxy, or the end of its last pause. Monotonic.
     unpaused_since: Option<Duration>,
+    creates: Creates,
+    /// The address that is probed before the status has it.
+    unpublished: Option<Box<Unpublished>>,
+}
+
+/// What this process knows about the creates for a Proxy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Creates {
+    /// It has sent none that may have made an instance, but an earlier leader may have.
+    #[default]
+    Inherited,
+    /// None has made an instance: it has seen the Proxy without a finalizer, and each create since was refused.
+    NoneAccepted,
+    /// It has sent one that may have made an instance.
+    Sent,
+}
+
+#[derive(Debug)]
+struct Unpublished {
+    endpoint: Endpoint,
+    generation: Option<i64>,
+    /// Monotonic.
+    since: Duration,
 }
 
 /// What the console of an instance says about cloud-init.
@@ -140,6 +165,50 @@ impl InMemoryStates {
     /// Starts the time of [`Self::not_found_since`] again, because a create is sent.
     pub(super) fn record_create(&self, proxy: &Proxy) {
         self.edit(proxy, |state| state.not_found = None);
+    }
+
+    pub(super) fn creates(&self, proxy: &Proxy) -> Creates {
+        self.edit(proxy, |state| {
+            if state.creates == Creates::Inherited && !object::has_finalizer(proxy) {
+                state.creates = Creates::NoneAccepted;
+            }
+            state.creates
+        })
+    }
+
+    /// Returns what was known before.
+    pub(super) fn set_creates(&self, proxy: &Proxy, creates: Creates) -> Creates {
+        self.edit(proxy, |state| {
+            std::mem::replace(&mut state.creates, creates)
+        })
+    }
+
+    /// Records that an address is probed before the status has it. Returns since when, or `None` if this pass is the
+    /// first with this address and spec.
+    pub(super) fn unpublished_since(
+        &self,
+        proxy: &Proxy,
+        endpoint: &Endpoint,
+        elapsed: Duration,
+    ) -> Option<Duration> {
+        let generation = proxy.metadata.generation;
+        self.edit(proxy, |state| match &state.unpublished {
+            Some(known) if known.endpoint == *endpoint && known.generation == generation => {
+                Some(known.since)
+            },
+            Some(_) | None => {
+                state.unpublished = Some(Box::new(Unpublished {
+                    endpoint: endpoint.clone(),
+                    generation,
+                    since: elapsed,
+                }));
+                None
+            },
+        })
+    }
+
+    pub(super) fn forget_unpublished(&self, proxy: &Proxy) {
+        self.edit(proxy, |state| state.unpublished = None);
     }
 
     /// For how long this process has reconciled the Proxy without a pause.

@@ -109,9 +109,9 @@ pub(super) fn observe_instance(
     }
 }
 
-/// Whether an instance from a cached list has the state and the address that the status shows. Otherwise the caller must read
-/// the instance from the provider.
-pub(super) fn matches_status(
+/// Whether an instance from a cached list has the state and the address that the status shows, or has just finished
+/// starting. Otherwise the caller must read the instance from the provider.
+pub(super) fn is_expected(
     proxy: &Proxy,
     observed: &Observed,
     instance: &Instance,
@@ -124,10 +124,15 @@ pub(super) fn matches_status(
     let provisioned = proxy.condition(conditions::PROVISIONED);
     let provisioned = provisioned.is_some_and(|condition| condition.status == "True");
     let ip = proxy.status.as_ref().and_then(|status| status.ip.as_ref());
-    if compute_drift(proxy, &observed) == Drift::Unknown {
+    let drift = compute_drift(proxy, &observed);
+    if drift == Drift::Unknown {
         return false;
     }
     match observe_instance(proxy, &observed, now) {
+        // Publishing the first address deletes nothing, and probes check it before anybody can lease it.
+        ObservedInstance::Running { failing } if !provisioned && ip.is_none() => {
+            drift == Drift::Same && !failing
+        },
         // Also if it has to be replaced: that may be withheld for hours, and each call uses the provider's rate limit.
         ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == ip,
         ObservedInstance::Starting { overdue: false } => !provisioned && ip.is_none(),

@@ -31,6 +31,7 @@ mod context;
 mod drain;
 mod dry_run;
 mod failure;
+mod first_probe;
 mod generated_secret;
 mod in_memory_state;
 mod instance;
@@ -41,6 +42,8 @@ mod probes;
 mod secret_permission;
 mod secrets;
 
+#[cfg(test)]
+mod calls_tests;
 #[cfg(test)]
 mod creates_tests;
 #[cfg(test)]

@@ -36,6 +36,8 @@ pub(super) struct Observed {
     /// its Secrets cannot be used.
     pub request: Option<InstanceRequest>,
     pub instance: Option<Instance>,
+    /// This pass has made a call of its own to search for the instance by its tags.
+    pub has_searched: bool,
     /// The provider did not find the instance, but may not show a new instance yet.
     pub not_visible_yet: bool,
     /// The provider has reported that the instance has ended. `instance` is `None` then.
@@ -58,6 +60,7 @@ impl Observed {
             secrets_failure: None,
             request: None,
             instance: None,
+            has_searched: false,
             not_visible_yet: false,
             gone: None,
             cloud_init_error: None,

@@ -12,8 +12,8 @@ use super::observed::Observed;
 use super::{cloud_init_errors, object};
 use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict, MonitoredProxy};
 
-/// Starts, updates or stops the probes of a proxy. Call it after the status was written, because a
-/// new health engine starts from the verdict in the status.
+/// Starts, updates or stops the probes of a proxy. Call it with the new status, because a
+/// new health engine starts from the verdict in it.
 pub(super) fn update_probes(
     ctx: &Context,
     proxy: &Proxy,

@@ -12,14 +12,12 @@ use runtime_kit::{Classify, ErrorClass};
 use super::context::Context;
 use super::drain::{self, Drain};
 use super::failure::{ProvisioningFailure, Source};
-use super::in_memory_state::ConsoleResult;
+use super::in_memory_state::{ConsoleResult, Creates};
 use super::naming::{identity_tags, instance_name, tag_value};
 use super::observed::{self, Observed, ReconcileMode};
 use super::secrets::{self, ProxyAuth};
-use super::{cloud_init_errors, instance, object};
-use crate::providers::{
-    CallRefused, Instance, InstanceRequest, InstanceState, Lookup, Provider, Tags,
-};
+use super::{attempt, cloud_init_errors, instance, object};
+use crate::providers::{Instance, InstanceRequest, InstanceState, Lookup, Provider, Tags};
 use crate::spec_hash;
 
 /// Asks the lease API for the progress of a drain, if there is one.
@@ -84,7 +82,14 @@ pub(super) async fn read(
             observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
         }
         let asked_at = ctx.clock.elapsed();
-        let found = read_instance(ctx, proxy, provider, &observed, now).await?;
+        let found = if let Some(id) = object::provider_id(proxy) {
+            read_instance(ctx, proxy, provider, id, &observed, now).await?
+        } else if needs_search(ctx, proxy, provider).await {
+            observed.has_searched = true;
+            search(ctx, proxy, provider).await?
+        } else {
+            None
+        };
         match found.as_ref().map(|found| found.state) {
             Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
             Some(_) => observed.instance = found,
@@ -157,59 +162,84 @@ fn build_request(
     Some(request)
 }
 
-/// Reads the instance by its id, or looks for it by its tags.
+/// The tags of the instances in the shared list.
+fn cluster_tag(ctx: &Context) -> Tags {
+    Tags::from([(
+        names::TAG_CLUSTER.to_owned(),
+        ctx.settings.cluster_id.clone(),
+    )])
+}
+
+/// Reads the instance by its id.
 async fn read_instance(
     ctx: &Context,
     proxy: &Proxy,
     provider: &dyn Provider,
+    id: &str,
     observed: &Observed,
     now: Timestamp,
 ) -> Result<Option<Instance>, ProvisioningFailure> {
-    let cluster_id = &ctx.settings.cluster_id;
-    if let Some(id) = object::provider_id(proxy) {
-        if object::is_in_transition(proxy) {
-            return Ok(provider.get(id).await?);
-        }
-        // If the cached list matches the status, use it. Otherwise ask the provider before anything
-        // is changed.
-        let tags = Tags::from([(names::TAG_CLUSTER.to_owned(), cluster_id.clone())]);
-        let max_age = max_cache_age(ctx, proxy);
-        let lookup = match provider.get_cached(id, &tags, max_age).await {
-            // Creates can use up the account's calls for minutes. A starting instance then queues with them, or no
-            // member of a large pool would get its address before the last one is created.
-            Err(error) if proxy.endpoint().is_none() && is_account_limit(&error) => {
-                Lookup::Fresh(provider.get(id).await?)
-            },
-            lookup => lookup?,
-        };
-        return Ok(match lookup {
-            Lookup::Fresh(instance) => instance,
-            Lookup::Cached(instance)
-                if instance::matches_status(proxy, observed, &instance, now) =>
-            {
-                Some(instance)
-            },
-            Lookup::Cached(_) => provider.get(id).await?,
-        });
+    if object::is_in_transition(proxy) {
+        return Ok(provider.get(id).await?);
     }
+    let (tags, max_age) = (cluster_tag(ctx), max_cache_age(ctx, proxy));
+    let lookup = if proxy.endpoint().is_some() {
+        provider.get_cached(id, &tags, max_age).await?
+    } else {
+        provider.get_starting(id, &tags, max_age).await?
+    };
+    // If the shared list shows anything unexpected, ask the provider before anything is changed.
+    Ok(match lookup {
+        Lookup::Fresh(instance) => instance,
+        Lookup::Cached(instance) if instance::is_expected(proxy, observed, &instance, now) => {
+            Some(instance)
+        },
+        Lookup::Cached(_) => provider.get(id).await?,
+    })
+}
+
+/// Whether a Proxy without an id needs a call of its own to look for its instance. The shared list is enough only if no
+/// create can have made an instance that it lacks. `docs/architecture.md` has the argument.
+async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &dyn Provider) -> bool {
+    let deleting = object::is_deleting(proxy);
     // An instance is created only after the finalizer, so there is none. A live Proxy without a
     // finalizer gets one only if the provider answers, so that it can be deleted while the provider
     // is down.
-    if object::is_deleting(proxy) && !object::has_finalizer(proxy) {
-        return Ok(None);
+    if deleting && !object::has_finalizer(proxy) {
+        return false;
     }
-    let found = provider.list(&identity_tags(cluster_id, proxy)).await?;
+    let creates = ctx.in_memory.creates(proxy);
+    // Where names may repeat, the status shows each create before it is sent.
+    let is_never_attempted = !provider.has_unique_names() && attempt::last(proxy).is_none();
+    let may_have_instance = creates == Creates::Sent
+        || attempt::is_pending(proxy)
+        || object::termination_cause(proxy).is_some();
+    if may_have_instance || deleting && !is_never_attempted {
+        return true;
+    }
+    let is_inherited = creates == Creates::Inherited && !is_never_attempted;
+    let (uid, tags) = (proxy.uid().unwrap_or_default(), cluster_tag(ctx));
+    let max_age = (ctx.settings.polls.drift / 2).min(MAX_CACHE_AGE);
+    !provider
+        .shared_list_lacks(&uid, is_inherited, &tags, max_age)
+        .await
+}
+
+/// Looks for the instance by its tags.
+async fn search(
+    ctx: &Context,
+    proxy: &Proxy,
+    provider: &dyn Provider,
+) -> Result<Option<Instance>, ProvisioningFailure> {
+    let tags = identity_tags(&ctx.settings.cluster_id, proxy);
+    let found = provider.list(&tags).await?;
     Ok(found
         .into_iter()
         .filter(|instance| !matches!(instance.state, InstanceState::Gone(_)))
         .min_by_key(|instance| (instance.created, instance.id.clone())))
 }
 
-/// Whether the operator held a call back because the account has too few left.
-fn is_account_limit(error: &dyn std::error::Error) -> bool {
-    let refused = error.source().and_then(|source| source.downcast_ref());
-    matches!(refused, Some(CallRefused::AccountLimit { .. }))
-}
+const MAX_CACHE_AGE: Duration = Duration::from_secs(5);
 
 /// Shorter than the time between two passes, so that no pass sees the list of the one before.
 fn max_cache_age(ctx: &Context, proxy: &Proxy) -> Duration {
@@ -219,7 +249,7 @@ fn max_cache_age(ctx: &Context, proxy: &Proxy) -> Duration {
     } else {
         polls.provisioning
     };
-    (poll / 2).min(Duration::from_secs(5))
+    (poll / 2).min(MAX_CACHE_AGE)
 }
 
 /// Looks for an error of cloud-init on the console of an instance that was never healthy. Reads the

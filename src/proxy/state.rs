@@ -66,10 +66,11 @@ impl ProxyState {
             instance: observe_instance(proxy, observed, now),
             missing_prerequisite: if proxy.is_surplus() {
                 Some(Prerequisite::Need)
+            } else if observed.auth.must_be_generated() {
+                // Before the finalizer, because the hash that is written with it depends on them.
+                Some(Prerequisite::GeneratedCredentials)
             } else if !has_finalizer(proxy) {
                 Some(Prerequisite::Finalizer)
-            } else if observed.auth.must_be_generated() {
-                Some(Prerequisite::GeneratedCredentials)
             } else {
                 None
             },

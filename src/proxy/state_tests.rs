@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
 use super::super::budget::Budget;
-use super::super::instance::{compute_drift, matches_status};
+use super::super::instance::{compute_drift, is_expected};
 use super::super::object::{may_become_visible, termination_cause};
 use super::super::plan::{self, Action};
 use super::super::secrets::{ProxyAuth, secret_credentials};
@@ -341,7 +341,7 @@ fn a_cached_list_is_enough_for_instances_whose_replacement_is_withheld() {
         conditions::set(&mut status.conditions, update, None, at(0));
         proxy
     };
-    let matches = |proxy: &Proxy| matches_status(proxy, &running, in_list, at(9_999));
+    let matches = |proxy: &Proxy| is_expected(proxy, &running, in_list, at(9_999));
     assert!(matches(&in_use(created(Some("v1:other")), "127.1.1.1")));
     let mut unhealthy = in_use(created(None), "127.1.1.1");
     unhealthy_since(&mut unhealthy, 0, conditions::REASON_CONNECT_FAILED);
@@ -350,7 +350,7 @@ fn a_cached_list_is_enough_for_instances_whose_replacement_is_withheld() {
 }
 
 #[test]
-fn the_finalizer_comes_before_the_credentials() {
+fn the_credentials_come_before_the_finalizer() {
     let mut seen = Observed::empty(ReconcileMode::Managed);
     seen.auth = ProxyAuth::NotGenerated;
     let missing = |seen: &Observed, proxy: &Proxy| {
@@ -359,10 +359,11 @@ fn the_finalizer_comes_before_the_credentials() {
     };
     let mut bare = proxy();
     bare.metadata.finalizers = None;
-    assert_eq!(missing(&seen, &bare), Some(Prerequisite::Finalizer));
     let credentials = Some(Prerequisite::GeneratedCredentials);
+    assert_eq!(missing(&seen, &bare), credentials);
     assert_eq!(missing(&seen, &proxy()), credentials);
     seen.auth = ProxyAuth::NoCredentials;
+    assert_eq!(missing(&seen, &bare), Some(Prerequisite::Finalizer));
     assert_eq!(missing(&seen, &proxy()), None);
 }
 

@@ -40,6 +40,7 @@ use crate::providers::{
 #[derive(Default)]
 pub(super) struct Server {
     proxies: Mutex<BTreeMap<String, Value>>,
+    secrets: Mutex<BTreeMap<String, Value>>,
     version: AtomicUsize,
     writes: AtomicUsize,
     events: AtomicUsize,
@@ -53,6 +54,18 @@ impl Server {
         if path.contains("/events") {
             self.events.fetch_add(1, Ordering::Relaxed);
             return (201, sent);
+        }
+        if let Some((_, name)) = path.split_once("/secrets") {
+            let mut secrets = self.secrets.lock();
+            if *method == Method::POST {
+                self.writes.fetch_add(1, Ordering::Relaxed);
+                let name = sent["metadata"]["name"].as_str().unwrap();
+                secrets.insert(format!("/{name}"), sent.clone());
+                return (201, sent);
+            }
+            if let Some(secret) = secrets.get(name) {
+                return (200, secret.clone());
+            }
         }
         let name = path.split("/proxies/").nth(1).unwrap_or_default();
         let name = name.split('/').next().unwrap_or_default();
@@ -96,7 +109,8 @@ impl Server {
         Arc::new(serde_json::from_value(self.proxies.lock()[name].clone()).unwrap())
     }
 
-    fn counts(&self) -> (usize, usize) {
+    /// The number of writes, and that of events.
+    pub(super) fn counts(&self) -> (usize, usize) {
         let count = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
         (count(&self.writes), count(&self.events))
     }

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use jiff::SignedDuration;
 use runtime_kit::{Classify, Clock, ErrorClass};
 use serde::de::DeserializeOwned;
 
@@ -30,6 +31,8 @@ use super::{Created, Error, Instance, InstanceRequest, InstanceState, Listing, P
 
 /// The maximum that Hetzner Cloud allows.
 const PAGE_SIZE: u32 = 50;
+/// In a list, a younger server that is off counts as starting, because reading its actions would cost a call each time.
+const START_WITHIN: SignedDuration = SignedDuration::from_mins(5);
 
 struct Hetzner {
     config: HetznerConfig,
@@ -183,7 +186,14 @@ impl Provider for Hetzner {
         let mut filters = vec![("sort", "id:asc".to_owned())];
         filters.extend(build_selector(tags).map(|text| ("label_selector", text)));
         let (servers, pages) = self.list_pages("servers", &filters).await?;
-        let instances = servers.into_iter().map(Server::into_instance);
+        let instances = servers.into_iter().map(|server: Server| {
+            let is_off = server.is_off();
+            let mut instance = server.into_instance();
+            if is_off && self.clock.now().duration_since(instance.created) < START_WITHIN {
+                instance.state = InstanceState::Provisioning;
+            }
+            instance
+        });
         Ok(Listing {
             // Checked here too, because the garbage collector deletes instances of this list.
             instances: instances

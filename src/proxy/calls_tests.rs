@@ -1,0 +1,392 @@
+//! What a new member of a pool costs in calls of the cloud and in writes, and when it still searches for its instance.
+//! These tests run real passes, far more often than the controller would.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::endpoint::Endpoint;
+use crawl_api::names;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::{Phase, Proxy, ProxySpec};
+use kube::runtime::reflector::store::Writer;
+use kube::runtime::watcher::Event;
+use kube::{Client, Resource, ResourceExt};
+use parking_lot::Mutex;
+use prometheus::Registry;
+use runtime_kit::{Clock, ErrorClass, SteppedClock};
+
+use super::creates_tests::pool;
+use super::observed::{Observed, ReconcileMode};
+use super::probes::update_probes;
+use super::steady_tests::{Server, new_proxy, serve, start_on};
+use super::{Context, reconcile};
+use crate::providers::{
+    Created, Error, Instance, InstanceRequest, InstanceState, Limits, Listing, Middleware,
+    Provider, Rate, RateLimiter, RequestMetrics, Tags,
+};
+
+const STEP: Duration = Duration::from_secs(20);
+const BOOT: Duration = Duration::from_mins(4);
+/// For this long, reads do not show a new instance.
+const LAG: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Calls {
+    creates: usize,
+    gets: usize,
+    searches: usize,
+    shared_lists: usize,
+}
+
+/// Makes another instance for each create, as Compute Engine does for a name in another zone.
+struct Cloud {
+    clock: SteppedClock,
+    has_unique_names: bool,
+    instances: Mutex<Vec<Instance>>,
+    calls: Mutex<Calls>,
+    /// The error of the next create. After a transient one the instance exists.
+    fault: Mutex<Option<ErrorClass>>,
+}
+
+impl Cloud {
+    fn visible(&self) -> Vec<Instance> {
+        let now = self.clock.now();
+        let mut instances = self.instances.lock().clone();
+        instances.retain(|instance| instance.created + LAG <= now);
+        for instance in &mut instances {
+            if instance.created + BOOT <= now {
+                instance.state = InstanceState::Running;
+                instance.ip = Some("127.1.2.3".into());
+            }
+        }
+        instances
+    }
+}
+
+#[async_trait]
+impl Provider for Cloud {
+    async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
+        self.calls.lock().creates += 1;
+        let fault = self.fault.lock().take();
+        if let Some(class) = fault.filter(|class| *class != ErrorClass::Transient) {
+            return Err(Error::new(class, "refused"));
+        }
+        let mut instances = self.instances.lock();
+        let instance = Instance {
+            id: format!("cloud://a/{}", instances.len()),
+            name: request.name.clone(),
+            tags: request.tags.clone(),
+            created: self.clock.now(),
+            state: InstanceState::Provisioning,
+            ip: None,
+            port: None,
+            zone: "a".into(),
+        };
+        instances.push(instance.clone());
+        match fault {
+            Some(class) => Err(Error::new(class, "connection reset")),
+            None => Ok(Created {
+                instance,
+                operation: Some("operation".into()),
+            }),
+        }
+    }
+
+    async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {
+        self.calls.lock().gets += 1;
+        Ok(self.visible().into_iter().find(|found| found.id == id))
+    }
+
+    async fn delete(&self, id: &str) -> Result<(), Error> {
+        self.instances.lock().retain(|found| found.id != id);
+        Ok(())
+    }
+
+    async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error> {
+        if tags.contains_key(names::TAG_PROXY_UID) {
+            self.calls.lock().searches += 1;
+        } else {
+            self.calls.lock().shared_lists += 1;
+        }
+        let mut instances = self.visible();
+        instances.retain(|found| tags.iter().all(|(key, value)| found.tags[key] == *value));
+        Ok(Listing {
+            instances,
+            unreadable_zones: Vec::new(),
+            calls: 1,
+        })
+    }
+
+    async fn operation_error(&self, _: &str) -> Result<Option<Error>, Error> {
+        Ok(None)
+    }
+
+    async fn check(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn has_unique_names(&self) -> bool {
+        self.has_unique_names
+    }
+
+    fn consistency_delay(&self) -> Duration {
+        LAG + Duration::from_secs(1)
+    }
+}
+
+struct Test {
+    cloud: Arc<Cloud>,
+    server: Arc<Server>,
+    client: Client,
+    limits: Limits,
+    pool: ProxyPool,
+    cache: Writer<Proxy>,
+    names: Vec<String>,
+}
+
+impl Test {
+    async fn new(has_unique_names: bool, limits: Limits, pool: ProxyPool) -> Self {
+        let server = Arc::new(Server::default());
+        Self {
+            cloud: Arc::new(Cloud {
+                clock: SteppedClock::default(),
+                has_unique_names,
+                instances: Mutex::default(),
+                calls: Mutex::default(),
+                fault: Mutex::default(),
+            }),
+            client: serve(Arc::clone(&server)).await,
+            server,
+            limits,
+            pool,
+            cache: Writer::default(),
+            names: Vec::new(),
+        }
+    }
+
+    /// Starts a leader that knows nothing of those before it.
+    fn start(&self) -> Arc<Context> {
+        let clock: Arc<dyn Clock> = Arc::new(self.cloud.clock.clone());
+        let provider = Middleware::new(
+            "local".into(),
+            Arc::<Cloud>::clone(&self.cloud),
+            RequestMetrics::register(&Registry::new()).unwrap(),
+            Arc::clone(&clock),
+            RateLimiter::new("account", self.limits, clock),
+        );
+        let mut pools = Writer::default();
+        pools.apply_watcher_event(&Event::Apply(self.pool.clone()));
+        let (proxies, pools) = (self.cache.as_reader(), pools.as_reader());
+        start_on(
+            &self.client,
+            &self.cloud.clock,
+            Arc::new(provider),
+            proxies,
+            pools,
+        )
+    }
+
+    fn add_members(&mut self, count: usize, spec: &ProxySpec) {
+        for _ in 0..count {
+            let mut proxy = new_proxy(&format!("eu-{}", self.names.len()));
+            proxy.spec = spec.clone();
+            let owner = self.pool.controller_owner_ref(&());
+            proxy.metadata.owner_references = owner.map(|owner| vec![owner]);
+            self.server.put(&proxy);
+            self.names.push(proxy.name_any());
+            self.cache.apply_watcher_event(&Event::Apply(proxy));
+        }
+    }
+
+    /// Runs a pass over each member that has no address. Returns how many they were.
+    async fn pass(&self, ctx: &Arc<Context>) -> usize {
+        let members = self.names.iter().map(|name| self.server.read(name));
+        let starting: Vec<_> = members.filter(|proxy| proxy.endpoint().is_none()).collect();
+        for proxy in &starting {
+            let _repeated_later = reconcile(Arc::clone(proxy), Arc::clone(ctx)).await;
+        }
+        starting.len()
+    }
+
+    /// Returns how many steps it took until all members had their addresses.
+    async fn finish(&self, ctx: &Arc<Context>, step: Duration) -> usize {
+        for steps in 1..500 {
+            if self.pass(ctx).await == 0 {
+                return steps;
+            }
+            // The pass that a write starts.
+            self.pass(ctx).await;
+            self.cloud.clock.advance(step);
+        }
+        panic!("{:#?}", self.server.read(self.names.last().unwrap()).status);
+    }
+
+    /// Checks that the members have made no calls but their creates.
+    fn assert_only_creates(&self, creates: usize, steps: usize) {
+        let calls = self.cloud.calls.lock().clone();
+        assert_eq!((calls.creates, calls.gets, calls.searches), (creates, 0, 0));
+        assert!(calls.shared_lists <= steps, "{calls:?}");
+    }
+}
+
+fn managed(generates_credentials: bool) -> ProxySpec {
+    let mut spec = ProxySpec::managed("local");
+    if generates_credentials {
+        spec.auth.get_or_insert_default().generate = true;
+    }
+    spec
+}
+
+#[tokio::test]
+async fn a_member_that_waits_for_a_rate_limit_and_boots_slowly_costs_only_its_create() {
+    let rate = Rate::new(40, Duration::from_mins(5), u32::MAX);
+    for (has_unique_names, calls, creates) in [(true, None, rate), (false, rate, None)] {
+        let mut test = Test::new(has_unique_names, Limits { calls, creates }, pool(None)).await;
+        test.add_members(20, &managed(false));
+        let steps = test.finish(&test.start(), STEP).await;
+        test.assert_only_creates(20, steps);
+        let instances = test.cloud.instances.lock();
+        let waited = instances[19].created.duration_since(instances[0].created);
+        assert!(waited.as_secs() >= 100, "{waited}");
+        // The finalizer, the reason for waiting, the id and the address. Where names repeat, also the attempt.
+        let writes = 20 * (4 + usize::from(!has_unique_names));
+        assert!(
+            test.server.counts().0 <= writes,
+            "{:?}",
+            test.server.counts()
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_waits_for_a_budget_or_for_quota_costs_only_its_creates() {
+    for has_unique_names in [true, false] {
+        let mut test = Test::new(has_unique_names, Limits::default(), pool(Some(2))).await;
+        *test.cloud.fault.lock() = Some(ErrorClass::Quota);
+        test.add_members(3, &managed(true));
+        let steps = test.finish(&test.start(), Duration::from_mins(2)).await;
+        assert!(steps > 30, "{steps}");
+        test.assert_only_creates(4, steps);
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_does_not_wait_is_written_three_times_and_has_no_events() {
+    for generates_credentials in [false, true] {
+        let mut test = Test::new(true, Limits::default(), pool(None)).await;
+        test.add_members(1, &managed(generates_credentials));
+        let steps = test.finish(&test.start(), STEP).await;
+        test.assert_only_creates(1, steps);
+        let secrets = usize::from(generates_credentials);
+        assert_eq!(test.server.counts(), (3 + secrets, 0));
+    }
+}
+
+#[tokio::test]
+async fn an_external_member_is_written_once_with_the_result_of_its_first_probe() {
+    let mut test = Test::new(true, Limits::default(), pool(None)).await;
+    let endpoint: Endpoint =
+        serde_json::from_str(r#"{"host": "127.1.2.3", "port": 3128}"#).unwrap();
+    test.add_members(1, &ProxySpec::external(endpoint.clone()));
+    let ctx = test.start();
+    test.pass(&ctx).await;
+    test.pass(&ctx).await;
+    assert_eq!(test.server.counts(), (0, 0));
+
+    // The engine does not run here, so it is given the verdict as after a restart.
+    let mut probed = Proxy::clone(&test.server.read("eu-0"));
+    assert!(ctx.health.verdict("uid-eu-0").is_some());
+    ctx.health.remove("uid-eu-0");
+    let mut status = probed.status.take().unwrap_or_default();
+    status.endpoint = Some(endpoint);
+    let good = ConditionUpdate::new(c::HEALTHY, true, c::REASON_PROBE_SUCCEEDED, "");
+    c::set(
+        &mut status.conditions,
+        good,
+        Some(1),
+        test.cloud.clock.now(),
+    );
+    update_probes(
+        &ctx,
+        &probed,
+        &Observed::empty(ReconcileMode::External),
+        &status,
+    );
+    for _ in 0..2 {
+        let pass = reconcile(test.server.read("eu-0"), Arc::clone(&ctx));
+        pass.await.unwrap();
+    }
+    assert_eq!(test.server.read("eu-0").phase(), Phase::Ready);
+    assert_eq!(test.server.counts(), (1, 0));
+}
+
+/// The shared list is from before the instance became visible, and lacks it.
+#[tokio::test]
+async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed() {
+    for has_unique_names in [true, false] {
+        for (restarts, is_deleted) in [(false, false), (true, false), (false, true), (true, true)] {
+            let mut test = Test::new(has_unique_names, Limits::default(), pool(None)).await;
+            test.add_members(1, &managed(false));
+            let mut ctx = test.start();
+            test.pass(&ctx).await;
+            // The id is not stored. Where names repeat, a conflict would hit the attempt instead.
+            if has_unique_names {
+                test.server
+                    .conflicts
+                    .store(1, std::sync::atomic::Ordering::Relaxed);
+            } else {
+                *test.cloud.fault.lock() = Some(ErrorClass::Transient);
+            }
+            test.pass(&ctx).await;
+            assert_eq!(test.cloud.instances.lock().len(), 1);
+            if restarts {
+                ctx = test.start();
+            }
+            let cluster = Tags::from([(names::TAG_CLUSTER.into(), "cluster".into())]);
+            let provider = ctx.providers.get("local").unwrap();
+            assert!(
+                provider
+                    .shared_list_lacks("uid-eu-0", false, &cluster, STEP)
+                    .await
+            );
+            test.cloud.clock.advance(LAG);
+            if is_deleted {
+                let mut proxy = Proxy::clone(&test.server.read("eu-0"));
+                proxy.metadata.deletion_timestamp = Some(c::api_time(test.cloud.clock.now()));
+                test.server.put(&proxy);
+            }
+            test.pass(&ctx).await;
+            let status = test.server.read("eu-0").status.clone().unwrap();
+            assert_eq!(status.provider_id.as_deref(), Some("cloud://a/0"));
+            assert_eq!(test.cloud.calls.lock().creates, 1);
+        }
+    }
+}
+
+/// As after a restore of etcd, which keeps the UID and forgets the finalizer and the status.
+#[tokio::test]
+async fn a_proxy_that_looks_new_finds_its_instance_in_the_shared_list() {
+    let mut test = Test::new(false, Limits::default(), pool(None)).await;
+    test.add_members(1, &managed(false));
+    let new = test.server.read("eu-0");
+    test.finish(&test.start(), STEP).await;
+    test.server.put(&new);
+    test.finish(&test.start(), STEP).await;
+    assert_eq!(test.cloud.calls.lock().creates, 1);
+}
+
+#[tokio::test]
+async fn members_that_wait_across_a_change_of_leader_stop_searching() {
+    let mut test = Test::new(true, Limits::default(), pool(Some(1))).await;
+    test.add_members(5, &managed(false));
+    test.pass(&test.start()).await;
+    let ctx = test.start();
+    for _ in 0..10 {
+        test.pass(&ctx).await;
+        test.cloud.clock.advance(STEP);
+    }
+    let calls = test.cloud.calls.lock();
+    assert_eq!((calls.creates, calls.searches), (1, 5));
+}
