@@ -481,7 +481,7 @@ async fn a_thousand_proxies_cost_one_list_a_minute() {
 }
 
 #[tokio::test]
-async fn only_a_starting_instance_is_read_with_the_calls_that_are_reserved_for_creates() {
+async fn the_shared_list_serves_all_instances_while_only_reserved_calls_are_left() {
     for is_starting in [false, true] {
         let (client, server, cloud, _) = settled().await;
         let mut proxy = Proxy::clone(&server.read("p"));
@@ -510,6 +510,10 @@ async fn only_a_starting_instance_is_read_with_the_calls_that_are_reserved_for_c
         let before = cloud.reads.load(Ordering::Relaxed);
         let _next = reconcile(proxy, ctx).await;
         let reads = cloud.reads.load(Ordering::Relaxed) - before;
-        assert_eq!(reads, usize::from(is_starting));
+        assert_eq!(reads, 0);
+        let stored = server.read("p");
+        assert!(stored.endpoint().is_some(), "{:?}", stored.status);
+        let provisioned = stored.condition(c::PROVISIONED);
+        assert_eq!(provisioned.unwrap().status, "True");
     }
 }
