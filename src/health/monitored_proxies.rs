@@ -21,7 +21,7 @@ use super::metrics::{Metrics, ProxyMetrics};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 use super::schedule::next_due;
 use super::secret_users::SecretUsers;
-use super::thresholds::{ProbeHistory, ProbeTime, Thresholds};
+use super::thresholds::{LatencyUpdates, ProbeHistory, ProbeTime, Thresholds};
 use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy};
 
 /// A flapping verdict is published at most this often.
@@ -38,6 +38,7 @@ pub(super) struct MonitoredProxies {
     entries: Mutex<HashMap<String, Box<Entry>>>,
     /// Counts the entries. It is locked only while they are locked.
     secret_users: Mutex<SecretUsers>,
+    latency_updates: Mutex<LatencyUpdates>,
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
     changes: mpsc::Sender<ObjectRef<Proxy>>,
     pub(super) metrics: Metrics,
@@ -136,6 +137,7 @@ impl MonitoredProxies {
         Self {
             entries: Mutex::default(),
             secret_users: Mutex::default(),
+            latency_updates: Mutex::default(),
             without_probe_loop: Mutex::default(),
             changes,
             metrics,
@@ -255,9 +257,17 @@ impl MonitoredProxies {
                 .report_override
                 .record(&url, &outcome, ended.monotonic);
         }
-        let thresholds = Thresholds::of(&entry.proxy);
+        let mut latency_updates = self.latency_updates.lock();
+        let thresholds = Thresholds {
+            updates_latency: latency_updates.has_room(ended.monotonic),
+            ..Thresholds::of(&entry.proxy)
+        };
         let was_unhealthy = entry.is_unhealthy();
+        let latency = entry.history.verdict().latency;
         let changed = entry.history.record(&outcome, thresholds, ended);
+        if !was_unhealthy && latency.is_some() && entry.history.verdict().latency != latency {
+            latency_updates.count(ended.monotonic);
+        }
         let mut users = self.secret_users.lock();
         if entry.is_unhealthy() != was_unhealthy {
             users.remove(&entry.proxy, was_unhealthy);

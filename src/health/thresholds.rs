@@ -41,6 +41,8 @@ pub(crate) struct Thresholds {
     pub(crate) successes: u32,
     /// After this long without a first success, the reason becomes ProbeNeverSucceeded.
     pub(crate) first_success_timeout: Duration,
+    /// Whether a new latency is reason enough to change the verdict, see [`LatencyUpdates`].
+    pub(crate) updates_latency: bool,
 }
 
 impl Thresholds {
@@ -49,7 +51,30 @@ impl Thresholds {
             failures: proxy.health_check.failure_threshold,
             successes: proxy.health_check.success_threshold,
             first_success_timeout: proxy.first_success_timeout,
+            updates_latency: true,
         }
+    }
+}
+
+/// Limits how often all healthy proxies together get a new latency. Load makes the latencies of a large fleet vary, and
+/// writing them all would add to that load.
+#[derive(Debug, Default)]
+pub(crate) struct LatencyUpdates {
+    /// The monotonic time at which a whole burst is allowed again.
+    full_at: Duration,
+}
+
+impl LatencyUpdates {
+    /// It does not divide the usual probe intervals, or the same proxies would always be the first to ask.
+    const SPACING: Duration = Duration::from_millis(491);
+    const BURST: u32 = 100;
+
+    pub(crate) fn has_room(&self, now: Duration) -> bool {
+        self.full_at < now + Self::SPACING * Self::BURST
+    }
+
+    pub(crate) fn count(&mut self, now: Duration) {
+        self.full_at = self.full_at.max(now) + Self::SPACING;
     }
 }
 
@@ -133,7 +158,7 @@ impl ProbeHistory {
     ) -> bool {
         let changed = match outcome {
             ProbeOutcome::Succeeded { success, latency } => {
-                self.record_success(success, *latency, thresholds.successes, at)
+                self.record_success(success, *latency, thresholds, at)
             },
             ProbeOutcome::Failed(failure) => self.record_failure(failure, thresholds, at),
             ProbeOutcome::ContradictedByClients { failure, url } => {
@@ -212,7 +237,7 @@ impl ProbeHistory {
         &mut self,
         success: &ProbeSuccess,
         latency: Duration,
-        threshold: u32,
+        thresholds: Thresholds,
         at: ProbeTime,
     ) -> bool {
         self.failures_in_a_row = 0;
@@ -220,7 +245,7 @@ impl ProbeHistory {
         self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
         let message_was_outdated = std::mem::take(&mut self.message_is_outdated);
         if self.verdict.healthy != Some(true) {
-            if self.successes_in_a_row < threshold || !self.may_change(at) {
+            if self.successes_in_a_row < thresholds.successes || !self.may_change(at) {
                 return false;
             }
             self.set_healthy(true, at);
@@ -235,7 +260,7 @@ impl ProbeHistory {
         let exit_changed = self.update_exit(success);
         let message_changed =
             (exit_changed || message_was_outdated) && self.update_message(success);
-        let latency_changed = self.update_latency(latency, at);
+        let latency_changed = self.update_latency(latency, thresholds.updates_latency, at);
         exit_changed || message_changed || latency_changed
     }
 
@@ -259,7 +284,7 @@ impl ProbeHistory {
         changed
     }
 
-    fn update_latency(&mut self, latency: Duration, at: ProbeTime) -> bool {
+    fn update_latency(&mut self, latency: Duration, has_room: bool, at: ProbeTime) -> bool {
         let average = self.average_latency.map_or(latency, |average| {
             (average * (LATENCY_WEIGHT - 1) + latency) / LATENCY_WEIGHT
         });
@@ -268,7 +293,8 @@ impl ProbeHistory {
             // After a restart the last update is unknown. It counts as now: a new leader would
             // otherwise write the status of all proxies at once.
             let updated = *self.latency_updated.get_or_insert(at.monotonic);
-            if at.monotonic.saturating_sub(updated) < LATENCY_UPDATE_INTERVAL
+            if !has_room
+                || at.monotonic.saturating_sub(updated) < LATENCY_UPDATE_INTERVAL
                 || average.abs_diff(shown) <= MIN_LATENCY_CHANGE.max(shown / 2)
             {
                 return false;

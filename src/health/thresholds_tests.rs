@@ -7,11 +7,13 @@ const THREE_ONE: Thresholds = Thresholds {
     failures: 3,
     successes: 1,
     first_success_timeout: Duration::from_mins(10),
+    updates_latency: true,
 };
 const TWO_TWO: Thresholds = Thresholds {
     failures: 2,
     successes: 2,
     first_success_timeout: Duration::from_mins(10),
+    updates_latency: true,
 };
 
 fn at(seconds: i64) -> ProbeTime {

@@ -9,6 +9,7 @@ mod engine;
 mod failure_reasons;
 mod fake_proxies;
 mod gateways;
+mod latency;
 mod protocol_errors;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,0 +1,61 @@
+//! How often the latencies of a large fleet are written.
+
+use crawl_api::conditions::REASON_PROBE_SUCCEEDED;
+use jiff::Timestamp;
+
+use super::*;
+use crate::health::ExitLocation;
+use crate::health::metrics::Metrics;
+use crate::health::monitored_proxies::{FinishedProbe, MonitoredProxies};
+use crate::health::probe_outcome::{ProbeOutcome, ProbeSuccess};
+use crate::health::thresholds::ProbeTime;
+
+const PROXIES: u32 = 1_000;
+const INTERVAL: Duration = Duration::from_secs(30);
+
+fn succeeded(latency: Duration, monotonic: Duration) -> FinishedProbe {
+    let success = ProbeSuccess {
+        exit_ip: None,
+        location: ExitLocation::default(),
+        reason: REASON_PROBE_SUCCEEDED,
+        message: String::new(),
+    };
+    let wall = Timestamp::UNIX_EPOCH + monotonic;
+    FinishedProbe {
+        url: None,
+        outcome: ProbeOutcome::Succeeded { success, latency },
+        correlated_failure: None,
+        ended: ProbeTime { wall, monotonic },
+    }
+}
+
+#[test]
+fn when_a_whole_fleet_slows_down_its_latencies_are_written_in_turn() {
+    let metrics = Metrics::register(&Registry::new(), SystemClock::shared(), false).unwrap();
+    let (changes, _changed) = tokio::sync::mpsc::channel(100_000);
+    let fleet = MonitoredProxies::new(changes, metrics);
+    let endpoint = http_endpoint(SocketAddr::from((Ipv4Addr::LOCALHOST, 3128)));
+    for number in 0..PROXIES {
+        let proxy = proxy(&number.to_string(), endpoint.clone());
+        fleet.upsert(proxy, None, Timestamp::UNIX_EPOCH);
+    }
+    let fast = Duration::from_millis(100);
+    // Probes all proxies once, and returns how many of them still show the first latency.
+    let probe_all = |round: u32, latency| {
+        let is_unchanged = |number: &u32| {
+            let (uid, at) = (
+                number.to_string(),
+                INTERVAL * round + INTERVAL * *number / PROXIES,
+            );
+            fleet.record(&uid, 0, succeeded(latency, at));
+            fleet.publish(&uid, at);
+            fleet.published_verdict(&uid).unwrap().latency == Some(fast)
+        };
+        (0..PROXIES).filter(is_unchanged).count()
+    };
+    assert_eq!(probe_all(0, fast), 1_000);
+    let unchanged: Vec<_> = (1..60).map(|round| probe_all(round, fast * 10)).collect();
+    // After two and a half minutes, a burst of 100 and about two in each second have been written.
+    assert!((600..800).contains(&unchanged[3]), "{unchanged:?}");
+    assert_eq!(unchanged.last(), Some(&0), "{unchanged:?}");
+}
