@@ -86,7 +86,9 @@ impl Bench<'_> {
             ] {
                 let name = format!("{phase}: {figure}, {process}");
                 self.figure(&name, unit, value);
-                if [OPERATOR, LEASE_APISERVER].contains(&process) {
+                // While leases and sites are created, the operator only probes, for however long that takes.
+                let only_probes = unit == "s" && ["leases", "sites"].contains(&phase);
+                if process == LEASE_APISERVER || (process == OPERATOR && !only_probes) {
                     self.cost.push((name, unit, value));
                 }
             }
