@@ -77,7 +77,7 @@ leaseApiserver:
   extraEnv: []
   # Default: replicas prefer different nodes.
   topologySpreadConstraints: []
-  # 1,000 proxies and 10,000 leases need 104 MiB, and heavy load 170 MiB.
+  # The request is for 1,000 proxies with 10,000 leases, and the limit for ten times as many.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
