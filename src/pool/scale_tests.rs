@@ -119,7 +119,7 @@ struct Server {
 
 impl Server {
     fn respond(&mut self, method: &Method, uri: &Uri, body: &[u8]) -> Result<Value, StatusCode> {
-        let name = uri.path().rsplit('/').next().unwrap();
+        let name = uri.path().rsplit('/').next().unwrap_or_default();
         if name != "events" {
             self.requests.push(name.to_owned());
         }
@@ -130,7 +130,7 @@ impl Server {
             self.quota = self.quota.checked_sub(1).ok_or(StatusCode::FORBIDDEN)?;
         }
         if method == Method::POST {
-            return Ok(serde_json::from_slice(body).unwrap());
+            return serde_json::from_slice(body).or(Err(StatusCode::BAD_REQUEST));
         }
         if name != "secrets" {
             return self.secrets.get(name).cloned().ok_or(StatusCode::NOT_FOUND);
@@ -139,7 +139,8 @@ impl Server {
             let mut query = url::form_urlencoded::parse(uri.query()?.as_bytes());
             query.find(|(name, _)| name == key)?.1.parse::<usize>().ok()
         };
-        let (start, limit) = (number("continue").unwrap_or(0), number("limit").unwrap());
+        let start = number("continue").unwrap_or(0);
+        let limit = number("limit").ok_or(StatusCode::BAD_REQUEST)?;
         let items: Vec<_> = self.secrets.values().skip(start).take(limit).collect();
         let next = (start + limit < self.secrets.len()).then(|| (start + limit).to_string());
         Ok(json!({"metadata": {"continue": next}, "items": items}))

@@ -32,14 +32,14 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn start(env: &Environment, targets: [String; 2]) -> Self {
-        let job = |name: &str, target: &str| json!({"job_name": name, "honor_labels": true, "static_configs": [{"targets": [target]}]});
+    fn start(env: &Environment, [first, second]: [String; 2]) -> Self {
+        let job = |name: &str, target: String| json!({"job_name": name, "honor_labels": true, "static_configs": [{"targets": [target]}]});
         let name = format!("{}-prometheus", env.namespace);
         let folder = env.cluster.dir().join(&name);
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": ["alerts.yaml"],
-            "scrape_configs": [job("a", &targets[0]), job("b", &targets[1])],
+            "scrape_configs": [job("a", first), job("b", second)],
         });
         std::fs::create_dir_all(&folder).unwrap();
         std::fs::write(folder.join("alerts.yaml"), read(RULES)).unwrap();
