@@ -302,10 +302,6 @@ impl Provider for Middleware {
         }
     }
 
-    fn check_create_limit(&self) -> Result<(), Error> {
-        self.rate_limiter.check_create()
-    }
-
     fn check_turn_to_create(&self, proxy_uid: &str, has_searched: bool) -> Result<(), Error> {
         self.rate_limiter.check_turn(proxy_uid, has_searched)
     }

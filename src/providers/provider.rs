@@ -187,23 +187,14 @@ pub trait Provider: Send + Sync {
         self.list_all_zones(tags).await?.into_instances()
     }
 
-    /// Checks whether the rate limits allow a create now, without a call. Only
-    /// [`super::Middleware`] implements this.
-    ///
-    /// # Errors
-    /// [`ErrorClass::RateLimited`], with the time to wait.
-    fn check_create_limit(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
-    /// Like [`Self::check_create_limit`], but each Proxy that has to wait gets a time of its own. `has_searched` says
-    /// whether the Proxy has just made a call, and so has waited for the account's limit already. Only
-    /// [`super::Middleware`] implements this.
+    /// Checks whether the rate limits allow a create now, without a call. Each Proxy that has to wait gets a time of its
+    /// own. `has_searched` says whether the Proxy has just made a call, and so has waited for the account's limit already.
+    /// Only [`super::Middleware`] implements this.
     ///
     /// # Errors
     /// [`ErrorClass::RateLimited`], with the time to wait.
     fn check_turn_to_create(&self, _proxy_uid: &str, _has_searched: bool) -> Result<(), Error> {
-        self.check_create_limit()
+        Ok(())
     }
 
     /// The state of the account, without a call. Only [`super::Middleware`] implements this.

@@ -225,13 +225,6 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Returns what [`Self::take_create`] would return, and takes nothing.
-    pub(super) fn check_create(&self) -> Result<(), Error> {
-        let usage = self.0.usage.lock();
-        self.check_creates_left(&usage)?;
-        self.check_pause(&usage)
-    }
-
     /// Checks whether a Proxy may create its instance now, and takes nothing. Unless it has just searched for its
     /// instance, the account must have calls left too.
     ///

@@ -126,7 +126,7 @@ impl Provider for Cloud {
         Ok(())
     }
 
-    fn check_create_limit(&self) -> Result<(), Error> {
+    fn check_turn_to_create(&self, _: &str, _: bool) -> Result<(), Error> {
         let refusal = || Error::new(ErrorClass::RateLimited, "no creates left");
         self.has_creates_left
             .lock()
