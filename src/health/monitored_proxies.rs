@@ -36,7 +36,7 @@ pub type VerdictChanges = mpsc::Receiver<ObjectRef<Proxy>>;
 pub(super) struct MonitoredProxies {
     /// The entries are boxed, because the map keeps room for up to twice as many.
     entries: Mutex<HashMap<String, Box<Entry>>>,
-    /// Counts the entries. It is locked only while they are locked.
+    /// How many proxies use each Secret. Lock `entries` before you lock this.
     secret_users: Mutex<SecretUsers>,
     latency_updates: Mutex<LatencyUpdates>,
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,

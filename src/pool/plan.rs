@@ -15,7 +15,7 @@ use super::rollout::{Rollout, Step};
 use super::state::PoolState;
 use super::surplus::plan_surplus;
 
-/// How many members one pass may create, change or delete in a pool of any size.
+/// Even in a small pool, one pass may create, change or delete this many members.
 pub(super) const MIN_BATCH: usize = 50;
 
 /// How many members one pass creates, changes or deletes at most. The limit leaves time to correct a typo in `replicas`.

@@ -36,12 +36,12 @@ struct InMemoryState {
 /// What this process knows about the creates for a Proxy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Creates {
-    /// It has sent none that may have made an instance, but an earlier leader may have.
+    /// This process has not created an instance for the Proxy, but an earlier leader may have.
     #[default]
     Inherited,
-    /// None has made an instance: it has seen the Proxy without a finalizer, and each create since was refused.
+    /// There is no instance: this process saw the Proxy before it had a finalizer, and the cloud has refused every create since.
     NoneAccepted,
-    /// It has sent one that may have made an instance.
+    /// This process has sent a create that may have made an instance.
     Sent,
 }
 
