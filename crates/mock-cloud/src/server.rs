@@ -11,7 +11,7 @@ use axum::{
 };
 use bytes::Bytes;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use runtime_kit::{Clock, chain};
 use serde::de::DeserializeOwned;
 use tokio::{net::TcpListener, task::JoinHandle};
@@ -143,8 +143,9 @@ async fn serve_connection(stream: TokioIo<tokio::net::TcpStream>, api: Router) {
             }
         }
     });
+    // An idle connection stays open. If a timeout closed it, a client might send its next call just then, and lose it.
     let served = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
+        .header_read_timeout(None)
         .serve_connection(stream, service)
         .await;
     if let Err(error) = served {
