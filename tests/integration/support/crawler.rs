@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crawl_api::names::LABEL_POOL;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use kube::Api;
 use kube::api::ListParams;
@@ -60,8 +61,10 @@ async fn start_pool(env: &Environment) {
     let pool = "config/samples/proxypool.yaml";
     kubectl(env.cluster, &["apply", "-n", env.namespace, "-f", pool]);
     let endpoints: Api<ProxyEndpoint> = Api::namespaced(env.client.clone(), env.namespace);
+    // The namespace may have other pools.
+    let members = ListParams::default().labels(&format!("{LABEL_POOL}=eu"));
     wait_for("three proxies that accept leases", async || {
-        let list = endpoints.list(&ListParams::default()).await.ok()?;
+        let list = endpoints.list(&members).await.ok()?;
         let accepts = |endpoint: &&ProxyEndpoint| {
             let status = endpoint.status.as_ref();
             status.is_some_and(|status| status.accepting)
