@@ -267,7 +267,7 @@ pub const REASON_LIST_READ: &str = "ListRead";
 pub const REASON_INVALID_LINES: &str = "InvalidLines";
 /// The list has no valid line. The members stay.
 pub const REASON_LIST_EMPTY: &str = "ListEmpty";
-/// The downloaded list has too many proxies or bytes. The members stay.
+/// The list has too many proxies, or its download has too many bytes. The members stay.
 pub const REASON_LIST_TOO_LONG: &str = "ListTooLong";
 /// A key of the list's Secret, such as `list-url`, is invalid. The members stay.
 pub const REASON_LIST_SOURCE_INVALID: &str = "ListSourceInvalid";
