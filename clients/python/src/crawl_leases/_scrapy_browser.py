@@ -2,9 +2,10 @@
 
 import asyncio
 import logging
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
+from weakref import WeakValueDictionary
 
 from scrapy import Request
 from scrapy.settings import BaseSettings
@@ -42,6 +43,8 @@ class BrowserContexts:
 
     def enter(self, handler: Any, request: Request, use: Use) -> dict[str, Any]:
         """Returns what `meta` needs during the download. `leave` must follow."""
+        if self._limit and handler not in self._requests:
+            _lock_each_context_by_itself(handler)
         key = f"{request.meta.get(CONTEXT, 'default')} through {use.route}"
         self._count += 1
         name = self._names.setdefault((handler, key), f"{key}#{self._count}")
@@ -64,7 +67,29 @@ class BrowserContexts:
     def close_page(self, handler: Any, request: Request) -> None:
         """For a page that the spider will not get."""
         if page := request.meta.pop(PAGE, None):
-            self._close(handler, page.close())
+            self._start(handler, page.close())
+
+    @contextmanager
+    def without_counting(self, handler: Any, request: Request) -> Iterator[None]:
+        """Meanwhile, the open page of this request and its context do not count towards the handler's limits.
+
+        The page stays open until its control request is done, which would otherwise wait for its place for ever.
+        """
+        limits: list[asyncio.Semaphore] = []
+        if handler is not None and (page := request.meta.get(PAGE)) and not page.is_closed():
+            limits += (each.semaphore for each in handler.context_wrappers.values() if each.context is page.context)
+            limits += [handler.context_semaphore] if self._limit else []
+
+        async def release(limit: asyncio.Semaphore) -> None:
+            limit.release()
+
+        for limit in limits:
+            self._start(handler, release(limit))
+        try:
+            yield
+        finally:
+            for limit in limits:
+                self._start(handler, limit.acquire())
 
     def _arguments_of(self, request: Request) -> dict[str, Any]:
         return self._arguments.setdefault(request.meta.get(CONTEXT, "default"), request.meta.get(ARGUMENTS) or {}) or {}
@@ -78,17 +103,35 @@ class BrowserContexts:
             if len(requests) > limit and not requests[name] and not (wrapper and wrapper.context.pages):
                 del requests[name], self._names[handler, name.rpartition("#")[0]]
                 if wrapper is not None:
-                    self._close(handler, wrapper.context.close())
+                    self._start(handler, wrapper.context.close())
 
-    def _close(self, handler: Any, closing: Coroutine[Any, Any, None]) -> None:
-        async def close() -> None:
+    def _start(self, handler: Any, work: Coroutine[Any, Any, object]) -> None:
+        """Runs it in the handler's event loop, and does not wait for it."""
+
+        async def run() -> None:
             # The browser may be gone already.
             with suppress(Exception):
-                await handler._maybe_future_from_coro(closing)
+                await handler._maybe_future_from_coro(work)
 
-        task = asyncio.ensure_future(close())
+        task = asyncio.ensure_future(run())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+
+def _lock_each_context_by_itself(handler: Any) -> None:
+    """The handler has one lock for all contexts, and holds it while it waits at PLAYWRIGHT_MAX_CONTEXTS.
+
+    Requests for an open context would wait for that lock, so their context would never be done and make room.
+    """
+    create_page = handler._create_page
+    locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def create_page_in_turn(request: Request, **others: Any) -> Any:
+        name = request.meta.get(CONTEXT, "default")
+        async with nullcontext() if name in handler.context_wrappers else locks.setdefault(name, asyncio.Lock()):
+            return await create_page(request=request, **others)
+
+    handler._create_page, handler.context_launch_lock = create_page_in_turn, nullcontext()
 
 
 def is_navigation_error(error: Exception) -> bool:

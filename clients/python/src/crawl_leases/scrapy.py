@@ -278,7 +278,8 @@ class LeaseMiddleware:
         if download is not None and download.page is not None and isinstance(download.outcome, Outcome):
             download.evidence, control = self._observe(request, download.use, download.page, download.outcome)
             if control is not None:
-                download.control = await self._send_control(control, download)
+                with self._downloads.contexts.without_counting(download.browser, request):
+                    download.control = await self._send_control(control, download)
         return response
 
     def _observe(

@@ -144,27 +144,54 @@ def test_scrapy_without_a_reactor_changes_exits_and_shows_no_password(web, shop,
     assert broken.proxy_errors == 6
 
 
-def test_a_browser_uses_the_leased_exits(shop, tmp_path):
+IN_BROWSER = {
+    "playwright": True,
+    "playwright_context_kwargs": {"ignore_https_errors": True},
+    "playwright_include_page": True,
+}
+
+
+@pytest.fixture
+def browser():
+    """The settings of a crawl with scrapy-playwright."""
     if not (chromium := shutil.which("chromium")):
         pytest.skip("chromium is not installed")
     flags = "--disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update"
     resolver = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"
+    options = {"executable_path": chromium, "args": [*flags.split(), "--disable-sync", resolver]}
+    return {
+        "CONCURRENT_REQUESTS": 1,
+        "DOWNLOAD_HANDLERS": {"https": "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"},
+        "PLAYWRIGHT_LAUNCH_OPTIONS": options,
+    }
+
+
+def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
     shop.ban_first()
     shop.break_first(502)
-    meta = {"playwright": True, "playwright_context_kwargs": {"ignore_https_errors": True}}
-    urls = [(url, {**meta, "playwright_include_page": True}) for url in pages(shop.https, 2)]
-    refused = [(f"{shop.https}/own", {**meta, "proxy": shop.http}), (f"{shop.https}/forbidden", meta)]
-    run = crawl(
-        tmp_path,
-        urls + refused,
-        CONCURRENT_REQUESTS=1,
-        DOWNLOAD_HANDLERS={"https": "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"},
-        PLAYWRIGHT_LAUNCH_OPTIONS={"executable_path": chromium, "args": [*flags.split(), "--disable-sync", resolver]},
-        PLAYWRIGHT_MAX_CONTEXTS=2,
-        HTTPCACHE_ENABLED=True,
-    )
+    urls = [(url, IN_BROWSER) for url in pages(shop.https, 2)]
+    with_own_proxy = (f"{shop.https}/own", {**IN_BROWSER, "proxy": shop.http})
+    run = crawl(tmp_path, [*urls, with_own_proxy], **browser, PLAYWRIGHT_MAX_CONTEXTS=2, HTTPCACHE_ENABLED=True)
     assert DIRECT not in shop.addresses()
     assert run.parsed == {url for url, _ in urls}
     assert all(run.results[url]["meta"]["lease_exit_ip"] in run.results[url]["text"] for url in run.parsed)
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
     assert shop.visits[0].was_refused and cooldowns(shop) <= set(shop.addresses()[:1])
+
+
+@pytest.mark.parametrize("context", ["default", "other"])
+def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop, browser, tmp_path, context):
+    good, refused = f"{shop.https}/page/0", f"{shop.https}/forbidden"
+    urls = [(good, IN_BROWSER), (refused, {**IN_BROWSER, "playwright_context": context})]
+    run = crawl(tmp_path, urls, **browser, PLAYWRIGHT_MAX_CONTEXTS=1, CRAWL_LEASES_RETRY_TIMES=0)
+    assert [visit.path for visit in shop.visits if visit.path != "/favicon.ico"] == ["/page/0", "/forbidden", "/page/0"]
+    assert run.parsed == {good} and run.results[refused]["url_in_browser"] == refused
+    assert "Task was destroyed" not in run.log
+
+
+def test_requests_for_an_open_browser_context_get_past_one_that_waits_for_a_new_context(shop, browser, tmp_path):
+    metas = [{**IN_BROWSER, "playwright_context": context} for context in "abab"]
+    urls = list(zip(pages(shop.https, 4), metas, strict=True))
+    one_exit = {"CONCURRENT_REQUESTS": 4, "CRAWL_LEASES_MAX": 1, "CRAWL_LEASES_REQUESTS_PER_PROXY": 4}
+    run = crawl(tmp_path, urls, **browser | one_exit, PLAYWRIGHT_MAX_CONTEXTS=1)
+    assert run.parsed == {url for url, _ in urls}

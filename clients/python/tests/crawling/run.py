@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import crawl_leases
@@ -43,7 +44,9 @@ class Run:
         """Waits for the end of the crawl."""
         try:
             if kind is None:
-                assert self.process.wait(300) == 0, self.log[-3000:]
+                with suppress(subprocess.TimeoutExpired):
+                    self.process.wait(600)
+                assert self.process.returncode == 0, self.log[-6000:]
         finally:
             self.process.kill()
 

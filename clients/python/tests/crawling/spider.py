@@ -65,8 +65,12 @@ class ListSpider(scrapy.Spider):
             await page.close()
         self.record(response.request, text=response.text)
 
-    def failed(self, failure):
-        self.record(failure.request, error=repr(failure.value))
+    async def failed(self, failure):
+        result = {"error": repr(failure.value)}
+        if page := failure.request.meta.get("playwright_page"):
+            result["url_in_browser"] = await page.evaluate("location.href")
+            await page.close()
+        self.record(failure.request, **result)
 
     def record(self, request, **result):
         result |= {"url": request.url, "meta": request.meta, "headers": repr(request.headers)}
