@@ -13,11 +13,12 @@ fail() {
 # install_programs FOLDER NAME ...: compiles and strips them. The packages are always the same, so that all programs share
 # their compiled dependencies. With --workspace they would get the features of the test support.
 install_programs() {
-    local folder=$1 profile=${PROFILE:-release} flags name
+    local folder=$1 profile=${PROFILE:-release} packages=("${image_programs[@]/#/--package=}") flags name
     shift
     read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-    cargo build "${flags[@]}" --profile "$profile" --package={proxy-operator,lease-apiserver,mock-cloud,kubectl-px} \
-        "${@/#/--bin=}"
+    # A debug build is only for tests, so it reuses what they have compiled.
+    [ "$profile" != dev ] || packages=(--workspace)
+    cargo build "${flags[@]}" --profile "$profile" "${packages[@]}" "${@/#/--bin=}"
     for name; do
         install --strip -D "${CARGO_TARGET_DIR:-target}/${profile/#dev/debug}/$name" "$folder/$name"
     done
