@@ -6,6 +6,7 @@ mod proxies;
 mod reconcile;
 mod replacements;
 
+pub(crate) use self::proxies::register_pool_conditions;
 pub use self::proxies::register_proxy_count;
 pub use self::reconcile::ReconcileMetrics;
 pub(crate) use self::replacements::Replacements;

@@ -1,7 +1,8 @@
-//! The number of Proxies by pool and phase, counted in the watch cache at each scrape.
+//! The number of Proxies by pool and phase, and the conditions of pools. Each scrape reads them from the watch caches.
 
 use std::collections::BTreeMap;
 
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy};
 use kube::ResourceExt;
 use kube::runtime::reflector::Store;
@@ -10,12 +11,24 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGaugeVec, Opts, Registry};
 
-/// `proxy_operator_proxies{namespace, pool, phase}`.
-struct ProxyCount {
-    store: Store<Proxy>,
+/// A gauge that has only the series that `fill` sets at each scrape.
+struct Snapshot<F> {
     gauge: IntGaugeVec,
     /// There is one scrape at a time, because each one resets the gauge.
-    scrape: Mutex<()>,
+    fill: Mutex<F>,
+}
+
+impl<F: Fn(&IntGaugeVec) + Send> Collector for Snapshot<F> {
+    fn desc(&self) -> Vec<&Desc> {
+        self.gauge.desc()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let fill = self.fill.lock();
+        self.gauge.reset();
+        fill(&self.gauge);
+        self.gauge.collect()
+    }
 }
 
 pub fn register_proxy_count(
@@ -27,11 +40,44 @@ pub fn register_proxy_count(
         "Proxy objects by pool and phase. The pool of a single Proxy is empty.",
     );
     let gauge = IntGaugeVec::new(options, &["namespace", "pool", "phase"])?;
-    registry.register(Box::new(ProxyCount {
-        store,
-        gauge,
-        scrape: Mutex::default(),
-    }))
+    let fill = Mutex::new(move |gauge: &IntGaugeVec| {
+        let mut pools = BTreeMap::<(String, String), BTreeMap<Phase, i64>>::new();
+        for proxy in store.state() {
+            let counts = pools
+                .entry(pool_labels(&proxy))
+                .or_insert_with(|| Phase::ALL.map(|phase| (phase, 0)).into());
+            *counts.entry(proxy.phase()).or_default() += 1;
+        }
+        for ((namespace, pool), counts) in &pools {
+            for (phase, count) in counts {
+                let labels = [namespace, pool, phase.as_str()];
+                gauge.with_label_values(&labels).set(*count);
+            }
+        }
+    });
+    registry.register(Box::new(Snapshot { gauge, fill }))
+}
+
+pub(crate) fn register_pool_conditions(
+    registry: &Registry,
+    store: Store<ProxyPool>,
+) -> Result<(), prometheus::Error> {
+    let options = Opts::new(
+        "proxy_operator_pool_condition",
+        "The conditions of a pool: 1 for True, 0 for False.",
+    );
+    let gauge = IntGaugeVec::new(options, &["namespace", "pool", "condition", "reason"])?;
+    let fill = Mutex::new(move |gauge: &IntGaugeVec| {
+        for pool in store.state() {
+            let (namespace, name) = (pool.namespace().unwrap_or_default(), pool.name_any());
+            for condition in pool.status.iter().flat_map(|status| &status.conditions) {
+                let labels = [&namespace, &name, &condition.type_, &condition.reason];
+                let is_true = condition.status == "True";
+                gauge.with_label_values(&labels).set(is_true.into());
+            }
+        }
+    });
+    registry.register(Box::new(Snapshot { gauge, fill }))
 }
 
 /// The labels `namespace` and `pool`.
@@ -43,34 +89,8 @@ pub(super) fn pool_labels(proxy: &Proxy) -> (String, String) {
     )
 }
 
-impl Collector for ProxyCount {
-    fn desc(&self) -> Vec<&Desc> {
-        self.gauge.desc()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let mut pools = BTreeMap::<(String, String), BTreeMap<Phase, i64>>::new();
-        for proxy in self.store.state() {
-            let counts = pools
-                .entry(pool_labels(&proxy))
-                .or_insert_with(|| Phase::ALL.map(|phase| (phase, 0)).into());
-            *counts.entry(proxy.phase()).or_default() += 1;
-        }
-        let _scrape = self.scrape.lock();
-        self.gauge.reset();
-        for ((namespace, pool), counts) in &pools {
-            for (phase, count) in counts {
-                let labels = [namespace, pool, phase.as_str()];
-                self.gauge.with_label_values(&labels).set(*count);
-            }
-        }
-        self.gauge.collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use crawl_api::pool::ProxyPool;
     use crawl_api::proxy::ProxySpec;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
     use kube::Resource;
@@ -114,5 +134,33 @@ mod tests {
 
         writer.apply_watcher_event(&watcher::Event::Delete(member));
         assert!(!scrape().contains("eu"));
+    }
+
+    #[test]
+    fn a_condition_of_a_pool_has_only_the_series_of_its_present_reason() {
+        let (reader, mut writer) = reflector::store();
+        let registry = Registry::new();
+        register_pool_conditions(&registry, reader).unwrap();
+        for (status, reason, value) in [("False", "ListTooLong", 0), ("True", "ListRead", 1)] {
+            let pool = serde_json::json!({
+                "metadata": {"namespace": "a", "name": "eu"},
+                "spec": {"template": {"spec": {}}},
+                "status": {"conditions": [{
+                    "type": "ListValid", "status": status, "reason": reason, "message": "",
+                    "lastTransitionTime": "2030-01-01T00:00:00Z",
+                }]},
+            });
+            let pool = serde_json::from_value(pool).unwrap();
+            writer.apply_watcher_event(&watcher::Event::Apply(pool));
+            let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather());
+            let text = text.unwrap();
+            let series: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+            let labels =
+                format!(r#"condition="ListValid",namespace="a",pool="eu",reason="{reason}""#);
+            assert_eq!(
+                series,
+                [format!("proxy_operator_pool_condition{{{labels}}} {value}")]
+            );
+        }
     }
 }

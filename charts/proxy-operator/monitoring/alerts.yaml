@@ -94,6 +94,13 @@ groups:
     annotations:
       summary: "{{ $value }} proxies in namespace {{ $labels.namespace }} refuse their password."
       runbook_url: docs/operations.md#proxycredentialsrefused
+  - alert: ProxyListNotFollowed
+    expr: max by (namespace, pool) (proxy_operator_pool_condition{condition="ListValid", reason!="InvalidLines"}) == 0
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: Pool {{ $labels.namespace }}/{{ $labels.pool }} does not follow its proxy list, so it may have old proxies and passwords.
+      runbook_url: docs/operations.md#proxylistnotfollowed
   - alert: ProxyReplacementChurn
     expr: |
       sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3

@@ -170,6 +170,24 @@ tests:
         summary: 3 proxies in namespace a refuse their password.
         runbook_url: docs/operations.md#proxycredentialsrefused
 
+- name: a list is refused for changing reasons; skipped lines and one failed download do not count
+  interval: 1m
+  input_series:
+  - *operator
+  - *lease-api
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="long", condition="ListValid", reason="DownloadFailed"}', values: 0x29 stale}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="long", condition="ListValid", reason="ListTooLong"}', values: _x30 0x50}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="lines", condition="ListValid", reason="InvalidLines"}', values: 0x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="once", condition="ListValid", reason="DownloadFailed"}', values: 0x9 stale}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="once", condition="ListValid", reason="ListRead"}', values: _x10 1x70}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="once", condition="Stalled", reason="AllMembersReady"}', values: 0x80}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 55m, exp_samples: []}
+  - expr: *firing
+    eval_time: 65m
+    exp_samples:
+    - {labels: '{alertname="ProxyListNotFollowed", namespace="a", pool="long"}', value: 1}
+
 - name: six instances fail; that is few for a large pool, and a changed spec is no failure
   interval: 1m
   input_series:
