@@ -81,8 +81,8 @@ pub struct OperatorArgs {
     #[arg(long, value_name = "NUMBER", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     pub max_concurrent_reconciles: u16,
 
-    /// How many proxies the list of a pool may have. A pool that already has more members keeps following its list.
-    #[arg(long, value_name = "NUMBER", default_value_t = crate::pool::SUPPORTED_MEMBERS)]
+    /// How many proxies the list of a pool may have. A pool that already has more members keeps following its list, and may grow.
+    #[arg(long, value_name = "NUMBER", default_value_t = crate::pool::SUPPORTED_MEMBERS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     pub max_list_proxies: usize,
 
     /// How often an instance is checked while it starts.

@@ -143,6 +143,12 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
         text.extend([format!(" when namespace {} asks for it", asked.namespace)]);
     }
     text.push_str(".\n");
+    if let (0, Some(pool)) = (total, &asked.pool) {
+        let doctor = pool.doctor_command();
+        text.extend([format!(
+            "To find out why the pool has no members: {doctor}\n"
+        )]);
+    }
     for reason in &status.reasons {
         let (reason, proxies, message) =
             (&reason.reason, reason.proxies, single_line(&reason.message));
@@ -207,6 +213,13 @@ mod tests {
              Wait, and crawl the site more slowly. After wrong reports, end the cooldowns: \
              kubectl px forgive --pool n/eu --site example.com\n"
         );
+    }
+
+    #[test]
+    fn a_pool_without_members_leads_to_doctor() {
+        let status = LeaseReviewStatus::default();
+        let text = render(&status, &SiteLimits::default(), &question());
+        assert!(text.contains("has no members: kubectl px doctor"), "{text}");
     }
 
     #[test]

@@ -23,7 +23,8 @@ pub(crate) fn list_remedy(reason: &str) -> &'static str {
             "the members stay, and the list is downloaded again. If this lasts, check what the vendor's URL returns"
         },
         c::REASON_LIST_TOO_LONG => {
-            "the members stay. Ask the vendor for the list in parts, and give each part its own pool"
+            "the pool gets no new proxies or passwords from this list. Ask the vendor for the list in parts, and give each \
+             part its own pool, or raise the limit as ListValid says"
         },
         c::REASON_SECRET_NOT_FOUND
         | c::REASON_SECRET_FORBIDDEN
