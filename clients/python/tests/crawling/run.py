@@ -45,7 +45,7 @@ class Run:
         try:
             if kind is None:
                 with suppress(subprocess.TimeoutExpired):
-                    self.process.wait(600)
+                    self.process.wait(300)
                 assert self.process.returncode == 0, self.log[-6000:]
         finally:
             self.process.kill()
