@@ -71,9 +71,9 @@ class BrowserContexts:
 
     @contextmanager
     def without_counting(self, handler: Any, request: Request) -> Iterator[None]:
-        """Meanwhile, the open page of this request and its context do not count towards the handler's limits.
+        """Inside the block, the open page of this request and its context do not count towards the handler's limits.
 
-        The page stays open until its control request is done, which would otherwise wait for its place for ever.
+        A refused page stays open until its control request is done. In a full browser, each would wait for the other.
         """
         limits: list[asyncio.Semaphore] = []
         if handler is not None and (page := request.meta.get(PAGE)) and not page.is_closed():
@@ -106,7 +106,7 @@ class BrowserContexts:
                     self._start(handler, wrapper.context.close())
 
     def _start(self, handler: Any, work: Coroutine[Any, Any, object]) -> None:
-        """Runs it in the handler's event loop, and does not wait for it."""
+        """Runs `work` in the handler's event loop, and does not wait for it."""
 
         async def run() -> None:
             # The browser may be gone already.
