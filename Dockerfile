@@ -10,9 +10,9 @@ WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/source/target,id=target-$TARGETARCH,sharing=locked \
-    hack/image-root.sh /image
+    hack/release/image-root.sh /image
 
-# hack/oci_archive.py reads ENV, USER and ENTRYPOINT from here.
+# hack/release/oci_archive.py reads ENV, USER and ENTRYPOINT from here.
 FROM scratch
 COPY --from=build /image/ /
 ENV PATH=/usr/local/bin

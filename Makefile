@@ -3,7 +3,7 @@ SHELL := bash
 .DEFAULT_GOAL := help
 
 CARGO_FLAGS ?= --locked
-STEP := ./hack/step.sh
+STEP := ./hack/lib/step.sh
 
 .PHONY: help
 help: ## Show this help
@@ -11,32 +11,32 @@ help: ## Show this help
 
 .PHONY: demo
 demo: ## Start the whole system on this machine and show it at work (DEMO_PROGRAMS=target/debug: compile nothing)
-	@./hack/demo.sh
+	@./hack/demo/demo.sh
 
 .PHONY: demo-stop
 demo-stop: ## Stop the demo
-	@./hack/demo.sh stop
+	@./hack/demo/demo.sh stop
 
 .PHONY: test
 test: control-plane ## Run all tests
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh --optional
-	@! command -v npm >/dev/null || $(STEP) "npm packages for the tests" ./hack/node-modules.sh
+	@! command -v npm >/dev/null || $(STEP) "npm packages for the tests" ./hack/setup/node-modules.sh
 	@echo "==> Build and run all tests"
-	@./hack/run-tests.py $(CARGO_FLAGS)
+	@./hack/test/run-tests.py $(CARGO_FLAGS)
 
 .PHONY: test-demo
 test-demo: ## Run the demo, paste the README and the tutorial into a clean shell, and walk through the other commands
 	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --workspace --bins
-	@$(STEP) "Demo, README and tutorial" env DEMO_PROGRAMS=$(or $(CARGO_TARGET_DIR),target)/debug ./hack/test-demo.py
-	@$(STEP) "Walk-through" ./hack/test-walk-through.sh
+	@$(STEP) "Demo, README and tutorial" env DEMO_PROGRAMS=$(or $(CARGO_TARGET_DIR),target)/debug ./hack/test/test-demo.py
+	@$(STEP) "Walk-through" ./hack/test/test-walk-through.sh
 
 .PHONY: test-stress
 test-stress: ## Run all tests several times on busy cores (TIMES=5)
-	@./hack/test-stress.sh $(TIMES)
+	@./hack/test/test-stress.sh $(TIMES)
 
 .PHONY: test-outage
 test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver
-	@TEST_OUTAGE_SECONDS=300 ./hack/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
+	@TEST_OUTAGE_SECONDS=300 ./hack/lib/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
 
 .PHONY: test-crashes
 test-crashes: control-plane ## Kill the operator at more moments than `make test` does, on the fakes of EC2 and DigitalOcean
@@ -54,31 +54,31 @@ test-digitalocean-limits: control-plane ## Start and delete 100 droplets within 
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional
-	@$(STEP) "Installation on the oldest Kubernetes" env CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test-oldest-kubernetes.sh
+	@$(STEP) "Installation on the oldest Kubernetes" env CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test/test-oldest-kubernetes.sh
 
 .PHONY: test-node
 test-node: ## Test the image, the chart and the cloud-init templates in QEMU guests (needs root; PARTS="chart squid")
-	@$(STEP) "Tests on a real node" ./hack/test-node/run.sh $(PARTS)
+	@$(STEP) "Tests on a real node" ./hack/test/test-node/run.sh $(PARTS)
 
 .PHONY: test-release
 test-release: ## Release to a registry on loopback, and use what was released
-	@$(STEP) "Test of a release" ./hack/test-release.sh
+	@$(STEP) "Test of a release" ./hack/test/test-release.sh
 
 .PHONY: gcp-smoke
 gcp-smoke: ## Create, lease and delete a proxy in your project of Google Cloud (costs money, asks first)
-	@./hack/cloud-smoke.sh gcp
+	@./hack/test/cloud-smoke.sh gcp
 
 .PHONY: digitalocean-smoke
 digitalocean-smoke: ## The same in your team at DigitalOcean
-	@./hack/cloud-smoke.sh digitalocean
+	@./hack/test/cloud-smoke.sh digitalocean
 
 .PHONY: ec2-smoke
 ec2-smoke: ## The same in your account of AWS
-	@./hack/cloud-smoke.sh ec2
+	@./hack/test/cloud-smoke.sh ec2
 
 .PHONY: hetzner-smoke
 hetzner-smoke: ## The same in your project of Hetzner Cloud
-	@./hack/cloud-smoke.sh hetzner
+	@./hack/test/cloud-smoke.sh hetzner
 
 .PHONY: control-plane
 control-plane: ## Download or build etcd, kube-apiserver and the other binaries of a control plane
@@ -87,11 +87,11 @@ control-plane: ## Download or build etcd, kube-apiserver and the other binaries 
 
 .PHONY: bench
 bench: ## Run all benchmarks, or some: BENCH="read fleet"
-	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/bench.sh $(BENCH)
+	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test/bench.sh $(BENCH)
 
 .PHONY: soak
 soak: ## Lease for 20 minutes on each store while servers are killed (SOAK_STORE=etcd SOAK_DURATION=2m)
-	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/bench.sh soak
+	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test/bench.sh soak
 
 .PHONY: conformance
 conformance: ## Compare the aggregated API with the Go API server (CASE=part of an ID)
@@ -102,28 +102,28 @@ manifests: ## Generate the CRDs and the copies of the table of reasons, and rend
 	@$(STEP) "Generate CRDs" cargo run $(CARGO_FLAGS) --quiet --package crawl-api --bin crdgen -- config/crd
 	@$(STEP) "Copy the table of reasons" cargo run $(CARGO_FLAGS) --quiet --package crawl-api --bin crdgen -- --reasons
 	@$(STEP) "Build devcluster" cargo build $(CARGO_FLAGS) --quiet --workspace --bin devcluster
-	@$(STEP) "Render the chart" ./hack/render-manifests.sh
+	@$(STEP) "Render the chart" ./hack/generate/render-manifests.sh
 
 .PHONY: reference
 reference: ## Generate the reference of fields and flags in docs/reference
 	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --workspace --bins
-	@$(STEP) "Write the reference" ./hack/reference.py $(or $(CARGO_TARGET_DIR),target)/debug
+	@$(STEP) "Write the reference" ./hack/generate/reference.py $(or $(CARGO_TARGET_DIR),target)/debug
 
 .PHONY: image
 image: ## Build the image into target/image, without a container engine (IMAGE=name:tag)
-	@$(STEP) "Build the image" ./hack/image.sh
+	@$(STEP) "Build the image" ./hack/release/image.sh
 
 .PHONY: install-yaml
 install-yaml: ## Write the manifests for your image into target/dist (IMAGE=name:tag)
-	@./hack/install-yaml.sh
+	@./hack/release/install-yaml.sh
 
 .PHONY: release
 release: ## Build a release into target/dist, and push its image and chart (REGISTRY=registry.example.com/team)
-	@$(STEP) "Release" ./hack/release.sh
+	@$(STEP) "Release" ./hack/release/release.sh
 
 .PHONY: dist
 dist: ## Build the archives of the programs into target/dist
-	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/dist.sh
+	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/release/dist.sh
 
 .PHONY: fmt
 fmt: ## Format the code
@@ -131,4 +131,4 @@ fmt: ## Format the code
 
 .PHONY: lint
 lint: ## Check format, lints, docs, dependencies, spelling and scripts
-	@./hack/lint.sh
+	@./hack/lint/lint.sh

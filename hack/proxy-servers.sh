@@ -26,7 +26,7 @@ services() {
 }
 
 earlier_services=$(services)
-install=$(dirname "$0")/debian-packages.sh
+install=$(dirname "$0")/setup/debian-packages.sh
 if "$is_optional"; then
     SUDO=false "$install" "${packages[@]}" ||
         echo "Some tests need these packages. hack/proxy-servers.sh installs them with sudo and apt-get." >&2

@@ -8,8 +8,8 @@ program=$(realpath "${2:?the path of lease-apiserver is missing}")
 cd "$(dirname "$0")/.."
 
 dir=$(mktemp -d)
-# shellcheck source=hack/local-system.sh
-source hack/local-system.sh
+# shellcheck source=hack/lib/local-system.sh
+source hack/lib/local-system.sh
 trap 'stop_all; rm -rf "$dir"' EXIT
 trap show_logs ERR
 mkdir "$dir/logs" "$dir/pids"

@@ -32,7 +32,7 @@ jobs:
       shell: bash
       run: |
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
-        hack/debian-packages.sh cmake
+        hack/setup/debian-packages.sh cmake
         curl --fail --silent --show-error https://sh.rustup.rs | sh -s -- -y --no-modify-path --default-toolchain none
         echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
     - run: rustup toolchain install
@@ -62,7 +62,7 @@ jobs:
         path: ${{ runner.temp }}/archives
         merge-multiple: true
     - run: rustup toolchain install
-    - run: hack/debian-packages.sh ca-certificates skopeo tzdata
+    - run: hack/setup/debian-packages.sh ca-certificates skopeo tzdata
     - name: Log in
       env:
         TOKEN: ${{ github.token }}

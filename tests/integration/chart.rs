@@ -310,7 +310,7 @@ fn everything_is_in_the_namespace_of_the_release_and_no_role_has_a_wildcard() {
 #[tokio::test]
 async fn the_manifests_are_rendered_from_the_chart() {
     program("devcluster").await;
-    let output = Command::new(repository().join("hack/render-manifests.sh"))
+    let output = Command::new(repository().join("hack/generate/render-manifests.sh"))
         .arg("--check")
         .output()
         .unwrap();

@@ -8,7 +8,7 @@ use crate::support::{cluster_with_lease_apiserver, program, repository, wait_for
 
 #[tokio::test]
 async fn the_reference_is_current() {
-    let output = Command::new(repository().join("hack/reference.py"))
+    let output = Command::new(repository().join("hack/generate/reference.py"))
         .arg("--check")
         .arg(program("schemas").await.parent().unwrap())
         .output()

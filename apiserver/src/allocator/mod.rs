@@ -5,7 +5,7 @@
 //! is unknown, a controller reads both from the store again (`resync`). The allocator itself does no I/O.
 //!
 //! Its layers are [`model`], [`limits`], [`rules`], [`index`], [`engine`] and [`handle`]. Each uses only those before it,
-//! which `hack/check-dependencies.sh` checks. Begin with [`rules::check`].
+//! which `hack/lint/check-dependencies.sh` checks. Begin with [`rules::check`].
 
 mod engine;
 mod handle;

@@ -1,7 +1,7 @@
 //! Finds the binaries of Kubernetes and etcd. Missing ones are downloaded, or built from Go modules
 //! if there is no release.
 //!
-//! The list of releases and the Go modules are in `hack/devcluster/`. Binaries are kept in the
+//! The list of releases and the Go modules are in `testing/devcluster/pinned/`. Binaries are kept in the
 //! cache folder, under a hash of everything that determines them.
 
 use std::cell::OnceCell;
@@ -47,8 +47,8 @@ struct Module {
 
 static KUBERNETES: Module = Module {
     name: "kubernetes-v1.36.3",
-    go_mod: include_str!("../../../hack/devcluster/kubernetes/go.mod"),
-    go_sum: include_str!("../../../hack/devcluster/kubernetes/go.sum"),
+    go_mod: include_str!("../pinned/kubernetes/go.mod"),
+    go_sum: include_str!("../pinned/kubernetes/go.sum"),
     main_go: None,
     // Without these, the server reports no version, and clients fail.
     ldflags: "-s -w -X k8s.io/component-base/version.gitVersion=v1.36.3 \
@@ -58,9 +58,9 @@ static KUBERNETES: Module = Module {
 
 static OLDER_KUBECTL: Module = Module {
     name: "kubectl-v1.32.3",
-    go_mod: include_str!("../../../hack/devcluster/kubectl/go.mod"),
-    go_sum: include_str!("../../../hack/devcluster/kubectl/go.sum"),
-    main_go: Some(include_str!("../../../hack/devcluster/kubectl/main.go")),
+    go_mod: include_str!("../pinned/kubectl/go.mod"),
+    go_sum: include_str!("../pinned/kubectl/go.sum"),
+    main_go: Some(include_str!("../pinned/kubectl/main.go")),
     ldflags: "-s -w -X k8s.io/component-base/version.gitVersion=v1.32.3 \
               -X k8s.io/component-base/version.gitMajor=1 \
               -X k8s.io/component-base/version.gitMinor=32",
@@ -68,8 +68,8 @@ static OLDER_KUBECTL: Module = Module {
 
 static HELM: Module = Module {
     name: "helm-v4.2.3",
-    go_mod: include_str!("../../../hack/devcluster/helm/go.mod"),
-    go_sum: include_str!("../../../hack/devcluster/helm/go.sum"),
+    go_mod: include_str!("../pinned/helm/go.mod"),
+    go_sum: include_str!("../pinned/helm/go.sum"),
     main_go: None,
     ldflags: "-s -w -X helm.sh/helm/v4/internal/version.version=v4.2.3",
 };

@@ -1,7 +1,7 @@
 //! Checks requests and responses against the API's public description.
 //!
 //! The description is an extract in Google's discovery format, plus `required` and `nullable` from
-//! OpenAPI. `hack/extract-discovery.py` generates the one of Compute Engine; the one of Hetzner
+//! OpenAPI. `hack/generate/extract-discovery.py` generates the one of Compute Engine; the one of Hetzner
 //! Cloud was written by a model from the OpenAPI description.
 
 use std::collections::BTreeMap;

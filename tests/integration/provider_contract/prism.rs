@@ -29,7 +29,7 @@ impl Drop for Prism {
 
 /// Returns also the URL.
 async fn start_prism(log: &Path) -> (Prism, String) {
-    let modules = Command::new(repository().join("hack/node-modules.sh"))
+    let modules = Command::new(repository().join("hack/setup/node-modules.sh"))
         .output()
         .unwrap();
     assert!(

@@ -17,7 +17,7 @@ pub(crate) struct Crawler {
     pub(crate) kubeconfig: PathBuf,
     /// A folder like /var/run/secrets/kubernetes.io/serviceaccount in a pod.
     pub(crate) account: PathBuf,
-    /// Folders of kubectl, its plugins, and Python with hack/requirements.txt.
+    /// Folders of kubectl, its plugins, and Python with hack/setup/requirements.txt.
     pub(crate) programs: Vec<PathBuf>,
     pub(crate) target: String,
     pub(crate) target_ca: PathBuf,
@@ -88,7 +88,7 @@ async fn create_account_folder(env: &Environment) -> PathBuf {
 }
 
 pub(crate) fn python_folder() -> PathBuf {
-    let output = Command::new(repository().join("hack/python.sh"))
+    let output = Command::new(repository().join("hack/setup/python.sh"))
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");

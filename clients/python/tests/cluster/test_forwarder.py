@@ -129,7 +129,7 @@ def node(forwarder):
     if not (shutil.which("node") and shutil.which("npm")):
         pytest.skip("Node.js with npm is not installed")
     assert START in OTHER_CLIENTS, "both pages start the same forwarder"
-    modules = subprocess.check_output([REPOSITORY / "hack/node-modules.sh"], text=True, timeout=900)
+    modules = subprocess.check_output([REPOSITORY / "hack/setup/node-modules.sh"], text=True, timeout=900)
     (forwarder.folder / "node_modules").symlink_to(modules.strip())
 
     def run(recipe, **variables):

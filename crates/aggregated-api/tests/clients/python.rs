@@ -13,7 +13,7 @@ fn the_python_client_writes_lists_watches_and_gets_errors() {
     run(async {
         let cluster = shared().await;
         cluster.namespace(NAMESPACE).await;
-        let environment = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../hack/python.sh");
+        let environment = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../hack/setup/python.sh");
         let environment = Command::new(environment).output().await.unwrap();
         let folder = String::from_utf8(environment.stdout).unwrap();
         let output = Command::new(Path::new(folder.trim()).join("python3"))

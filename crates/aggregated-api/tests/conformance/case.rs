@@ -1,4 +1,4 @@
-//! Cases as they stand in `tests/conformance/<section>/*.yaml`, read and checked.
+//! Cases as they stand in `tests/conformance/cases/<section>/*.yaml`, read and checked.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -194,7 +194,7 @@ pub(crate) struct Events {
 
 /// The folder of the cases.
 pub(crate) fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/conformance")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/conformance/cases")
 }
 
 /// Reads every case, in the order of the files.

@@ -1,4 +1,4 @@
-//! The conformance runner: plays the cases under `tests/conformance/` against our server and against
+//! The conformance runner: plays the cases under `tests/conformance/cases/` against our server and against
 //! upstream's, compares, and tells which rows of the specification hold.
 //!
 //! It is a test target without the test harness. Arguments select cases by a part of their id; a run

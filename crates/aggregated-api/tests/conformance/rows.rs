@@ -1,4 +1,4 @@
-//! The rows of the specification, as listed in `tests/conformance/rows.yaml`.
+//! The rows of the specification, as listed in `tests/conformance/cases/rows.yaml`.
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use super::{Binary, names, now, run, say};
 use crate::error::{Error, Result};
 
-pub(super) const RELEASES: &str = include_str!("../../../../hack/devcluster/releases.txt");
+pub(super) const RELEASES: &str = include_str!("../../pinned/releases.txt");
 
 /// A file with one binary, possibly in an archive.
 pub(super) struct Release {

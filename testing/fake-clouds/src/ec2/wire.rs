@@ -1,5 +1,5 @@
 //! EC2's wire format: forms with numbered lists, and XML. Both are checked against an extract of AWS's service model, which
-//! `hack/extract-ec2-model.py` generates.
+//! `hack/generate/extract-ec2-model.py` generates.
 
 use std::fmt::Write as _;
 

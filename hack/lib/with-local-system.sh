@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# Runs Python in clients/python against a system of its own, which it stops afterwards: with-local-system.sh ARGUMENT ...
+# clients/python/tests/crawling/system.py describes the environment.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+readonly dir=target/local-system
+. hack/lib/local-system.sh
+
+stop() {
+    if [ -n "${supervisor:-}" ]; then
+        stop_process "$dir/pids/kube-apiserver"
+        kill -CONT "$supervisor"
+    fi
+    stop_all
+}
+
+python=$(hack/setup/python.sh)/python
+trap stop EXIT
+start_control_plane
+echo_port=$(free_port)
+start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
+wait_until 20 "the start of the echo target" test -s "$dir/echo/echo.key"
+start_operator --no-leader-elect --allow-proxy-cidrs 127.0.0.0/8 --echo-url "https://127.0.0.1:$echo_port/" \
+    --echo-key-file "$dir/echo/echo.key" --probe-ca-file "$dir/echo/ca.crt"
+start_lease_apiserver
+kubectl create namespace crawlers
+kubectl create serviceaccount crawler -n crawlers
+kubectl create rolebinding leases -n crawlers --clusterrole=crawl-leaser --serviceaccount=crawlers:crawler
+allow_passwords crawlers
+kubeconfig_with_token "$dir/crawler.kubeconfig" "$(kubectl create token crawler -n crawlers --duration=24h)" crawlers
+
+# Tests restart kube-apiserver. If devcluster noticed that, it would stop the whole control plane.
+awk '$2 == "kube-apiserver" {print $1}' "$dir/cluster/pids" >"$dir/pids/kube-apiserver"
+supervisor=$(cat "$dir/cluster/pid")
+kill -STOP "$supervisor"
+
+step "python $*"
+env --chdir=clients/python TEST_ADMIN_KUBECONFIG="$(realpath "$KUBECONFIG")" KUBECONFIG="$PWD/$dir/crawler.kubeconfig" \
+    TEST_PIDS="$PWD/$dir/pids" PYTHONPATH=src:tests "$python" "$@"

@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Checks that need no running system. In CI, a missing tool is an error.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+step=./hack/lib/step.sh
+
+# optional TOOL TITLE COMMAND ...
+optional() {
+    local tool=$1 title=$2
+    shift 2
+    if command -v "$tool" >/dev/null; then
+        "$step" "$title" "$@"
+    elif [ "${CI:-}" = true ]; then
+        echo "error: $tool is missing; .ci/run installs it" >&2
+        exit 1
+    else
+        echo "==> $title: skipped, $tool is not installed (see CONTRIBUTING.md)"
+    fi
+}
+
+"$step" "Format" cargo fmt --all --check
+"$step" "Clippy" cargo clippy --locked --workspace --all-targets -- -D warnings
+"$step" "Docs" env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
+"$step" "Dependencies and their features" ./hack/lint/check-dependencies.sh
+"$step" "crawl-api alone" cargo check --locked --quiet --package crawl-api
+"$step" "lease-client alone" cargo check --locked --quiet --package lease-client
+optional typos "Spelling" typos
+optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/*/*.sh hack/*/*/*.sh
+optional yamllint "YAML" yamllint --strict config
+optional ruff "Python client" ruff check clients/python
+optional ruff "Format of the Python client" ruff format --check clients/python
+optional ruff "Check of released names" ruff check --config clients/python/pyproject.toml tests/released
+optional mypy "Types of the Python client" env --chdir=clients/python mypy
+optional ruff "Python scripts" ruff check hack
+optional ruff "Format of the Python scripts" ruff format --check hack
+mapfile -t scripts < <(ruff check --show-files hack 2>/dev/null | grep '\.py$')
+optional mypy "Types of the Python scripts" env MYPYPATH=clients/python/src mypy --strict "${scripts[@]}"
+optional actionlint "Workflows" actionlint
+if command -v cargo-deny >/dev/null; then
+    "$step" "Licences and sources" cargo deny --locked check bans licenses sources
+fi

@@ -1,0 +1,68 @@
+#!/usr/bin/env bash
+# Runs the given benchmarks, or all: bench.sh [NAME ...]. See docs/benchmarks.md.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+. hack/release/shipped.sh
+
+step=./hack/lib/step.sh
+read -r -a flags <<<"${CARGO_FLAGS:---locked}"
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit
+
+targets=() in_rust=() in_python=() of_image=() needs_image=false
+for bench; do
+    case $bench in
+        creates) needs_image=true ;;
+        autoscale) targets+=(--bin proxy-operator) ;;
+        broad-crawl | hostile-site | rate-limit)
+            in_python+=("$bench")
+            continue
+            ;;
+        closed-loop | fleet | forwarder | soak)
+            of_image+=("$bench")
+            needs_image=true
+            continue
+            ;;
+        crawl | read | store) ;;
+        *)
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site and rate-limit" >&2
+            exit 2
+            ;;
+    esac
+    targets+=(--bench "$bench")
+    in_rust+=("$bench")
+done
+
+for bench in "${in_python[@]}"; do
+    module=(crawling.bench "$bench" "${ROUNDS:-3}")
+    if [ "$bench" = rate-limit ]; then
+        ./hack/proxy-servers.sh nginx
+        module=(crawling.bench_rate_limit)
+    fi
+    "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "${module[@]}"
+done
+
+# These benchmarks measure the programs of the image, or those in the folder BENCH_PROGRAMS.
+if "$needs_image"; then
+    programs=${BENCH_PROGRAMS:-${CARGO_TARGET_DIR:-target}/bench/programs}
+    [ -n "${BENCH_PROGRAMS:-}" ] || install_programs "$programs" "${image_programs[@]}"
+    BENCH_PROGRAMS=$(realpath "$programs")
+    export BENCH_PROGRAMS
+fi
+ulimit -n hard
+
+# The code of these does little work, so it is built like the tests. In a release build, the test support would enable other
+# features and compile the dependencies again.
+for bench in "${of_image[@]}"; do
+    "$step" "Benchmark $bench" cargo bench "${flags[@]}" --workspace --profile dev --bench "$bench"
+done
+[ "${#in_rust[@]}" -gt 0 ] || exit 0
+
+# Always select the same packages. With others, cargo enables other features and compiles the dependencies
+# again.
+for package in lease-apiserver proxy-operator aggregated-api; do
+    flags+=(--package "$package")
+done
+"$step" "Build release binaries" cargo build "${flags[@]}" --release "${targets[@]}"
+for bench in "${in_rust[@]}"; do
+    "$step" "Benchmark $bench" cargo bench "${flags[@]}" --bench "$bench"
+done

@@ -1,0 +1,40 @@
+#!/usr/bin/env python3
+"""Answers queries as Prometheus does, for hack/test/test-walk-through.sh.
+
+    scripted-prometheus.py PORT FILE
+
+The file has the load. While it does not exist, all queries fail.
+"""
+
+import json
+import sys
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import unquote_plus
+
+port, load = int(sys.argv[1]), Path(sys.argv[2])
+
+
+class Prometheus(BaseHTTPRequestHandler):
+    def do_POST(self):
+        query = unquote_plus(self.rfile.read(int(self.headers["Content-Length"])).decode())
+        if not load.exists():
+            self.send_error(503)
+            return
+        now = time.time()
+        if "timestamp(" in query:
+            value = now
+        elif "avg(up" in query:
+            value = 1
+        else:
+            value = float(load.read_text())
+        result = [{"metric": {}, "value": [now, str(value)]}]
+        answer = {"status": "success", "data": {"resultType": "vector", "result": result}}
+        self.send_response(200)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(answer).encode())
+
+
+ThreadingHTTPServer(("127.0.0.1", port), Prometheus).serve_forever()

@@ -1,0 +1,155 @@
+#!/usr/bin/env python3
+"""Does what a new user does: runs `make demo`, and pastes the README and the tutorial into a clean shell.
+
+Each `bash` block runs as it is written, and each `text` block must resemble what was printed. The last command
+starts the dashboard, which must show the exit that the tutorial got banned.
+"""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+T = TypeVar("T")
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+PAGES = ["README.md", "docs/tutorial.md"]
+#: The registrable domain of the site in these pages. The demo itself crawls another one.
+SITE = "example.com"
+FORWARDER_PORT = 3128
+MAX_LINES_OF_STORY = 70
+#: Only a broken test takes this long.
+DEADLINE_SECONDS = 600
+
+
+def require(condition: object, problem: str) -> None:
+    if not condition:
+        sys.exit(f"error: {problem}")
+
+
+def wait_for(what: str, ask: Callable[[], T | None]) -> T:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while (answer := ask()) is None:
+        require(time.monotonic() < deadline, f"timeout: {what}")
+        time.sleep(0.2)
+    return answer
+
+
+def code_blocks(language: str) -> list[str]:
+    text = "".join((REPOSITORY / page).read_text() for page in PAGES)
+    blocks = re.findall(r"^```(\w*)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    require({kind for kind, _ in blocks} == {"bash", "text"}, f"write the blocks of {PAGES} as ```bash or ```text")
+    return [body for kind, body in blocks if kind == language]
+
+
+def run_demo(command: str) -> None:
+    """Runs in the user's own shell, which has the compilers."""
+    require(command.startswith("make demo"), "the README does not begin with make demo")
+    environment = {**os.environ, "DEMO_ONESHOT": ""}
+    output = ""
+    with subprocess.Popen(
+        ["bash", "-c", command], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as demo:
+        for line in demo.stdout or []:
+            print(line, end="", flush=True)
+            output += line
+    require(demo.returncode == 0, "the demo has failed")
+    # An error in a command substitution does not always end a script.
+    require(not re.search(r"\.sh: line \d+: ", output), "the demo printed an error of the shell")
+    lines = output[output.index("Everything runs") :].count("\n")
+    require(lines <= MAX_LINES_OF_STORY, f"the story of the demo has {lines} lines")
+
+
+def require_free_port() -> None:
+    """Otherwise the tutorial would send its requests to another program."""
+    try:
+        socket.create_server(("127.0.0.1", FORWARDER_PORT)).close()
+    except OSError as error:
+        sys.exit(f"error: the tutorial's forwarder needs the port {FORWARDER_PORT}: {error}")
+
+
+def check_dashboard(url: str) -> None:
+    browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def read_complete_overview() -> object | None:
+        with browser.open(f"{url}api/overview", timeout=DEADLINE_SECONDS) as response:
+            overview: dict[str, list[dict[str, object]]] = json.load(response)
+        has_ban = any(row["site"] == SITE and row["pool"] == "eu" and row["bannedExits"] for row in overview["sites"])
+        # On a busy machine, the tutorial's short crawl may stay below the limit. Then only the demo's site has a rate.
+        return overview if has_ban and overview["rates"] else None
+
+    wait_for(f"a rate, and an exit that {SITE} bans, on the dashboard", read_complete_overview)
+
+
+def paste(commands: str) -> str:
+    """Returns the output. Checks the dashboard, and then ends it."""
+    with tempfile.NamedTemporaryFile("a") as file:
+        log = Path(file.name)
+        shell = subprocess.Popen(
+            ["bash", "--noprofile", "--norc", "-e", "-u", "-o", "pipefail", "-c", commands],
+            env={"HOME": str(Path.home()), "PATH": "/usr/bin:/bin"},
+            stdin=subprocess.DEVNULL,
+            stdout=file,
+            stderr=file,
+            start_new_session=True,
+        )
+
+        def find_dashboard() -> str | None:
+            require(shell.poll() is None, f"the pasted commands have ended with status {shell.returncode}")
+            url = re.search(r"^http://127\.0\.0\.1:\d+/[\w-]+/$", log.read_text(), re.MULTILINE)
+            return url[0] if url else None
+
+        try:
+            check_dashboard(wait_for("the URL of the dashboard", find_dashboard))
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGTERM)
+            shell.wait()
+            print(log.read_text(), flush=True)
+        return log.read_text()
+
+
+def without_details(text: str) -> str:
+    """Leaves out what differs between runs: numbers and the widths of columns."""
+    return re.sub(r" +", " ", re.sub(r"\d+", "0", text))
+
+
+def check_shown_output(output: str) -> None:
+    for block in code_blocks("text"):
+        for line in block.splitlines():
+            require(without_details(line) in without_details(output), f"the docs show output that is missing: {line}")
+            # The rows below the header of a table have generated names, and depend on timing.
+            if line.isupper():
+                break
+
+
+def has_ended(pid: str) -> bool:
+    return not Path(f"/proc/{pid}/exe").exists()
+
+
+def main() -> None:
+    os.chdir(REPOSITORY)
+    first, *others = code_blocks("bash")
+    require_free_port()
+    try:
+        run_demo(first)
+        pids = [file.read_text().strip() for file in Path(".demo/pids").iterdir()]
+        check_shown_output(paste("".join(others)))
+    finally:
+        subprocess.run(["make", "demo-stop"], check=True)
+    wait_for("the end of the demo's processes", lambda: all(map(has_ended, pids)) or None)
+    require(not Path(".demo/cluster").exists(), "the control plane of the demo was not removed")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Tests what we ship in QEMU guests: run.sh [PART ...]. A part is `chart` or a cloud-init template. See docs/testing.md.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+. hack/release/shipped.sh
+. hack/setup/tools.sh
+
+parts=(chart squid squid-allowlist tinyproxy dante dante-ipv6)
+[ "$#" -gt 0 ] || set -- "${parts[@]}"
+for part; do
+    [[ " ${parts[*]} " = *" $part "* ]] || fail "PARTS: there is no part $part; choose from ${parts[*]}"
+done
+[ "$arch" = amd64 ] || fail "the guest is for amd64: run this on such a machine"
+[ "$(id -u)" -eq 0 ] || fail "run this as root, who may create the guest's disk and network"
+
+hack/setup/debian-packages.sh curl dpkg-dev e2fsprogs genisoimage iproute2 jq mmdebstrap debian-archive-keyring openssl \
+    qemu-system-x86
+use_devcluster_tools etcd kube-apiserver kube-controller-manager kubectl helm
+use_conda_tools kubernetes-node=1.34.3 kubernetes-server=1.34.3 coredns=1.8.4
+GUEST=$cache/guest-$(cat hack/test/test-node/build-guest.sh "$(command -v kubelet)" | sha256sum | cut -c1-12)
+export GUEST
+[ -d "$GUEST" ] || hack/lib/step.sh "Build the guest" hack/test/test-node/build-guest.sh "$GUEST"
+make image IMAGE="proxy-operator:$version"
+
+# The network namespace has no route out, and all processes end with the PID namespace.
+trap 'exit 130' INT
+failed=()
+for part; do
+    script=hack/test/test-node/template.sh
+    [ "$part" != chart ] || script=hack/test/test-node/chart.sh
+    hack/lib/step.sh "$part" timeout --foreground --signal=KILL 45m unshare --net --pid --kill-child --mount-proc "$script" "$part" ||
+        failed+=("$part")
+done
+echo "$(($# - ${#failed[@]})) passed, ${#failed[@]} failed"
+[ "${#failed[@]}" = 0 ] || fail "these parts failed: ${failed[*]}"

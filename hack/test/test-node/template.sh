@@ -1,0 +1,98 @@
+#!/usr/bin/env bash
+# Boots a guest with a cloud-init template, as the operator sends it to a cloud, and uses its proxy: template.sh NAME
+# With NAME-ipv6, the guest has no IPv4 address.
+set -euo pipefail
+readonly template=${1%-ipv6} dir=target/test-node/$1
+. hack/test/test-node/host.sh
+
+password="p a\"s\$s:w'ord" scheme=http auth='{secretRef: {name: login}}'
+case $template in
+    tinyproxy) password=Pass._-word ;;
+    squid-allowlist) auth='{allowedCIDRs: [198.18.0.1/32]}' ;;
+    dante) scheme=socks5h ;;
+esac
+address=198.18.0.2 host=198.18.0.2 prefix=24 private=(private.example.com 10.0.0.1 '[::ffff:10.0.0.1]')
+if [[ $1 = *-ipv6 ]]; then
+    address=2001:db8::2 host='[2001:db8::2]' prefix=64 private=(private.example.com '[fd00::1]')
+fi
+
+step "The operator of the image renders $template.yaml"
+kubectl create -f config/crd
+kubectl wait --for=condition=Established crds --all
+kubectl create secret generic template --from-file=cloud-init="config/cloud-init/$template.yaml"
+kubectl label secret template crawl.example.com/cloud-init=true
+kubectl create secret generic login --from-literal=username=crawler --from-literal=password="$password"
+kubectl annotate secret login 'crawl.example.com/allowed-hosts=*'
+kubectl create -f - <<END
+apiVersion: crawl.example.com/v1alpha1
+kind: Proxy
+metadata: {name: guest}
+spec: {provider: local, port: 8128, auth: $auth, cloudInit: {secretRef: {name: template}}}
+END
+PATH=target/image/root/usr/local/bin:$PATH
+start mock-cloud mock-cloud serve --listen 127.0.0.1:7070 --state "$dir/cloud"
+start proxy-operator proxy-operator --providers-config config/providers/mock.yaml --leader-elect-namespace default
+mkdir "$dir/seed"
+read_user_data() { jq -enj 'first(inputs | .. | .cloudInit? // empty)' "$dir"/cloud/*.json >"$dir/seed/user-data"; }
+wait_until 120 "the creation of the instance" read_user_data
+# The guest needs the processor.
+disown -a
+for name in proxy-operator mock-cloud kube-apiserver etcd; do
+    kill -KILL "$(<"$dir/pids/$name")"
+    rm "$dir/pids/$name"
+done
+
+# fetch HOST [FLAG ...]: prints the page, or `refused`.
+fetch() {
+    curl --silent --fail --max-time 60 --proxy "$scheme://$host:8128" "http://$1/" "${@:2}" || echo refused
+}
+
+use_proxy() {
+    local login=(--proxy-user "crawler:$password") tunnel target
+    wait_until 120 "the start of the proxy" bash -c ": </dev/tcp/$address/8128"
+    for tunnel in --no-proxytunnel --proxytunnel; do
+        expect "$tunnel: the site sees the guest" "$address" "$(fetch shop.example.com "${login[@]}" $tunnel | jq -r .client)"
+        if [ "$template" = squid-allowlist ]; then
+            expect "$tunnel: another network" refused "$(fetch shop.example.com --interface 10.0.0.1 $tunnel)"
+        else
+            expect "$tunnel: no password" refused "$(fetch shop.example.com $tunnel)"
+            expect "$tunnel: a wrong password" refused "$(fetch shop.example.com --proxy-user crawler:wrong $tunnel)"
+        fi
+        # tinyproxy cannot refuse these. It shows that the guest reaches them.
+        if [ "$template" = tinyproxy ]; then
+            expect "$tunnel: a private target" "$address" "$(fetch 10.0.0.1 "${login[@]}" $tunnel | jq -r .client)"
+            continue
+        fi
+        for target in "${private[@]}"; do
+            expect "$tunnel: the private target $target" refused "$(fetch "$target" "${login[@]}" $tunnel)"
+        done
+    done
+    expect "no header is added" "Accept Host User-Agent" \
+        "$(fetch shop.example.com "${login[@]}" | jq -r '.headers | del(.Connection) | keys | join(" ")')"
+    expect "the client's Cache-Control is unchanged" 'no-store, x="a b"' \
+        "$(fetch shop.example.com "${login[@]}" -H 'Cache-Control: no-store, x="a b"' | jq -r '.headers["Cache-Control"]')"
+}
+
+# has_booted TIMES
+has_booted() { [ "$(grep -aoE 'Cloud-init v.* finished at .* seconds' "$dir/logs/guest.log" | sort -u | wc -l)" -ge "$1" ]; }
+
+step "First boot"
+echo '{instance-id: guest, local-hostname: guest}' >"$dir/seed/meta-data"
+cat >"$dir/seed/network-config" <<END
+version: 2
+ethernets: {eth0: {addresses: ["$address/$prefix"], accept-ra: false, gateway$((prefix == 24 ? 4 : 6)): "${address%2}1"}}
+END
+genisoimage -quiet -volid cidata -joliet -rock -output "$dir/seed.iso" "$dir/seed"
+start_guest "$dir/seed.iso" systemd.journald.forward_to_console -m 1024 -monitor tcp:127.0.0.1:4444,server,nowait
+wait_until 1200 "the end of cloud-init" has_booted 1
+expect "cloud-init has no complaint" "" "$(grep -aE 'Invalid cloud-config|Failed to (run|install)' "$dir/logs/guest.log")"
+expect "squid did not have to stop" "" "$(grep -a 'Stopping squid' "$dir/logs/guest.log")"
+use_proxy
+
+# The variants start their service in the same way.
+[[ $1 != *-* ]] || exit 0
+step "Reboot"
+exec 3<>/dev/tcp/127.0.0.1/4444
+echo 'sendkey ctrl-alt-delete' >&3
+wait_until 600 "the second boot" has_booted 2
+use_proxy

@@ -1,0 +1,97 @@
+#!/usr/bin/env bash
+# Runs the Dockerfile's build command, releases to a registry on loopback, and uses each part of the release. The programs
+# are not optimised, unless PROFILE=release.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+export PROFILE=${PROFILE:-dev}
+
+readonly dir=target/test-release
+. hack/release/shipped.sh
+. hack/setup/tools.sh
+. hack/lib/local-system.sh
+
+outside=$(mktemp -d)
+finish() {
+    local status=$?
+    [ "$status" -eq 0 ] || show_logs
+    [ ! -f "$dir/pids/registry" ] || stop_process "$dir/pids/registry"
+    stop_all
+    rm -rf "$outside"
+    exit "$status"
+}
+trap finish EXIT
+
+hack/setup/debian-packages.sh ca-certificates docker-registry jq skopeo tzdata
+use_devcluster_tools helm
+start_control_plane
+
+step "The Dockerfile's build command"
+command=$(sed -n '/^RUN --mount/,/[^\\]$/p' Dockerfile | grep -v -e --mount)
+run "${command/% \/image/ $outside/dockerfile}"
+
+step "Release"
+registry=127.0.0.1:$(free_port)
+image=$registry/team/proxy-operator:$version
+echo "{version: 0.1, http: {addr: '$registry'}, storage: {filesystem: {rootdirectory: $outside/registry}}}" >"$dir/registry.yaml"
+start registry docker-registry serve "$dir/registry.yaml"
+wait_until 30 "the start of the registry" curl --fail "http://$registry/v2/"
+run make release "REGISTRY=$registry/team"
+(cd target/dist && sha256sum --check SHA256SUMS)
+[ "$(wc -l <target/dist/SHA256SUMS)" = 7 ] || fail "SHA256SUMS should list two archives, three manifests, chart and wheel"
+
+step "The pushed image has what the Dockerfile builds, and its programs need nothing else"
+skopeo copy --quiet --src-tls-verify=false "docker://$image" "dir:$outside/pulled"
+mkdir "$outside/root"
+tar -xf "$outside/pulled/$(jq -r '.layers[0].digest | ltrimstr("sha256:")' "$outside/pulled/manifest.json")" -C "$outside/root"
+run diff --recursive --no-dereference "$outside"/{dockerfile,root}
+for program in "${image_programs[@]}"; do
+    run unshare --map-root-user --root "$outside/root" "/usr/local/bin/$program" --version
+done
+skopeo inspect --config docker-archive:target/image/proxy-operator.tar | jq --exit-status '.config.User == "65532:65532"'
+
+step "The pushed chart and the manifests name the pushed image"
+helm template proxy-operator "oci://$registry/team/charts/proxy-operator" --version "$version" --plain-http >"$dir/chart.yaml"
+for file in "$dir/chart.yaml" target/dist/{install,demo}.yaml; do
+    found=$(sed -nE 's/^ +image: "?([^"]+)"?$/\1/p' "$file" | sort -u)
+    [ "$found" = "$image" ] || fail "$file has the images $found"
+done
+grep -qF "\"$image\"" target/dist/sidecar-injection.yaml || fail "sidecar-injection.yaml has another image"
+run "kubectl apply --dry-run=server -f target/dist/install.yaml -f target/dist/sidecar-injection.yaml >/dev/null"
+
+step "A pool to lease from"
+start_mock_cloud
+start_operator "${mock_cloud_flags[@]}"
+start_lease_apiserver
+allow_passwords default
+run kubectl apply -f config/samples/proxypool.yaml
+run kubectl wait --for=condition=Ready --timeout=2m proxypool eu
+
+# lease_with FOLDER: takes a lease outside the checkout, with no plugins but those in the folder.
+lease_with() {
+    local path
+    path=$1:$(dirname "$(command -v kubectl)")
+    env --chdir="$outside" PATH="$path" kubectl create lease released --pool eu --wait 1m -o url | grep -q '^http://'
+    env --chdir="$outside" PATH="$path" kubectl px lease renew released
+    kubectl delete proxylease released
+}
+
+step "The plugins of the archive take a lease"
+tar -xf target/dist/kubectl-px_*.tar.gz -C "$outside"
+lease_with "$outside/kubectl-px_${version}_linux_$arch"
+
+step "The plugins of cargo install take a lease"
+# A repository of its own, because this one may be shallow or have uncommitted changes.
+git init --quiet "$outside/repository"
+git --git-dir "$outside/repository/.git" add --all
+git -C "$outside/repository" -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message test
+env --chdir="$outside" cargo install --quiet --locked --git "file://$outside/repository" kubectl-px \
+    --profile "$PROFILE" --root "$outside/cargo" --target-dir "$(realpath "$bin/..")"
+lease_with "$outside/cargo/bin"
+
+step "The wheel takes a lease"
+python3 -m venv "$outside/venv"
+"$outside/venv/bin/pip" install --quiet --disable-pip-version-check target/dist/*.whl
+env --chdir="$outside" venv/bin/python -c '
+from crawl_leases import lease
+with lease("eu") as proxy:
+    print(proxy.exit_ip)' | grep '^127\.'
