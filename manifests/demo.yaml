@@ -3632,7 +3632,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: mock-cloud
-        image: proxy-operator:0.3.0
+        image: proxy-operator:0.4.0
         imagePullPolicy: IfNotPresent
         command: [mock-cloud]
         args:
@@ -3703,7 +3703,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.3.0
+        image: proxy-operator:0.4.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -3796,7 +3796,7 @@ spec:
       initContainers:
       # The target of health probes. It reports the address that a request comes from.
       - name: echo
-        image: proxy-operator:0.3.0
+        image: proxy-operator:0.4.0
         imagePullPolicy: IfNotPresent
         restartPolicy: Always
         command: [proxy-operator, echo]
@@ -3827,7 +3827,7 @@ spec:
           readOnlyRootFilesystem: true
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.3.0
+        image: proxy-operator:0.4.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
