@@ -8,6 +8,10 @@ mod crawl_api_0_1_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../released/0.2.0/crawl_api.rs"]
 mod crawl_api_0_2_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../released/0.3.0/crawl_api.rs"]
+mod crawl_api_0_3_0;
 
 use std::path::Path;
 use std::process::Command;
@@ -36,6 +40,19 @@ async fn commands_and_flags_stay() {
 #[test]
 fn the_programs_of_releases_are_not_edited() {
     check("programs", None);
+}
+
+#[test]
+fn rust_types_can_grow_and_break_no_program() {
+    for script in ["test_rust_types.py", "rust_types.py"] {
+        let output = Command::new(python_folder().join("python"))
+            .current_dir(repository().join("tests/released"))
+            .args(["-B", script])
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{error}");
+    }
 }
 
 #[test]

@@ -4,6 +4,10 @@
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../../released/0.2.0/lease_client.rs"]
 mod released_0_2_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../../released/0.3.0/lease_client.rs"]
+mod released_0_3_0;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +30,16 @@ async fn a_crawler_that_was_written_for_a_release_works() {
     let fleet = Fleet::start("rust-client-released", |pool| pool.replicas = 2).await;
     let crawl = released_0_2_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
     timeout(TIMEOUT, crawl).await.unwrap().unwrap();
+    assert!(fleet.leases().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_crawlers_get_their_pages_after_a_rate_limit_and_a_ban() {
+    let fleet = Fleet::start("rust-client-released-refusals", |_| {}).await;
+    let block = json!({"blocked": true});
+    fleet.limit_site("blocked.example", block).await;
+    let crawl = released_0_3_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
+    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
     assert!(fleet.leases().await.is_empty());
 }
 
