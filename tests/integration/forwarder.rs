@@ -23,6 +23,17 @@ use crate::support::{echo, program, wait_for};
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_of_the_page_work() {
     let fleet = Fleet::start("forwarder-page", |_| {}).await;
+    run_commands_of_page(&fleet).await;
+}
+
+/// The server withholds the second exit for some seconds after the rotation, so the last command has to wait for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_of_the_page_work_if_only_the_banned_exit_is_free() {
+    let fleet = Fleet::start("forwarder-page-small", |pool| pool.replicas = 2).await;
+    run_commands_of_page(&fleet).await;
+}
+
+async fn run_commands_of_page(fleet: &Fleet) {
     let cluster = fleet.env.cluster;
     let echo = echo(cluster).await;
     let address = format!("127.0.0.1:{}", cluster.free_port().unwrap());
@@ -39,7 +50,8 @@ async fn the_commands_of_the_page_work() {
             &format!("{}/ip -w '\\n'", echo.url()),
         )
         .replace("--forward", "--forward --no-proxy ''")
-        .replace("target=shop.example.com", "target=127.0.0.1");
+        // All commands must name the same site, because a lease for another one may get the banned exit.
+        .replace("shop.example.com", "127.0.0.1");
     let programs = [
         program("kubectl-px").await,
         cluster.kubectl_path().unwrap().to_owned(),
@@ -65,6 +77,7 @@ async fn the_commands_of_the_page_work() {
         panic!("{stdout}");
     };
     assert_ne!(first, second);
+    assert_ne!(first, held);
     for (exit, response) in [(first, report), (second, rotation)] {
         assert!(
             response.contains(&format!("\"exitIP\":\"{exit}\"")),
