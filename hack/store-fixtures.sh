@@ -43,7 +43,7 @@ create() {
         "$group/$api_version" "$@" | kubectl create --raw "$api/${1,,}s" -f - >/dev/null
 }
 
-# create_leases FIRST LAST. With cooldowns and sessions, if the release has them.
+# create_leases FIRST LAST. With cooldowns, sessions and a lease under a ceiling, if the release has them.
 create_leases() {
     local n spec
     for n in $(seq "$1" "$2"); do
@@ -53,8 +53,26 @@ create_leases() {
             create ProxyCooldown "cooldown-$n" \
                 "\"exitIP\":\"203.0.113.$((n / 5))\",\"target\":\"news.example\",\"until\":\"$cooldowns_end\""
         fi
+        if ((n == 11)) && [[ $resources = *proxysites* ]]; then
+            spec+=',"keepsPace":true'
+            create ProxySite "shop-$n.example" '"maxRequestsPerSecond":5'
+        fi
         create ProxyLease "lease-$n" "$spec"
     done
+}
+
+# Lets the server learn a rate: two exits get ten pages in a second, and are then asked to wait for one.
+learn_rate() {
+    local name pace='{"successes":10,"milliseconds":1000,"heldBack":true}'
+    for name in first second; do
+        create ProxyLease "$name" '"target":"learned.example","keepsPace":true'
+    done
+    for name in first second; do
+        kubectl create --raw "$api/proxyleases/$name/report" -f - >/dev/null \
+            <<<'{"spec":{"result":"RateLimited","retryAfterSeconds":1,"pace":'"$pace"'}}'
+    done
+    wait_until 120 "the learned rate" kubectl wait -n crawlers proxysite/learned.example --for='jsonpath={.status.refusals}=2'
+    kubectl delete -n crawlers proxyleases first second
 }
 
 # save STATE SIGNAL
@@ -97,6 +115,11 @@ resources=proxyleases,proxyendpoints
 if kubectl get --raw "$api/proxycooldowns" >/dev/null 2>&1; then
     resources+=,proxycooldowns
 fi
+if kubectl get --raw "$api/proxysites" >/dev/null 2>&1; then
+    resources+=,proxysites
+    create ProxySite ceiling.example '"maxRequestsPerSecond":20'
+    create ProxySite per-exit.example '"maxRequestsPerSecondPerExit":0.5'
+fi
 create ProxyLease released ''
 create_leases 1 10
 stop TERM
@@ -107,6 +130,10 @@ if [[ $resources = *proxycooldowns* ]]; then
         <<<'{"spec":{"result":"Banned","target":"banned.example"}}'
 fi
 kubectl delete --raw "$api/proxyleases/released" >/dev/null
+if [[ $resources = *proxysites* ]]; then
+    create ProxySite blocked.example '"blocked":true'
+    learn_rate
+fi
 create_leases 11 20
 create ProxyLease waiting '"waitSeconds":300,"selector":{"matchLabels":{"geo":"nowhere"}}'
 save killed KILL

@@ -122,6 +122,9 @@ impl Fixture {
         ] {
             assert_contains(&decoded, &json!(self.served(kind)), kind);
         }
+        let sites = self.served("ProxySite").into_iter();
+        let sites: Vec<_> = sites.map(lasting_fields_of_site).collect();
+        assert_contains(&json!(collections.sites.list()), &json!(sites), "ProxySite");
         assert_eq!(collections.endpoints.list().len(), 5);
         assert_eq!(server.active(), 20);
         assert_eq!(self.fill(&server).await, 5);
@@ -131,6 +134,15 @@ impl Fixture {
 
 fn token(lease: &Value) -> i64 {
     lease["status"]["lastToken"].as_i64().unwrap()
+}
+
+/// Leaves out the part of the status that describes the running crawls, because a new server measures it again.
+fn lasting_fields_of_site(site: &Value) -> Value {
+    let status = json!({
+        "learnedRequestsPerSecond": site["status"]["learnedRequestsPerSecond"],
+        "learnedFor": site["status"]["learnedFor"],
+    });
+    json!({"metadata": site["metadata"], "spec": site["spec"], "status": status})
 }
 
 /// `new` has all fields of `old` with the same values, except those that a restart changes.
@@ -146,6 +158,9 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
         for (index, old) in items.iter().enumerate() {
             assert_contains(&new[index], old, &format!("{path}[{index}]"));
         }
+    } else if new.is_f64() {
+        // kubectl has saved the rate 5.0 as 5.
+        assert_eq!(new.as_f64(), old.as_f64(), "{path}");
     } else {
         assert_eq!(new, old, "{path}");
     }
@@ -154,7 +169,7 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 #[tokio::test]
 async fn the_stores_of_earlier_releases_open_whole() {
     let stores: Vec<_> = paths_in(STORES).flat_map(paths_in).collect();
-    assert!(stores.len() >= 6);
+    assert!(stores.len() >= 8);
     for path in stores {
         println!("{}", path.display());
         let fixture = Fixture::unpack(&path);
@@ -167,9 +182,45 @@ async fn the_stores_of_earlier_releases_open_whole() {
 
 #[tokio::test]
 async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
-    for name in ["dc3ed24/killed", "dbb9e31/killed", "dbb9e31/closed"] {
+    for name in [
+        "dc3ed24/killed",
+        "dbb9e31/killed",
+        "dbb9e31/closed",
+        "13aff22e/killed",
+        "13aff22e/closed",
+    ] {
         let fixture = Fixture::unpack(name);
         assert_sessions_and_cooldowns_apply(&fixture.start().await).await;
+    }
+}
+
+#[tokio::test]
+async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
+    for name in ["13aff22e/killed", "13aff22e/closed"] {
+        let fixture = Fixture::unpack(name);
+        let server = fixture.start().await;
+        let create = async |site: &str| {
+            let spec = json!({"target": format!("{site}.example"), "keepsPace": true});
+            server.create(&CRAWLER, &lease(site, &spec)).await.1
+        };
+        for (site, rates) in [
+            // A stored lease has the whole ceiling of this site.
+            ("shop-11", 0.0..=0.0),
+            ("ceiling", 20.0..=20.0),
+            ("per-exit", 0.5..=0.5),
+            // This site has accepted five requests a second.
+            ("learned", 4.5..=5.0),
+        ] {
+            let granted = create(site).await;
+            let rate = granted["status"]["pace"]["requestsPerSecond"].as_f64();
+            assert!(
+                rate.is_some_and(|rate| rates.contains(&rate)),
+                "{name}: {granted}"
+            );
+        }
+        let denied = create("blocked").await;
+        let cause = &denied["details"]["causes"][0]["reason"];
+        assert_eq!(cause, "SiteBlocked", "{name}: {denied}");
     }
 }
 
