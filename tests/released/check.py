@@ -152,8 +152,8 @@ def python() -> Iterator[str]:
 
 def programs() -> Iterator[str]:
     """The files in the folders of the releases, with their checksums. So a file that is edited counts as gone."""
-    for file in HERE.glob("[0-9]*/*"):
-        if file.is_file():
+    for file in HERE.glob("[0-9]*/**/*"):
+        if file.is_file() and file.suffix != ".pyc":
             yield f"{file.relative_to(HERE)} {hashlib.sha256(file.read_bytes()).hexdigest()}"
 
 

@@ -349,6 +349,12 @@ spec:
                     countCooldown:
                       description: "Whether leases count that are refused only because exits rest. New proxies would be banned too. Default: false."
                       type: boolean
+                    inFlightPerReplica:
+                      description: "How many items a replica works on at once, for a MetricProfile with an `inFlightQuery`. The workload does not shrink below the items in progress divided by this number. Default: 1."
+                      format: int32
+                      maximum: 1000000.0
+                      minimum: 1.0
+                      type: integer
                     maxAgeSeconds:
                       default: 60
                       description: >-
@@ -414,6 +420,12 @@ spec:
                     message: countCooldown is only for the type LeaseDemand
                     reason: FieldValueForbidden
                     rule: self.type == 'LeaseDemand' || !has(self.countCooldown)
+                  - fieldPath: .inFlightPerReplica
+                    message: >-
+                      inFlightPerReplica is only for the type Prometheus, with a MetricProfile that
+                      has an inFlightQuery
+                    reason: FieldValueForbidden
+                    rule: self.type == 'Prometheus' || !has(self.inFlightPerReplica)
                 maxItems: 10
                 minItems: 1
                 type: array
@@ -421,7 +433,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               minReplicas:
-                description: The lowest number of replicas.
+                description: "The lowest number of replicas. 0 needs a metric that shows work while no replica runs: a MetricProfile of the kind Backlog with `freshness` and `coverage`, or LeaseDemand for a ProxyPool."
                 format: int32
                 maximum: 100000.0
                 minimum: 0.0
@@ -476,7 +488,7 @@ spec:
                     type: string
                   kind:
                     default: Deployment
-                    description: "The kind of the workload: Deployment, StatefulSet or ProxyPool."
+                    description: "The kind of the workload: Deployment, StatefulSet, ProxyPool, or another kind with a scale subresource that is in the operator's `--scalable-kinds`."
                     maxLength: 63
                     minLength: 1
                     pattern: ^[A-Za-z0-9]+$
@@ -495,9 +507,7 @@ spec:
                   rule: self == oldSelf
               wakeFromZero:
                 default: false
-                description: >-
-                  Whether a workload with 0 replicas is raised to `minReplicas`. Otherwise it
-                  counts as switched off by hand.
+                description: "Whether a workload with 0 replicas is raised to `minReplicas`. Otherwise it counts as switched off by hand. With `minReplicas: 0`, a workload always comes back when there is work."
                 type: boolean
             required:
             - maxReplicas
@@ -510,10 +520,11 @@ spec:
               message: minReplicas may not be above maxReplicas
               rule: self.minReplicas <= self.maxReplicas
             - fieldPath: .minReplicas
-              message: "minReplicas must be at least 1: only a ProxyPool whose metrics all are of type LeaseDemand can be scaled to 0"
+              message: "minReplicas must be at least 1: only a ProxyPool with metrics of the type LeaseDemand, or a workload with a MetricProfile of the kind Backlog, can be scaled to 0"
               rule: >-
                 self.minReplicas >= 1 || (self.targetRef.kind == 'ProxyPool' &&
-                self.metrics.all(m, m.type == 'LeaseDemand'))
+                self.metrics.all(m, m.type == 'LeaseDemand')) || self.metrics.exists(m, m.type == 'Prometheus'
+                && !m.advisory)
             - fieldPath: .onFailure.floorReplicas
               message: onFailure.floorReplicas may not be above maxReplicas
               rule: "!has(self.onFailure) || self.onFailure.floorReplicas <= self.maxReplicas"
@@ -530,6 +541,8 @@ spec:
               message: "at least one metric must not be advisory: an advisory one can only add replicas"
               rule: self.metrics.exists(m, !m.advisory)
           status:
+            default:
+              observedGeneration: -1
             description: The observed state. Only the operator writes it.
             properties:
               appliedReplicas:
@@ -539,8 +552,9 @@ spec:
                 type: integer
               conditions:
                 description: >-
-                  TargetAvailable, MetricsAvailable, MetricsChecked, AbleToScale, ScalingLimited,
-                  LeasesServed, FloorsValid, Degraded, Paused, DryRun, OutOfBounds and Ready.
+                  TargetAvailable, MetricsAvailable, MetricsChecked, AbleToScale,
+                  AbleToScaleToZero, ScalingLimited, LeasesServed, FloorsValid, Degraded, Paused, DryRun,
+                  OutOfBounds and Ready.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -698,11 +712,15 @@ spec:
                   any version.
                 type: string
               observedGeneration:
-                description: The metadata.generation that this status describes.
+                description: >-
+                  The metadata.generation that this status describes. It is -1 until the operator
+                  has seen the object.
                 format: int64
                 type: integer
               readyReplicas:
-                description: The ready replicas in the workload's status, if its kind has them.
+                description: >-
+                  The ready replicas in the workload's status, if it is a Deployment, a
+                  StatefulSet or a ProxyPool.
                 format: int32
                 minimum: 0.0
                 type: integer

@@ -102,16 +102,16 @@ spec:
                 - message: the only placeholders are {{namespace}} and {{name}}
                   rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
               clearSeconds:
-                description: "For the kind Backlog: the time within which the queue should be empty, in seconds."
+                description: "For the kind Backlog: the time within which the queue should be empty, in seconds. If it is longer than the AutoScaler's `scaleDownStabilizationSeconds`, replicas are removed as the queue shrinks, and the last items take longer."
                 format: int32
                 maximum: 86400.0
                 minimum: 1.0
                 type: integer
               coverage:
-                description: How to find out whether a part of the replicas is missing in the value.
+                description: "For a metric from other exporters, such as those of a queue or an ingress: how to find out whether some of them are missing in the value."
                 properties:
                   minimum:
-                    description: "The least result of the query: 1 for all replicas, 0.9 for 90 %."
+                    description: "The least result of the query: 1 for all targets, 0.9 for 90 %. If the result is between this and 1, the load is divided by it before replicas are removed."
                     format: double
                     maximum: 1.0
                     minimum: 0.0
@@ -151,8 +151,9 @@ spec:
                   query:
                     description: >-
                       A query of the time of the metric's last sample, in seconds, such as
-                      `min(timestamp(http_requests_total{job="shop"}))`. The time of `up` stays fresh while
-                      scrapes fail.
+                      `max(timestamp(http_requests_total{job="shop"}))`. Without `replicaCoverage`, use `min`, so
+                      that a single old series is noticed. The time of `up` stays fresh while scrapes
+                      fail.
                     maxLength: 4096
                     minLength: 1
                     type: string
@@ -198,6 +199,34 @@ spec:
                 x-kubernetes-validations:
                 - message: the only placeholders are {{namespace}} and {{name}}
                   rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
+              replicaCoverage:
+                description: "For a metric that the workload's own pods export: how to count the pods that are in the value. The operator compares that number with the ready replicas, so it also notices pods that Prometheus does not know."
+                properties:
+                  minimum:
+                    default: 0.8
+                    description: >-
+                      The least fraction of the ready replicas that must be in the value. Below it,
+                      no replicas are removed. Otherwise each missing replica is assumed to have the
+                      average load of the others. Unless this is 1, a single replica out of three or more
+                      may always be missing.
+                    format: double
+                    maximum: 1.0
+                    minimum: 0.0
+                    type: number
+                  query:
+                    description: >-
+                      A query of the number of pods that are in the value, such as `count(sum by
+                      (instance) (rate(http_requests_total{job="shop"}[2m])))`. Use the same series and
+                      range as for the load.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: the only placeholders are {{namespace}} and {{name}}
+                      rule: "!self.replace('{{namespace}}', '').replace('{{name}}', '').contains('{{')"
+                required:
+                - query
+                type: object
               source:
                 description: The Prometheus server, by its name in the operator's configuration.
                 maxLength: 63

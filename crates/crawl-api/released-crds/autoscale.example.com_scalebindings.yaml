@@ -66,7 +66,7 @@ spec:
                     type: string
                   kind:
                     default: Deployment
-                    description: "The kind of the workload: Deployment, StatefulSet or ProxyPool."
+                    description: "The kind of the workload: Deployment, StatefulSet, ProxyPool, or another kind with a scale subresource that is in the operator's `--scalable-kinds`."
                     maxLength: 63
                     minLength: 1
                     pattern: ^[A-Za-z0-9]+$

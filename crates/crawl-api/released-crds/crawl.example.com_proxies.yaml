@@ -533,6 +533,8 @@ spec:
                 self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                 !has(self.healthCheck.expect.exitIP)
           status:
+            default:
+              observedGeneration: -1
             description: The observed state. Only the operator writes it.
             properties:
               asn:
@@ -595,6 +597,31 @@ spec:
               country:
                 description: The country of the exit, as an ISO 3166 code, if known.
                 type: string
+              createAttempt:
+                description: >-
+                  The last request for an instance. Present only at providers that allow two
+                  instances with the same name, where it prevents a second instance after a lost
+                  response.
+                properties:
+                  number:
+                    description: >-
+                      Counts the requests of this Proxy, from 1. A request that is repeated because
+                      it had no response keeps its number.
+                    format: int32
+                    minimum: 0.0
+                    type: integer
+                  pending:
+                    default: false
+                    description: True until the provider has answered the request or shown its instance.
+                    type: boolean
+                  time:
+                    description: When the request was last sent.
+                    format: date-time
+                    type: string
+                required:
+                - number
+                - time
+                type: object
               credentialsSecret:
                 description: >-
                   The Secret with the user name and password that the proxy accepts now. Absent
@@ -689,7 +716,9 @@ spec:
                 format: int64
                 type: integer
               observedGeneration:
-                description: The metadata.generation that this status describes.
+                description: >-
+                  The metadata.generation that this status describes. It is -1 until the operator
+                  has seen the object.
                 format: int64
                 type: integer
               operation:

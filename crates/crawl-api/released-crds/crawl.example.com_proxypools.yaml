@@ -37,6 +37,11 @@ spec:
       jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - description: Further members, which go when their leases have ended
+      jsonPath: .status.surplusReplicas
+      name: Surplus
+      priority: 1
+      type: integer
     - description: Which free proxy a lease gets
       jsonPath: .spec.leasePolicy
       name: Policy
@@ -140,6 +145,12 @@ spec:
                 required:
                 - listFrom
                 type: object
+              ipv6PrefixLength:
+                description: "With 64, all IPv6 addresses of one /64 count as one exit for cooldowns, `maxLeasesPerTarget` and the pace. Default: 128, so each address is an exit."
+                format: int32
+                maximum: 255.0
+                minimum: 0.0
+                type: integer
               leasePolicy:
                 default: LeastLoaded
                 description: "Which of the free proxies a lease gets: LeastLoaded (the one with the fewest leases) or Pack (the one with the most that has a free slot)."
@@ -163,8 +174,8 @@ spec:
                     type: string
                   replicas:
                     description: >-
-                      How many members there may be, including those that are being deleted. The
-                      limit prevents new members and deletes none.
+                      How many members there may be, including those that are surplus or being
+                      deleted. The limit prevents new members and deletes none.
                     format: int32
                     maximum: 100000.0
                     minimum: 0.0
@@ -186,7 +197,9 @@ spec:
               placements:
                 description: "Where members run, in order of preference. A new member goes to the first placement that has capacity and is not paused. Default: where the template says."
                 items:
-                  description: A place for members. It overrides `zone` and `spot` of the template's placement.
+                  description: >-
+                    A place for members. It overrides the template's provider, and `zone` and
+                    `spot` of its placement.
                   properties:
                     paused:
                       default: false
@@ -196,6 +209,12 @@ spec:
                       description: "The price of an instance per hour, for `limits.pricePerHour`: a decimal number such as \"0.0084\". All prices have the same currency. Default: 0."
                       maxLength: 16
                       pattern: ^[0-9]{1,9}([.][0-9]{1,6})?$
+                      type: string
+                    provider:
+                      description: "The name of a provider in the operator's providers file. Default: that of the template. At another provider, the template's placement does not apply, and members get that provider's defaults."
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     spot:
                       default: false
@@ -209,6 +228,20 @@ spec:
                   type: object
                 maxItems: 32
                 type: array
+              replaceBanned:
+                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Default: banned members stay."
+                properties:
+                  minCooldownSeconds:
+                    default: 300
+                    description: >-
+                      A member is replaced if its cooldown will last longer than this, in seconds.
+                      The first cooldown after a ban lasts 10 to 20 minutes, and none lasts longer than a
+                      day.
+                    format: int32
+                    maximum: 86000.0
+                    minimum: 0.0
+                    type: integer
+                type: object
               replicas:
                 default: 1
                 description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled."
@@ -251,6 +284,12 @@ spec:
                 - fieldPath: .maxUnavailable
                   message: "maxUnavailable may not be 0 when maxSurge is 0: no member could ever be replaced"
                   rule: "!(string(self.maxSurge) in ['0', '0%'] && string(self.maxUnavailable) in ['0', '0%'])"
+              surplusTimeoutSeconds:
+                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. Default: no limit, so a pool that shrinks revokes no lease."
+                format: int32
+                maximum: 31536000.0
+                minimum: 0.0
+                type: integer
               template:
                 description: >-
                   The template of the members. A change that needs other instances replaces the
@@ -772,6 +811,25 @@ spec:
               message: "maxAgeSeconds, placements and limits are forbidden with external.listFrom: they are for members that the operator creates at a provider"
               reason: FieldValueForbidden
               rule: "!has(self.external) || !(has(self.maxAgeSeconds) || has(self.placements) || has(self.limits))"
+            - fieldPath: .surplusTimeoutSeconds
+              message: "surplusTimeoutSeconds is forbidden with external.listFrom: such a pool is never scaled down, and the member of a removed line drains within drainTimeoutSeconds"
+              reason: FieldValueForbidden
+              rule: "!has(self.surplusTimeoutSeconds) || !has(self.external)"
+            - fieldPath: .placements
+              message: "a placement cannot name a provider when mode is External: nothing is created"
+              reason: FieldValueForbidden
+              rule: >-
+                self.template.spec.mode != 'External' || !has(self.placements) ||
+                self.placements.all(p, !has(p.provider))
+            - fieldPath: .replaceBanned
+              message: "replaceBanned needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies"
+              reason: FieldValueForbidden
+              rule: "!has(self.replaceBanned) || self.template.spec.mode != 'External'"
+            - fieldPath: .ipv6PrefixLength
+              message: >-
+                ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128,
+                which counts each address
+              rule: "!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]"
             - fieldPath: .template.spec.auth
               message: "auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session"
               reason: FieldValueRequired
@@ -779,6 +837,8 @@ spec:
                 self.template.spec.exit.mode != 'Session' || has(self.external) ||
                 (has(self.template.spec.auth) && has(self.template.spec.auth.secretRef))
           status:
+            default:
+              observedGeneration: -1
             description: The observed state. Only the operator writes it.
             properties:
               availableReplicas:
@@ -786,10 +846,58 @@ spec:
                 description: Members that have been Ready for `strategy.minReadySeconds`.
                 format: int32
                 type: integer
+              banReplacement:
+                description: "With `replaceBanned`: which members are being replaced, and whether earlier replacements have helped. The condition BanReplacement explains it."
+                properties:
+                  members:
+                    description: The names of the members that are being replaced.
+                    items:
+                      type: string
+                    type: array
+                  observedResume:
+                    description: >-
+                      The last value of the annotation `crawl.example.com/resume` that the operator
+                      has acted on.
+                    type: string
+                  sites:
+                    description: >-
+                      The sites whose bans have caused a replacement within a week, and those for
+                      which replacing has stopped.
+                    items:
+                      description: A site whose bans have caused replacements, and whether these have helped.
+                      properties:
+                        lastReplacementTime:
+                          description: When the last replacement began.
+                          format: date-time
+                          type: string
+                        newAfter:
+                          description: Members that were created after this time count as new.
+                          format: date-time
+                          type: string
+                        refused:
+                          description: New members that the site refused at once.
+                          items:
+                            type: string
+                          type: array
+                        reissued:
+                          description: New members that got an address which the site had already banned.
+                          items:
+                            type: string
+                          type: array
+                        site:
+                          description: The registrable domain. Missing for bans that named no site.
+                          type: string
+                      required:
+                      - lastReplacementTime
+                      - newAfter
+                      type: object
+                    type: array
+                type: object
               conditions:
                 description: >-
                   Ready, Progressing, and Withheld while something prevents new members or
-                  replacements. ListValid with `external.listFrom`.
+                  replacements. Shrinking while there are surplus members, and ListValid with
+                  `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -849,8 +957,15 @@ spec:
                 description: "Members that the pool should have: `spec.replicas`, or the number of endpoints in its list."
                 format: int32
                 type: integer
+              growsForCooldowns:
+                description: >-
+                  Whether an AutoScaler with `countCooldown` adds members when exits are in
+                  cooldown. A lease that is denied for a cooldown is then told to try again soon.
+                type: boolean
               observedGeneration:
-                description: The metadata.generation that this status describes.
+                description: >-
+                  The metadata.generation that this status describes. It is -1 until the operator
+                  has seen the object.
                 format: int64
                 type: integer
               readyReplicas:
@@ -860,12 +975,18 @@ spec:
                 type: integer
               replicas:
                 default: 0
-                description: Members that exist and are not being deleted.
+                description: Members that exist, and are neither surplus nor being deleted.
                 format: int32
                 type: integer
               selector:
                 description: The label selector of the members, for the scale subresource.
                 type: string
+              surplusReplicas:
+                description: >-
+                  Members that the pool no longer needs. They get no new leases, and are deleted
+                  when they have none left. The other numbers do not include them.
+                format: int32
+                type: integer
               updatedReplicas:
                 default: 0
                 description: Members that match the template and are not too old.

@@ -43,7 +43,7 @@ fn released(name: &str) -> Vec<PathBuf> {
         .map(|folder| folder.join(name))
         .filter(|file| file.exists())
         .collect();
-    assert!(files.len() >= 2, "{files:?}");
+    assert!(files.len() >= 3, "{files:?}");
     files
 }
 
@@ -75,11 +75,17 @@ fn values_that_were_written_for_a_release_keep_their_effect() {
         let values = tempfile::NamedTempFile::new().unwrap();
         fs::write(&values, case["values"].to_string()).unwrap();
         let all = printed(template(&chart(), &[]).arg("--values").arg(values.path()));
-        for (name, texts) in case["deployments"].as_object().unwrap() {
-            let deployment = find(&all, "Deployment", name).to_string();
-            for text in texts.as_array().unwrap() {
-                let is_there = deployment.contains(text.as_str().unwrap());
-                assert!(is_there, "{}: {text} in {deployment}", file.display());
+        assert!(case["deployments"].is_object(), "{}", file.display());
+        for (key, kind) in [
+            ("deployments", "Deployment"),
+            ("clusterRoles", "ClusterRole"),
+        ] {
+            for (name, texts) in case[key].as_object().into_iter().flatten() {
+                let object = find(&all, kind, name).to_string();
+                for text in texts.as_array().unwrap() {
+                    let is_there = object.contains(text.as_str().unwrap());
+                    assert!(is_there, "{}: {text} in {object}", file.display());
+                }
             }
         }
     }

@@ -19,9 +19,9 @@ GO_EXAMPLE = REPOSITORY / "examples/crawlers/go"
 NOT_RUN = "The tests do not run this block"
 
 
-def code_blocks() -> Iterator[tuple[str, str, str]]:
+def code_blocks(file: Path = REPOSITORY / "docs/crawlers.md") -> Iterator[tuple[str, str, str]]:
     """Yields the last heading, the language and the text of each block."""
-    page = (REPOSITORY / "docs/crawlers.md").read_text()
+    page = file.read_text()
     heading = ""
     for part in re.finditer(r"^#+ ([^\n]*)$|^(<!--.*?-->\n)?```(\w+)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
         title, comment, language, text = part.groups()
@@ -51,29 +51,56 @@ def in_test(text: str) -> str:
     )
 
 
-@pytest.mark.parametrize(("heading", "language", "text"), BLOCKS, ids=[f"{block[0]}-{block[1]}" for block in BLOCKS])
-def test_a_code_block_works(heading: str, language: str, text: str, leases: Leases, tmp_path: Path) -> None:
-    if language == "go":
-        example = (GO_EXAMPLE / "main.go").read_text()
-        assert text == example[example.index("package main") :], "the page shows the example"
-        shutil.copytree(GO_EXAMPLE, tmp_path, dirs_exist_ok=True)
-        for file in tmp_path.glob("*.go"):
-            file.write_text(in_test(file.read_text()))
-        build_go(tmp_path, ".")
-        command = ["./crawler"]
-    elif language == "python":
-        command = [sys.executable, "-c", in_test(text)]
-    else:
-        command = ["bash", "-e", "-u", "-o", "pipefail", "-c", in_test(text)]
+def build_go_example(folder: Path, example: Path) -> None:
+    shutil.copytree(example, folder, dirs_exist_ok=True)
+    for file in folder.glob("*.go"):
+        file.write_text(in_test(file.read_text()))
+    build_go(folder, ".")
+
+
+def prepare_command(language: str, text: str, folder: Path) -> list[str]:
+    """Returns the command that runs a block in this folder. A block in the language `scrapy` is a spider."""
+    match language:
+        case "python":
+            return [sys.executable, "-c", text]
+        case "bash":
+            return ["bash", "-e", "-u", "-o", "pipefail", "-c", text]
+        case "scrapy":
+            (folder / "spider.py").write_text(text)
+            return [sys.executable, "-m", "scrapy", "runspider", "spider.py", "-L", "WARNING", "-O", "-:csv"]
+        case "go":
+            (folder / "main.go").write_text(text)
+            build_go(folder, "main.go")
+            return ["./crawler"]
+        case "js":
+            if not (shutil.which("node") and shutil.which("npm")):
+                pytest.skip("Node.js with npm is not installed")
+            modules = subprocess.check_output([REPOSITORY / "hack/setup/node-modules.sh"], text=True, timeout=900)
+            (folder / "node_modules").symlink_to(modules.strip())
+            (folder / "crawler.mjs").write_text(text)
+            return ["node", "crawler.mjs"]
+    raise ValueError(f"there is no way to run a block in {language}")
+
+
+def run_block(language: str, text: str, folder: Path) -> str:
+    """Runs a block that takes its own leases, and returns its output."""
+    command = prepare_command(language, in_test(text), folder)
     certificates = dict.fromkeys(
         ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"], os.environ["TEST_TARGET_CA"]
     )
     # The target is on loopback. Some libraries reach it without the proxy by default.
     environment = {**os.environ, **certificates, "NO_PROXY": "", "PYTHONPATH": str(REPOSITORY / "clients/python/src")}
-    output = subprocess.run(
-        command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, check=True, timeout=300
-    ).stdout
-    assert output, "each block prints something"
+    return subprocess.check_output(command, cwd=folder, env=environment, text=True, timeout=300)
+
+
+@pytest.mark.parametrize(("heading", "language", "text"), BLOCKS, ids=[f"{block[0]}-{block[1]}" for block in BLOCKS])
+def test_a_code_block_works(heading: str, language: str, text: str, leases: Leases, tmp_path: Path) -> None:
+    if language == "go":
+        example = (GO_EXAMPLE / "main.go").read_text()
+        assert text == example[example.index("package main") :], "the page shows the example"
+        build_go_example(tmp_path, GO_EXAMPLE)
+        language, text = "bash", "./crawler"
+    assert run_block(language, text, tmp_path), "each block prints something"
 
 
 def test_all_languages_are_found() -> None:
