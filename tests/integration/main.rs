@@ -40,7 +40,6 @@ mod operator_gcp;
 mod operator_hetzner;
 mod operator_lifecycle;
 mod operator_pools;
-mod paced_crawls;
 mod probing;
 mod provider_contract;
 mod proxy_servers;

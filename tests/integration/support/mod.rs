@@ -15,7 +15,6 @@ pub(crate) mod maxmind;
 pub(crate) mod metrics_server;
 mod objects;
 pub(crate) mod proxy_server;
-pub(crate) mod pytest;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};

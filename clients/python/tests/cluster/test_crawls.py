@@ -13,6 +13,7 @@ from crawling.web import DIRECT, EXITS, FORBIDDEN
 from crawl_leases import lease
 
 
+@pytest.mark.alone
 def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path):
     bans = shop.make_hostile(allowance=25)
     shop.delay = 0.02

@@ -1,4 +1,7 @@
-"""`kubectl px dashboard` in Chromium. The incidents are staged on the running system. TEST_CLOUD is its mock cloud."""
+"""`kubectl px dashboard` in Chromium. The incidents are staged on the running system. TEST_CLOUD is its mock cloud.
+
+The page shows all namespaces, so the tests that look at it run alone.
+"""
 
 import json
 import os
@@ -12,19 +15,16 @@ from urllib.parse import urlsplit
 
 import pytest
 import requests
-from crawling.system import TIMEOUT, killed, objects, wait_for
+from crawling.system import TIMEOUT, administer, killed, namespace, objects, wait_for
 from playwright.sync_api import expect, sync_playwright
 
-from crawl_leases import Client
-
-ADMIN = os.environ["TEST_ADMIN_KUBECONFIG"]
-NAMESPACE = Client().api().namespace
+ADMIN = os.environ.get("TEST_ADMIN_KUBECONFIG")
 LEASES = "leases.crawl.example.com/v1alpha1"
 expect.set_options(timeout=TIMEOUT * 1000)
 
 
 def kubectl(*arguments, send=None):
-    command = ["kubectl", "--kubeconfig", ADMIN, "-n", NAMESPACE, *arguments]
+    command = ["kubectl", "--kubeconfig", ADMIN, "-n", namespace(), *arguments]
     return subprocess.run(command, input=json.dumps(send), stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
@@ -39,15 +39,8 @@ def lease(name, pool, **spec):
 
 
 def report(name, result, **spec):
-    path = f"/apis/{LEASES}/namespaces/{NAMESPACE}/proxyleases/{name}/report"
-    return kubectl(
-        "create",
-        "--raw",
-        path,
-        "-f",
-        "-",
-        send={"apiVersion": LEASES, "kind": "LeaseReport", "spec": {"result": result, **spec}},
-    )
+    body = {"apiVersion": LEASES, "kind": "LeaseReport", "spec": {"result": result, **spec}}
+    return administer("POST", f"proxyleases/{name}/report", body)
 
 
 def site(name, **spec):
@@ -63,7 +56,7 @@ def crawl(name):
         kept = {}
         while not ended.wait(1):
             counts = {"successes": 2, "milliseconds": 1000, "heldBack": True}
-            pace = json.loads(report(name, "OK", pace=kept | counts))["status"]["pace"]
+            pace = report(name, "OK", pace=kept | counts)["status"]["pace"]
             kept = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
 
     with ThreadPoolExecutor() as executor:
@@ -100,8 +93,14 @@ def browser():
         yield playwright.chromium.launch(executable_path=chromium, args=flags)
 
 
+@pytest.fixture(scope="module")
+def no_leftovers():
+    """Deletes what the earlier tests of all workers have left, because the page would show it."""
+    kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", "--all-namespaces", "--wait=false")
+
+
 @pytest.fixture
-def page(browser):
+def page(browser, no_leftovers):
     """Fails on errors of scripts, on what the Content-Security-Policy blocks, and on requests to other hosts."""
     faults = []
     with browser.new_context() as context:
@@ -140,16 +139,17 @@ def test_only_the_printed_url_works_and_only_for_reading(url):
     assert "Choose another --port" in subprocess.run(again, capture_output=True, text=True, timeout=TIMEOUT).stderr
 
 
+@pytest.mark.alone
 def test_a_site_bans_most_exits(page, url, cleanup):
     create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
     for n, result in enumerate(["Banned", "Banned", "OK"]):
         report(f"shop-{n}", result)
     page.goto(url)
-    found = problem(page, f"banning.example bans 2 of 3 exits of pool {NAMESPACE}/eu")
+    found = problem(page, f"banning.example bans 2 of 3 exits of pool {namespace()}/eu")
     expect(found).to_contain_text("2 bans")
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     found.get_by_role("button", name="Copy").click()
-    forgive = f"kubectl px forgive --pool {NAMESPACE}/eu --site banning.example"
+    forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
     wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
     expect(page.get_by_role("img", name="Bans and rate limits a second over time")).to_be_visible()
     found.get_by_role("link", name="Exits by site").click()
@@ -160,6 +160,7 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     expect(row(page, "because of a ban")).to_contain_text("2InCooldown")
 
 
+@pytest.mark.alone
 def test_a_pool_is_too_small(page, url, cleanup):
     metadata, pool = {"name": "small"}, {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool"}
     metric = {"name": "leases", "type": "LeaseDemand", "poolRef": metadata, "targetPerReplica": 1}
@@ -170,7 +171,7 @@ def test_a_pool_is_too_small(page, url, cleanup):
         scaler = {"apiVersion": "autoscale.example.com/v1alpha1", "kind": "AutoScaler", "metadata": metadata}
         create(*(lease(f"small-{n}", "small") for n in range(5)), {**scaler, "spec": scaling})
         page.goto(url)
-        found = problem(page, f"Pool {NAMESPACE}/small is too small: no proxy for 3 leases")
+        found = problem(page, f"Pool {namespace()}/small is too small: no proxy for 3 leases")
         expect(found).to_contain_text("Raise maxReplicas of AutoScaler small")
         found.get_by_role("link", name="Why no proxy?").click()
         expect(row(page, "every slot is taken")).to_contain_text("2AtCapacity")
@@ -182,6 +183,7 @@ def test_a_pool_is_too_small(page, url, cleanup):
         kubectl("delete", "autoscaler/small", "proxypool/small", "--ignore-not-found", "--wait=false")
 
 
+@pytest.mark.alone
 def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
     create(site("capped.example", maxRequestsPerSecond=2), site("closed.example", blocked=True))
     create(
@@ -197,7 +199,7 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
         page.get_by_label("Filter", exact=True).fill("blocked")
         expect(page.get_by_role("article")).to_contain_text("closed.example")
 
-        page.goto(f"{url}#why?namespace={NAMESPACE}&pool=eu&site=capped.example")
+        page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
         expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
         why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
         assert "The ceiling is 2 requests a second" in why and "add proxies" not in why.lower()
@@ -205,6 +207,7 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
         assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
 
 
+@pytest.mark.alone
 def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
     markup = '<img src=x onerror="alert(1)">'
     created = json.loads(create(lease("marked", "eu", target="https://shop.example/?key=hunter2", session=markup)))
@@ -220,12 +223,13 @@ def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
     expect(page.locator("main img")).to_have_count(0)
 
 
+@pytest.mark.alone
 def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
     with dashboard() as process:
         page.goto(process.url)
         expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
-        expect(page.get_by_text(f"Forbidden outside namespace {NAMESPACE}")).to_be_visible()
-        expect(row(page, f"{NAMESPACE}/eu").first).to_contain_text(re.compile("forbidden.*0 of 6"))
+        expect(page.get_by_text(f"Forbidden outside namespace {namespace()}")).to_be_visible()
+        expect(row(page, f"{namespace()}/eu").first).to_contain_text(re.compile("forbidden.*0 of 6"))
         page.get_by_role("link", name="AutoScalers").click()
         expect(page.get_by_text("autoscalers: forbidden")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
@@ -233,16 +237,17 @@ def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
     process.wait()
     page.get_by_role("link", name="Proxies", exact=True).click()
     expect(page.get_by_role("alert")).to_contain_text("This page is stale")
-    expect(row(page, f"{NAMESPACE}/eu")).to_have_count(3)
+    expect(row(page, f"{namespace()}/eu")).to_have_count(3)
 
 
+@pytest.mark.alone
 def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
     with killed("lease-apiserver"):
         page.goto(f"{url}#leases")
         expect(page.get_by_text("proxyleases: unavailable")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
         page.get_by_role("link", name="The lease API is unavailable").click()
-        expect(row(page, f"{NAMESPACE}/eu")).to_contain_text(re.compile("3 of 3.*unavailable"))
+        expect(row(page, f"{namespace()}/eu")).to_contain_text(re.compile("3 of 3.*unavailable"))
 
 
 # Gives the page copies of a real proxy and a real lease.
@@ -258,6 +263,7 @@ Response.prototype.json = async function () {
 """
 
 
+@pytest.mark.alone
 def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     create(lease("model", "eu"))
     page.add_init_script(COPIES)
@@ -278,6 +284,7 @@ def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     expect(page.get_by_label("Filter", exact=True)).to_have_value("copy-9999")
 
 
+@pytest.mark.alone
 def test_a_cloud_token_expires(page, url, cleanup):
     """The last test, because the operator leaves the cloud alone for some time afterwards."""
     faults = f"{os.environ['TEST_CLOUD']}/admin/faults"
@@ -288,7 +295,7 @@ def test_a_cloud_token_expires(page, url, cleanup):
         found = problem(page, "provider local rejects the operator's credentials")
         expect(found).to_contain_text("providers file")
         create(*(lease(f"more-{n}", "eu") for n in range(7)))
-        expect(problem(page, f"Pool {NAMESPACE}/eu is too small")).to_contain_text("Mend CredentialsRejected")
+        expect(problem(page, f"Pool {namespace()}/eu is too small")).to_contain_text("Mend CredentialsRejected")
         found.get_by_role("link", name="Proxies").click()
         expect(row(page, "CredentialsRejected").first).to_contain_text("the credentials are not accepted")
     finally:

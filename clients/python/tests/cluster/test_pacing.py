@@ -1,14 +1,11 @@
-"""Crawls of sites with rate limits, ceilings and blocks. Lower bounds on speed belong to the benchmark `rate-limit`.
-
-tests/integration/paced_crawls.rs runs this file on a cluster of its own.
-"""
+"""Crawls of sites with rate limits, ceilings and blocks. The benchmark `rate-limit` has the lower bounds on speed."""
 
 import itertools
 from contextlib import ExitStack
 
 import pytest
 from crawling.endless import Crawler
-from crawling.limits import Bucket, Limit, Nginx, most_within
+from crawling.limits import NGINX, Bucket, Limit, Nginx, most_within
 from crawling.proxy_sites import apply_site, site_status
 from crawling.run import MIDDLEWARE, Run, crawl, pages
 from crawling.system import cooldowns, killed, kubectl, objects, pools, wait_for
@@ -37,6 +34,7 @@ def wait_for_pages(limit, count, start="/"):
     wait_for(f"{count} more pages under {start}", lambda: served() >= wanted)
 
 
+@pytest.mark.skipif(not NGINX, reason="nginx is not installed")
 def test_an_unchanged_spider_crawls_a_site_behind_nginx_and_kubectl_shows_its_rate(shop, two_exits, tmp_path):
     def shown_rate():
         lines = kubectl("get", "proxysites").splitlines()
@@ -56,6 +54,7 @@ def test_an_unchanged_spider_crawls_a_site_behind_nginx_and_kubectl_shows_its_ra
     wait_for("a learned rate of about 2", lambda: 1 <= (shown_rate() or 0) <= 3, timeout=30)
 
 
+@pytest.mark.alone
 def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_restarts(shop):
     ceiling, exits, limit = 10, 6, Limit()
     apply_site(shop, maxRequestsPerSecond=ceiling)

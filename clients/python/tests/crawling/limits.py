@@ -126,6 +126,7 @@ class Lottery(Limit):
         return _too_many(None) if self._random.random() < self._share else None
 
 
+NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 _NGINX_CONFIG = """
 daemon off;
 master_process off;
@@ -169,8 +170,7 @@ class Nginx(Limit):
 
     @contextmanager
     def guarding(self, site: Site) -> Iterator[str]:
-        program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-        assert program, "nginx is not installed (see hack/proxy-servers.sh)"
+        assert NGINX, "nginx is not installed (see hack/proxy-servers.sh)"
         with socket.create_server((site.host, 0)) as free:
             port = free.getsockname()[1]
 
@@ -184,7 +184,7 @@ class Nginx(Limit):
             config, log = Path(folder, "nginx.conf"), Path(folder, "access.log")
             config.write_text(_NGINX_CONFIG.format(host=site.host, port=port, site=site.http, **self._settings))
             log.touch()
-            with log.open() as self._log, subprocess.Popen([program, "-p", folder, "-c", config]) as process:
+            with log.open() as self._log, subprocess.Popen([NGINX, "-p", folder, "-c", config]) as process:
                 try:
                     wait_for("the start of nginx", listens)
                     yield f"http://{site.host}:{port}"

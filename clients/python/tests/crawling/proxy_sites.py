@@ -5,7 +5,7 @@ from typing import Any
 
 from crawl_leases._api import GROUP_VERSION
 
-from .system import kubectl
+from .system import administer, kubectl
 from .web import Site
 
 
@@ -16,5 +16,4 @@ def apply_site(site: Site, **spec: object) -> None:
 
 def site_status(site: Site) -> dict[str, Any]:
     """It is empty if the site has no object."""
-    text = kubectl("get", "proxysites", site.host, "--ignore-not-found", "-o", "json")
-    return json.loads(text or "{}").get("status", {})
+    return administer("GET", f"proxysites/{site.host}").get("status", {})

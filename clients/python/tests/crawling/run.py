@@ -34,8 +34,10 @@ class Run:
         command = [sys.executable, "-m", "scrapy", "runspider", str(HERE / "spider.py")]
         # The command chooses its event loop before it reads the spider.
         command += [f"--set={name}={value}" for name, value in settings.items() if name.startswith("TWISTED_")]
+        # Scrapy imports aiohttp, which needs long to parse the system's CA certificates. No crawl uses them.
+        environment = {**os.environ, "PYTHONPATH": paths, "SSL_CERT_FILE": os.devnull}
         with (folder / "log").open("w") as log:
-            self.process = subprocess.Popen(command, cwd=folder, env={**os.environ, "PYTHONPATH": paths}, stderr=log)
+            self.process = subprocess.Popen(command, cwd=folder, env=environment, stderr=log)
 
     def __enter__(self):
         return self

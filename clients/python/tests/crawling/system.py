@@ -13,25 +13,52 @@ from crawl_leases import Client, _background
 from crawl_leases._api import GROUP_VERSION
 
 TIMEOUT = 90
+#: Whether other tests may be using the servers now.
+is_shared = False
 _client = Client()
+_administrator = Client(os.environ.get("TEST_ADMIN_KUBECONFIG"))
 
 
 def wait_for(what, check, timeout=TIMEOUT):
     """Polls until `check` returns something true."""
     deadline = time.monotonic() + timeout
-    while time.monotonic() < deadline:
+    while (started := time.monotonic()) < deadline:
         if found := check():
             return found
-        time.sleep(0.05)
+        # An expensive check, such as a request to the API, is repeated less often.
+        time.sleep(min(0.05 + 20 * (time.monotonic() - started), 0.25))
     raise AssertionError(f"not within {timeout} s: {what}")
 
 
+def namespace():
+    """The namespace of the crawler."""
+    return _client.api().namespace
+
+
+def _path(resource, version=GROUP_VERSION):
+    return f"/{'api' if version == 'v1' else 'apis'}/{version}/namespaces/{namespace()}/{resource}"
+
+
+def _request(client, method, path, body=b""):
+    return _background.submit(client.api()._http.request(method, path, body)).result()
+
+
 def _list(resource):
-    api = _client.api()
-    path = f"/apis/{GROUP_VERSION}/namespaces/{api.namespace}/{resource}"
     with suppress(OSError, EOFError):
-        response = _background.submit(api._http.request("GET", path)).result()
+        response = _request(_client, "GET", _path(resource))
         return response.status == 200 and json.loads(response.body)
+
+
+def administer(method, resource, body=None, version=GROUP_VERSION):
+    """Sends a request as the administrator, which costs much less than a run of kubectl.
+
+    `resource` is the part of the path after the namespace. If an object to read does not exist, the result is empty.
+    """
+    response = _request(_administrator, method, _path(resource, version), json.dumps(body).encode() if body else b"")
+    if (method, response.status) == ("GET", 404):
+        return {}
+    assert response.status < 300, f"{method} {resource}: {response.body}"
+    return json.loads(response.body)
 
 
 def objects(resource):
@@ -65,7 +92,7 @@ def pools(web, wanted=None):
 def kubectl(*arguments, **options):
     """Runs kubectl as the administrator, and returns its output."""
     # kubectl accepts no flag before the name of a plugin.
-    flags = ["--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", _client.api().namespace]
+    flags = ["--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", namespace()]
     return subprocess.check_output(["kubectl", *arguments, *flags], text=True, **options)
 
 
@@ -80,23 +107,26 @@ def listed_pools(lists, size):
             {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys},
             {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": metadata, "spec": spec},
         ]
-    manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    resources = {"Secret": "secrets", "ProxyPool": "proxypools"}
 
     def accepting():
         return {item["metadata"]["name"] for item in objects("proxyendpoints") if item["status"].get("accepting")}
 
     others = accepting()
-    kubectl("create", "--validate=false", "-f", "-", input=manifest)
+    for item in items:
+        administer("POST", resources[item["kind"]], item, item["apiVersion"])
     try:
         wait_for("proxies", lambda: len(accepting() - others) == size)
         yield
     finally:
-        kubectl("delete", "--wait=false", "-f", "-", input=manifest)
+        for item in items:
+            administer("DELETE", f"{resources[item['kind']]}/{item['metadata']['name']}", version=item["apiVersion"])
 
 
 @contextmanager
 def killed(server):
     """Kills a server of the test system, and starts it again after the block."""
+    assert not is_shared, "a test that kills a server needs @pytest.mark.alone"
     file = Path(os.environ["TEST_PIDS"], server)
     pid = int(file.read_text())
     process = Path(f"/proc/{pid}")

@@ -22,7 +22,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 PASSWORD = "hunter2hunter2"
 #: What must never be in a log or a file.
 SECRETS = (PASSWORD, b64encode(f"me:{PASSWORD}".encode()).decode())
-EXITS = [f"127.0.1.{number}" for number in range(1, 7)]
+#: The number of this worker of pytest-xdist. No two workers have an exit or a site with the same address.
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(1, 7)]
 #: The sites see this address if a request uses no proxy.
 DIRECT = "127.0.0.1"
 CAPTCHA = (200, {}, "Solve this captcha")
@@ -102,11 +104,11 @@ class Web:
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
         self._servers, self._tasks, self._sites = [], set(), {}
-        self._hosts = (str(ip_address(f"127.{10 + os.getpid() % 200}.0.1") + number) for number in itertools.count())
+        self._hosts = (str(ip_address(f"127.{10 + WORKER}.0.1") + number) for number in itertools.count())
         self._names = {}
         #: The certificate of all sites, in PEM. It is valid for shop.example.com.
         self._tls, self.certificate = _self_signed()
-        addresses = (str(ip_address("127.2.0.1") + number) for number in itertools.count())
+        addresses = (str(ip_address(f"127.{2 + WORKER}.0.1") + number) for number in itertools.count())
         sessions = defaultdict(lambda: next(addresses))
         #: URLs of proxies.
         self.static = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]

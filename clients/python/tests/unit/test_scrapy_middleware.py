@@ -28,7 +28,9 @@ def is_ban_page(response):
 
 
 @pytest.mark.parametrize(
-    ("status", "body"), [(200, gzip.compress(b"<h1>unusual traffic</h1>" * 9)), (403, b"not gzip")]
+    ("status", "body"),
+    [(200, gzip.compress(b"<h1>unusual traffic</h1>" * 9)), (403, b"not gzip")],
+    ids=["gzip", "broken"],
 )
 def test_a_rule_gets_the_decompressed_body_and_a_broken_one_does_not_hide_a_ban(status, body):
     response = Response(URL, status, headers={"Content-Encoding": "gzip"}, body=body)
