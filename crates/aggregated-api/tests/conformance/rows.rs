@@ -1,6 +1,7 @@
 //! The rows of the specification, as listed in `tests/conformance/cases/rows.yaml`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use regex::Regex;
@@ -78,7 +79,9 @@ pub(crate) fn all(sections: &[Section]) -> impl Iterator<Item = &Row> {
 
 fn check_tests(row: &Row) -> anyhow::Result<()> {
     for (file, names) in &row.tests {
-        let path = folder().join("../..").join(file);
+        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../..")
+            .join(file);
         let source = std::fs::read_to_string(path).with_context(|| file.clone())?;
         ensure!(!names.is_empty(), "name the tests of {file}");
         for name in names {

@@ -26,9 +26,6 @@ mod revision_times;
 mod watch;
 mod wire;
 
-#[cfg(test)]
-mod tests;
-
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -355,6 +352,12 @@ impl EtcdStore {
         shared.current_revision().await?;
         shared.update_size().await?;
         Ok(Self { shared })
+    }
+
+    /// Asks etcd for its size, as each compaction does. This is public only for the tests.
+    #[doc(hidden)]
+    pub async fn update_size(&self) -> Result<(), Error> {
+        self.shared.update_size().await
     }
 }
 

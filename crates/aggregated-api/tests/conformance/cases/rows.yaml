@@ -852,7 +852,7 @@
     tests:
       crates/aggregated-api/src/store/redb/tests/mod.rs:
       - the_file_backend_fulfils_the_contract_with_a_tiny_event_window
-      crates/aggregated-api/src/store/etcd/tests/mod.rs:
+      crates/aggregated-api/tests/integration/etcd_store/mod.rs:
       - the_etcd_backend_keeps_the_contract
       apiserver/tests/integration/control_plane/backups.rs:
       - an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd_and_back

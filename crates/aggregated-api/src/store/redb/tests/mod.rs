@@ -1,6 +1,5 @@
 //! Tests of this backend: the contract, and what is true of a file only.
 
-mod crash;
 mod damage;
 mod full_disk;
 mod journal;

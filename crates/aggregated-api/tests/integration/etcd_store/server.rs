@@ -8,7 +8,7 @@ use devcluster::binaries::{Binaries, Binary};
 use devcluster::ports::ReservedPort;
 use devcluster::{Process, ProcessGroup, Signal, wait_for};
 
-use super::super::{EtcdStore, Options, Tls};
+use super::{EtcdStore, Options, Tls};
 
 /// How long anything may take before a test gives up.
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);

@@ -82,7 +82,7 @@ async fn a_denied_permission_is_reported_with_the_remedy() {
         for error in [
             store.get("a").await.err(),
             store.txn(Vec::new(), vec![put("a", "1")]).await.err(),
-            store.shared.update_size().await.err(),
+            store.update_size().await.err(),
             EtcdStore::connect(options).await.err(),
         ] {
             let text = error.unwrap().to_string();

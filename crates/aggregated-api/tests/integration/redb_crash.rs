@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use rand::RngExt;
 
-use super::{Options, RedbStore};
-use crate::store::{Compare, Op, Outcome, Revision, Store};
+use aggregated_api::store::redb::{Options, RedbStore};
+use aggregated_api::store::{Compare, Op, Outcome, Revision, Store};
 
 /// Where the child finds its store; unset in an ordinary run.
 const PATH: &str = "STORE_CRASH_TEST_PATH";
@@ -127,7 +127,7 @@ async fn acknowledged_writes_survive_kill_9_with_their_revisions() {
 
         // The kept history has every revision once.
         let oldest = match store.watch("", 0).next().await {
-            Some(Err(crate::store::Error::Compacted { oldest, .. })) => oldest,
+            Some(Err(aggregated_api::store::Error::Compacted { oldest, .. })) => oldest,
             _ => 0,
         };
         let mut watch = store.watch("/registry/", oldest);

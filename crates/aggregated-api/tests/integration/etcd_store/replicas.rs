@@ -6,8 +6,8 @@ use runtime_kit::clock::Clock;
 use super::{
     Arc, Compare, Duration, Error, Etcd, Outcome, Store, StreamExt, TIMEOUT, commit, events, put,
 };
-use crate::store::RevisionTime;
-use crate::store::compactor::Compactor;
+use aggregated_api::store::RevisionTime;
+use aggregated_api::store::compactor::Compactor;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_stores_see_each_others_writes_in_the_same_order() {

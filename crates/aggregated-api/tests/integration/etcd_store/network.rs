@@ -74,7 +74,7 @@ async fn on_a_network_slower_than_the_timeout_outcomes_are_unknown_until_it_reco
         events(&store, "", base, last).await,
         events(&other, "", base, last).await,
     ];
-    let summary = |events: Vec<crate::store::Event>| -> Vec<_> {
+    let summary = |events: Vec<aggregated_api::store::Event>| -> Vec<_> {
         let received = events.into_iter();
         received
             .map(|event| (event.revision, event.key, event.current))

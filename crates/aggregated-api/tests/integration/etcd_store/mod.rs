@@ -1,4 +1,4 @@
-//! Tests of this backend on a real etcd: the contract, and what is true of etcd only.
+//! Tests of the etcd store on a real etcd: the contract, and what is true of etcd only.
 
 mod access;
 mod faults;
@@ -18,8 +18,8 @@ use devcluster::Authority;
 use futures::StreamExt;
 
 use self::server::{Etcd, TIMEOUT};
-use super::{EtcdStore, Options, Tls};
-use crate::store::{Compare, Error, Event, Op, Outcome, Revision, Store, contract};
+use aggregated_api::store::etcd::{EtcdStore, Options, Tls};
+use aggregated_api::store::{Compare, Error, Event, Op, Outcome, Revision, Store, contract};
 
 fn put(key: &str, value: &str) -> Op {
     Op::Put(Arc::from(key), Bytes::copy_from_slice(value.as_bytes()))

@@ -1,7 +1,7 @@
 //! Much data: lists in several requests, answers above the usual limits of gRPC, events in pieces.
 
 use super::{Arc, Bytes, Etcd, Op, Outcome, Store, StreamExt, commit, events, put};
-use crate::store::MAX_TRANSACTION_BYTES;
+use aggregated_api::store::MAX_TRANSACTION_BYTES;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_list_is_one_snapshot_while_others_write() {
