@@ -12,7 +12,6 @@ cd "$(dirname "$0")/../.."
 # Relative, so that the printed commands are short.
 readonly dir=.demo programs_dir=.demo/bin
 . hack/lib/local-system.sh
-. hack/setup/tools.sh
 . hack/demo/demo-build.sh
 
 # The demo crawls one site, and leaves the other untouched for the README and the tutorial.

@@ -150,6 +150,8 @@ reset_dir() {
 
 start_control_plane() {
     reset_dir
+    KUBEBUILDER_ASSETS=$(hack/setup/prebuilt.sh)
+    export KUBEBUILDER_ASSETS
     step "Build"
     run cargo build --locked --quiet --workspace --bins
     start_built_control_plane

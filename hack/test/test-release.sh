@@ -22,8 +22,8 @@ finish() {
 trap finish EXIT
 
 hack/setup/debian-packages.sh ca-certificates docker-registry jq skopeo tzdata
-use_devcluster_tools helm
 start_control_plane
+use_devcluster_tools helm
 
 step "The Dockerfile's build command"
 command=$(sed -n '/^RUN --mount/,/[^\\]$/p' Dockerfile | grep -v -e --mount)
@@ -56,7 +56,12 @@ for file in "$dir/chart.yaml" target/dist/{install,demo}.yaml; do
     [ "$found" = "$image" ] || fail "$file has the images $found"
 done
 grep -qF "\"$image\"" target/dist/sidecar-injection.yaml || fail "sidecar-injection.yaml has another image"
-run "kubectl apply --dry-run=server -f target/dist/install.yaml -f target/dist/sidecar-injection.yaml >/dev/null"
+run "kubectl apply --dry-run=server -f target/dist/install.yaml >/dev/null"
+if [[ $(kubectl get --raw /apis/admissionregistration.k8s.io/v1) = *mutatingadmissionpolicies* ]]; then
+    run "kubectl apply --dry-run=server -f target/dist/sidecar-injection.yaml >/dev/null"
+else
+    echo "1 check skipped: applying sidecar-injection.yaml needs the pinned Kubernetes, which make control-plane compiles"
+fi
 
 step "A pool to lease from"
 start_mock_cloud

@@ -374,7 +374,8 @@ mod tests {
                 | Binary::Kubectl
                 | Binary::SampleApiserver => kubernetes,
             };
-            assert!(url.contains(&format!("/v{version}/")), "{url}");
+            let mut parts = url.split(['/', '-']);
+            assert!(parts.any(|part| part == format!("v{version}")), "{url}");
             let architecture = match platform {
                 "linux-x86_64" => "linux-amd64",
                 "linux-aarch64" => "linux-arm64",

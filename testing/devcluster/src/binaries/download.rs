@@ -51,15 +51,15 @@ impl Release {
         }
         let name = self.binary.name();
         let mut program = file.to_owned();
-        let file_name = self.url.rsplit('/').next().unwrap_or_default();
-        if let Some(archive) = file_name.strip_suffix(".tar.gz") {
+        if self.url.ends_with(".tar.gz") {
             let folder = file.with_extension("unpacked");
             fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
             let mut tar = Command::new("tar");
             tar.arg("--extract").arg("--gzip").arg("--file").arg(file);
             tar.arg("--directory").arg(&folder);
-            run_tool(tar.arg(format!("{archive}/{name}")))?;
-            program = folder.join(archive).join(name);
+            tar.args(["--strip-components=1", "--wildcards"]);
+            run_tool(tar.arg(format!("*/{name}")))?;
+            program = folder.join(name);
         }
         let folder = self.folder(cache);
         fs::create_dir_all(&folder)
@@ -207,7 +207,7 @@ mod tests {
         }
     }
 
-    /// Builds an archive like those of etcd.
+    /// Builds an archive like those of etcd and Helm.
     fn archive(name: &str, files: &[&str]) -> Vec<u8> {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join(name)).unwrap();
@@ -220,10 +220,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "it starts curl; `make test` runs it"]
     fn released_binaries_are_downloaded_once_and_need_no_go() {
         let etcd = archive("etcd-v3", &["etcd", "etcdctl", "etcdutl"]);
+        let helm = archive("linux-amd64", &["LICENSE", "helm"]);
         let files = [
             ("/etcd-v3.tar.gz", &etcd[..]),
+            ("/helm-v4.tar.gz", &helm[..]),
             ("/bin/kubectl", b"released"),
         ];
         let url = serve(
@@ -235,13 +238,17 @@ mod tests {
         let releases = vec![
             release(Binary::Etcd, &etcd, archive_url.clone()),
             release(Binary::Etcdutl, &etcd, archive_url),
+            release(Binary::Helm, &helm, format!("{url}/helm-v4.tar.gz")),
             release(Binary::Kubectl, b"released", format!("{url}/bin/kubectl")),
         ];
         let cache = tempfile::tempdir().unwrap();
         let store = Store::new(None, Some(cache.path().to_owned()), releases);
-        let wanted = [Binary::Kubectl, Binary::Etcdutl, Binary::Etcd];
+        let wanted = [Binary::Kubectl, Binary::Etcdutl, Binary::Etcd, Binary::Helm];
         let found = store.ensure(&wanted).unwrap();
-        for (binary, content) in wanted.into_iter().zip(["released", "etcdutl", "etcd"]) {
+        for (binary, content) in wanted
+            .into_iter()
+            .zip(["released", "etcdutl", "etcd", "helm"])
+        {
             let path = found.get(binary).unwrap();
             assert!(path.ends_with(binary.name()));
             assert_eq!(fs::read_to_string(path).unwrap(), content);
@@ -254,6 +261,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "it starts curl; `make test` runs it"]
     fn what_cannot_be_downloaded_or_has_another_checksum_is_left_to_be_built() {
         let files = [("/good", "good"), ("/changed", "changed")];
         let url = serve(
