@@ -2,7 +2,7 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 
-CARGO_FLAGS ?= --locked
+export CARGO_FLAGS ?= --locked
 STEP := ./hack/lib/step.sh
 
 .PHONY: help
@@ -18,11 +18,16 @@ demo-stop: ## Stop the demo
 	@./hack/demo/demo.sh stop
 
 .PHONY: test
-test: control-plane ## Run all tests
-	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh --optional
-	@! command -v npm >/dev/null || $(STEP) "npm packages for the tests" ./hack/setup/node-modules.sh
-	@echo "==> Build and run all tests"
-	@./hack/test/run-tests.py $(CARGO_FLAGS)
+test: ## Run the unit tests and the main scenarios, or the tests that match ONLY=REGEX
+	@./hack/test/run-tests.py main
+
+.PHONY: test-all
+test-all: ## Also run the tests that need more software or time, or only some groups: GROUP="browsers node"
+	@./hack/test/run-tests.py $(GROUP)
+
+.PHONY: test-list
+test-list: ## Print the group and the name of each test
+	@./hack/test/run-tests.py --list $(GROUP)
 
 .PHONY: test-demo
 test-demo: ## Run the demo, paste the README and the tutorial into a clean shell, and walk through the other commands
@@ -31,7 +36,7 @@ test-demo: ## Run the demo, paste the README and the tutorial into a clean shell
 	@$(STEP) "Walk-through" ./hack/test/test-walk-through.sh
 
 .PHONY: test-stress
-test-stress: ## Run all tests several times on busy cores (TIMES=5)
+test-stress: ## Run `make test` several times on busy cores (TIMES=5)
 	@./hack/test/test-stress.sh $(TIMES)
 
 .PHONY: test-outage
@@ -39,7 +44,7 @@ test-outage: ## Crawl through five minutes without lease-apiserver, and five wit
 	@TEST_OUTAGE_SECONDS=300 ./hack/lib/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
 
 .PHONY: test-crashes
-test-crashes: control-plane ## Kill the operator at more moments than `make test` does, on the fakes of EC2 and DigitalOcean
+test-crashes: control-plane ## Kill the operator at more moments than `make test-all` does, on the fakes of EC2 and DigitalOcean
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored crash_
 
 .PHONY: test-autoscaler
@@ -54,7 +59,7 @@ test-digitalocean-limits: control-plane ## Start and delete 100 droplets within 
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional
-	@$(STEP) "Installation on the oldest Kubernetes" env CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test/test-oldest-kubernetes.sh
+	@$(STEP) "Installation on the oldest Kubernetes" ./hack/test/test-oldest-kubernetes.sh
 
 .PHONY: test-node
 test-node: ## Test the image, the chart and the cloud-init templates in QEMU guests (needs root; PARTS="chart squid")
@@ -87,11 +92,11 @@ control-plane: ## Download or build etcd, kube-apiserver and the other binaries 
 
 .PHONY: bench
 bench: ## Run all benchmarks, or some: BENCH="read fleet"
-	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test/bench.sh $(BENCH)
+	@./hack/test/bench.sh $(BENCH)
 
 .PHONY: soak
 soak: ## Lease for 20 minutes on each store while servers are killed (SOAK_STORE=etcd SOAK_DURATION=2m)
-	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/test/bench.sh soak
+	@./hack/test/bench.sh soak
 
 .PHONY: conformance
 conformance: ## Compare the aggregated API with the Go API server (CASE=part of an ID)
@@ -123,7 +128,7 @@ release: ## Build a release into target/dist, and push its image and chart (REGI
 
 .PHONY: dist
 dist: ## Build the archives of the programs into target/dist
-	@CARGO_FLAGS="$(CARGO_FLAGS)" ./hack/release/dist.sh
+	@./hack/release/dist.sh
 
 .PHONY: fmt
 fmt: ## Format the code

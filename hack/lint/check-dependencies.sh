@@ -87,7 +87,7 @@ direct_features() {
 
 # In a build of the whole workspace, a package could use a feature that only another package enables, and would not
 # compile alone. If its dependencies have the same features alone, this cannot happen. crawl-api is an exception, because
-# it uses kube without the client, and so is lease-client, which uses runtime-kit without the server. hack/lint/lint.sh
+# it uses kube without the client, and so is lease-client, which uses runtime-kit without the server. `make test-all`
 # compiles these two alone.
 workspace_features=$(direct_features --workspace)
 for package in aggregated-api bench-support devcluster fake-clouds forwarder kubectl-px lease-apiserver mock-cloud proxy-dial proxy-operator replay runtime-kit; do

@@ -23,8 +23,6 @@ optional() {
 "$step" "Clippy" cargo clippy --locked --workspace --all-targets -- -D warnings
 "$step" "Docs" env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
 "$step" "Dependencies and their features" ./hack/lint/check-dependencies.sh
-"$step" "crawl-api alone" cargo check --locked --quiet --package crawl-api
-"$step" "lease-client alone" cargo check --locked --quiet --package lease-client
 optional typos "Spelling" typos
 optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/*/*.sh hack/*/*/*.sh
 optional yamllint "YAML" yamllint --strict config

@@ -1,123 +1,97 @@
 #!/usr/bin/env python3
-"""Builds all tests of the workspace and runs the test programs side by side.
+"""Builds the tests, installs what they need, and runs them. runner/groups.py declares the groups.
 
-`cargo test` runs one program at a time. That is slow, because most tests wait for other processes. The output of each
-program is in target/test-logs; this script prints it if the program fails. TEST_JOBS sets how many programs run at
-once, and RUST_TEST_THREADS how many tests each of them runs at once.
+The variable ONLY is a regular expression for the names of tests. TEST_JOBS sets how many test programs run at once,
+and RUST_TEST_THREADS how many tests each of them runs at once. The output of each program is in target/test-logs.
 
-Tests that need something that this machine lacks are skipped (runner/needs.py). With CI=true they count as failed.
-
-usage: run-tests.py [CARGO FLAG ...]
+A test that needs something that this machine lacks is skipped. With CI=true, it counts as failed.
 """
 
-import json
+import argparse
 import os
+import re
 import shlex
 import subprocess
 import sys
 import time
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from runner.needs import reason_to_skip
+from runner import TARGET
+from runner.groups import GROUPS
+from runner.jobs import Job, run_all
+from runner.programs import LOGS, all_programs, build, output_of
 from runner.results import Results
+from runner.selection import SelectionError, group_of, reason_to_skip, select
 
-REPOSITORY = Path(__file__).resolve().parents[2]
-LOGS = REPOSITORY / "target/test-logs"
-CORES = os.cpu_count() or 1
-JOBS = int(os.environ.get("TEST_JOBS", CORES + 1))
-LONGEST = {
-    "-p proxy-operator --test integration",
-    "-p proxy-operator --test integration python_client",
-    "-p lease-apiserver --test integration",
-    "-p aggregated-api --test clients",
-}
-# Tests that run beside their program, and get more of the cores than all others. Those of the Python client run one after the
-# other, and would end last. Those of the forwarder have default timeouts, which a starved kube-apiserver exceeds.
-SEPARATE = {"-p proxy-operator --test integration": {"python_client": [], "forwarder::": ["--test-threads=2"]}}
-os.environ.setdefault("RUST_TEST_THREADS", str(2 * CORES))
-# kube-apiserver and kubectl need over a tenth less processor time if Go collects garbage less often.
-os.environ.setdefault("GOGC", "400")
-os.environ.setdefault("GOMEMLIMIT", "800MiB")
+SLOWEST_SHOWN = 20
+#: Every test may use these programs without declaring them.
+CONTROL_PLANE = ["etcd", "etcdutl", "kube-apiserver", "kube-controller-manager", "kubectl", "helm"]
 
 
-def cargo(*arguments):
-    """Returns the standard output of a cargo command."""
-    return subprocess.check_output(["cargo", *arguments], cwd=REPOSITORY, text=True)
-
-
-def skip_flags(executable: str, results: Results) -> list[str]:
-    """Records the tests of a program that cannot run here, and returns the flags that leave them out."""
-
-    def tests(*flags: str) -> set[str]:
-        lines = subprocess.check_output([executable, "--list", *flags], text=True).splitlines()
-        return {line.removesuffix(": test") for line in lines if line.endswith(": test")}
-
-    flags = []
-    for test in sorted(tests() - tests("--ignored")):
-        if reason := reason_to_skip(test):
-            results.skip(test, reason)
-            flags += ["--skip", test]
-    return flags
-
-
-def build(flags, results):
-    """Compiles all tests. Returns a title, a command and a folder for each program."""
-    packages = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]
-    names = {package["id"]: package["name"] for package in packages}
-    messages = cargo("test", *flags, "--workspace", "--no-run", "--message-format=json-render-diagnostics")
-    programs = []
-    for message in map(json.loads, messages.splitlines()):
-        if message["reason"] == "compiler-artifact" and message["profile"]["test"] and message["executable"]:
-            target, kind = message["target"]["name"], message["target"]["kind"][0]
-            selector = f"--{kind} {target}" if kind in ("test", "bin") else "--lib"
-            title = f"-p {names[message['package_id']]} {selector}"
-            command, folder = [message["executable"]], Path(message["manifest_path"]).parent
-            command += skip_flags(message["executable"], results)
-            for separate, options in SEPARATE.get(title, {}).items():
-                programs.append((f"{title} {separate.rstrip(':')}", [*command, separate, *options], folder))
-                command += ["--skip", separate]
-            programs.append((title, ["nice", "-n", "3", *command], folder))
-    # The longest start first: integration tests, and of these the ones in LONGEST.
-    programs.sort(key=lambda program: (program[0] not in LONGEST, "--test" not in program[0]))
-    doc_tests = ["cargo", "test", *flags, "--quiet", "--workspace", "--doc"]
-    own_tests = ["sh", "-c", '"$(hack/setup/python.sh)/pytest" -p no:cacheprovider hack/test/runner hack/test/test_links.py']
-    return [*programs, ("--doc", doc_tests, REPOSITORY), ("runner", own_tests, REPOSITORY)]
-
-
-def run(title, command, folder):
+@contextmanager
+def step(title: str, times: list[str]) -> Iterator[None]:
+    print(f"==> {title}", file=sys.stderr, flush=True)
     started = time.monotonic()
-    log = LOGS / (title.replace("-p ", "").replace(" --", "-").replace(" ", "-").strip("-") + ".log")
-    # If the program runs pytest, this file has its results.
-    report = log.with_suffix(".xml")
-    report.unlink(missing_ok=True)
-    options = f"{os.environ.get('PYTEST_ADDOPTS', '')} --junitxml={shlex.quote(str(report))}"
-    env = {**os.environ, "PYTEST_ADDOPTS": options}
-    with log.open("w") as output:
-        status = subprocess.call(command, cwd=folder, env=env, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-    return title, status, log, report, time.monotonic() - started
+    yield
+    times.append(f"{time.monotonic() - started:7.1f} s  {title}")
 
 
-def main():
+def get_control_plane() -> None:
+    """Call this after the needs of the tests, so that it finds the pinned programs that they have compiled."""
+    os.environ["KUBEBUILDER_ASSETS"] = output_of("hack/setup/prebuilt.sh")
+    paths = output_of(str(TARGET / "debug/devcluster"), "build", *CONTROL_PLANE).splitlines()
+    print(output_of(next(path for path in paths if path.endswith("/kube-apiserver")), "--version"), flush=True)
+
+
+def run(groups: list[str], only: re.Pattern[str], is_listing: bool, results: Results) -> None:
+    times: list[str] = []
+    with step("Compile the programs and the tests", times):
+        built = build()
+    with step("Install the Python packages", times):
+        python_folder = output_of("hack/setup/python.sh")
+    with step("Find the tests", times):
+        jobs = [Job(program, program.tests()) for program in all_programs(built, python_folder)]
+        selected = set(select([test for job in jobs for test in job.tests], GROUPS, groups, only))
+    if is_listing:
+        print(*sorted(f"{group_of(test, GROUPS):18} {test}" for test in selected), sep="\n")
+        sys.exit()
+    with step("Get Kubernetes and the other software that the tests need", times):
+        for test in sorted(selected):
+            if reason := reason_to_skip(test, GROUPS):
+                results.skip(test, reason)
+                selected.remove(test)
+        get_control_plane()
+    with step("Run the tests", times):
+        for job in jobs:
+            job.tests = [test for test in job.tests if test in selected]
+        run_all([job for job in jobs if job.tests], results)
+    durations = results.durations()
+    (LOGS / "durations.txt").write_text("\n".join([*durations, ""]))
+    print("\nThe slowest tests:", *durations[:SLOWEST_SHOWN], "\nThe steps:", *times, "", sep="\n")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("groups", metavar="GROUP", nargs="*", help="by default, all groups run")
+    parser.add_argument("--list", action="store_true", help="only print the group and the name of each test")
+    arguments = parser.parse_args()
+    for name in arguments.groups:
+        if name not in GROUPS:
+            sys.exit(f"error: there is no group {name}; the groups are {' '.join(GROUPS)}")
+    try:
+        only = re.compile(os.environ.get("ONLY", ""))
+    except re.error as error:
+        sys.exit(f"error: ONLY must be a regular expression: {error}")
+
     results = Results(skips_fail=os.environ.get("CI") == "true")
     try:
-        programs = build(sys.argv[1:], results)
+        run(arguments.groups or list(GROUPS), only, arguments.list, results)
+    except SelectionError as error:
+        sys.exit(f"error: {error}")
     except subprocess.CalledProcessError as error:
-        programs = []
+        print(error.output or "")
         results.add_program(shlex.join(error.cmd), error.returncode, "")
-    LOGS.mkdir(parents=True, exist_ok=True)
-    with ThreadPoolExecutor(JOBS) as pool:
-        running = {pool.submit(run, *program) for program in programs}
-        while running:
-            finished, running = wait(running, return_when=FIRST_COMPLETED)
-            for title, status, log, report, seconds in (future.result() for future in finished):
-                output = log.read_text(errors="replace")
-                results.add_program(title, status, output)
-                if report.exists():
-                    results.add_pytest(report.read_text())
-                if status:
-                    print(output)
-                print(f"{'FAILED' if status else 'ok':6} {seconds:5.0f} s  {title}", flush=True)
     print(results.summary())
     sys.exit(1 if results.failed else 0)
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs all tests several times while a build keeps the cores busy: test-stress.sh [TIMES]
+# Runs `make test` several times while a build keeps the cores busy: test-stress.sh [TIMES]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

@@ -1,31 +1,55 @@
-"""What some tests need from the machine. Each check returns why it is missing, or None."""
+"""What some tests need from the machine.
+
+A need is a function. It installs its software if it can, and returns why it is still missing, or None.
+"""
 
 import os
-import re
 import shutil
 import socket
 import subprocess
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache
 
-NOT_INSTALLED = "{} is not installed (see hack/proxy-servers.sh)"
+from . import REPOSITORY, TARGET
 
-
-def program(name: str) -> str | None:
-    found = shutil.which(name) or shutil.which(name, path="/usr/sbin")
-    return None if found else NOT_INSTALLED.format(name)
+Need = Callable[[], str | None]
 
 
-@cache
-def library(name: str) -> str | None:
+def set_up(*command: str) -> str | None:
+    status = subprocess.call(command, cwd=REPOSITORY, stdout=subprocess.DEVNULL)
+    return f"{' '.join(command)} has failed" if status else None
+
+
+def program(name: str) -> Need:
+    """A program that the user has to install."""
+    return lambda: None if shutil.which(name) or shutil.which(name, path="/usr/sbin") else f"{name} is not installed"
+
+
+def debian(package: str, check: Need | None = None) -> Need:
+    """A Debian package, which only root and CI install. By default, it has a program of the same name."""
+    missing = check or program(package)
+
+    def install() -> str | None:
+        if missing():
+            set_up("hack/proxy-servers.sh", "--optional", package)
+        return missing() and f"{package} is not installed (run hack/proxy-servers.sh {package})"
+
+    return install
+
+
+def pinned(*programs: str) -> Need:
+    """Programs in the versions of testing/devcluster/pinned. They are compiled if they cannot be downloaded."""
+    return lambda: set_up(str(TARGET / "debug/devcluster"), "build", *programs)
+
+
+def nss_wrapper() -> str | None:
     """Preloads the library, as the tests do. The linker's cache may not know one that was just installed."""
-    environment = {**os.environ, "LD_PRELOAD": f"lib{name}.so"}
-    done = subprocess.run(["true"], env=environment, capture_output=True, check=False)
-    return NOT_INSTALLED.format(f"lib{name}") if done.stderr else None
+    environment = {**os.environ, "LD_PRELOAD": "libnss_wrapper.so"}
+    return subprocess.run(["true"], env=environment, capture_output=True, text=True, check=False).stderr or None
 
 
-def node() -> str | None:
-    return None if shutil.which("node") and shutil.which("npm") else "Node.js with npm is not installed"
+def npm_packages() -> str | None:
+    return program("node")() or program("npm")() or set_up("hack/setup/node-modules.sh")
 
 
 def ipv6() -> str | None:
@@ -36,7 +60,6 @@ def ipv6() -> str | None:
     return None
 
 
-@cache
 def namespaces() -> str | None:
     """Tries what testing/devcluster/src/node asks of the kernel."""
     user = ["--map-user=0", "--map-group=0"] if os.geteuid() else []
@@ -49,30 +72,6 @@ def namespaces() -> str | None:
     return None
 
 
-NETWORK_NAMESPACES = r"^install::|^cloud_init::.*_denies_private_addresses"
-
-# A regular expression for the names of tests, and what they need.
-NEEDS: list[tuple[str, Callable[[], str | None]]] = [
-    (r"^(cloud_init|proxy_servers)::.*squid", partial(program, "squid")),
-    (r"^(cloud_init|proxy_servers)::.*tinyproxy", partial(program, "tinyproxy")),
-    (r"^(cloud_init|proxy_servers)::.*dante", partial(program, "danted")),
-    (r"^(cloud_init|proxy_servers)::.*dante", partial(library, "nss_wrapper")),
-    (r"^proxy_servers::microsocks", partial(program, "microsocks")),
-    (r"^paced_crawls::", partial(program, "nginx")),
-    (r"::real_prometheus::|::closed_loop::.*prometheus|^autoscaler::queue::", partial(program, "prometheus")),
-    (r"::closed_loop::.*victoria_metrics", partial(program, "victoria-metrics")),
-    (r"^autoscaler::queue::", partial(program, "redis-server")),
-    (r"^autoscaler::queue::", partial(program, "prometheus-redis-exporter")),
-    (r"^monitoring::real_prometheus::", partial(program, "jq")),
-    (r"::promtool_", partial(program, "promtool")),
-    (r"^provider_contract::prism::", node),
-    (NETWORK_NAMESPACES, partial(program, "ip")),
-    (NETWORK_NAMESPACES, partial(program, "unshare")),
-    (NETWORK_NAMESPACES, namespaces),
-    (r"over_ipv6|^health::.*_may_be_an_ipv6_address", ipv6),
-]
-
-
-def reason_to_skip(test: str) -> str | None:
-    reasons = (check() for pattern, check in NEEDS if re.search(pattern, test))
-    return next(filter(None, reasons), None)
+@cache
+def why_missing(need: Need) -> str | None:
+    return need()

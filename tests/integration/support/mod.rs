@@ -247,7 +247,10 @@ pub(crate) async fn program(name: &str) -> PathBuf {
             .status();
         assert!(built.await.unwrap().success(), "{name} cannot be built");
     };
-    BUILT.get_or_init(build).await;
+    // `make test` sets this variable.
+    if std::env::var_os("TEST_PROGRAMS_ARE_BUILT").is_none() {
+        BUILT.get_or_init(build).await;
+    }
     Path::new(env!("CARGO_BIN_EXE_proxy-operator")).with_file_name(name)
 }
 

@@ -1,0 +1,101 @@
+"""The groups of tests. `make test` runs the group `main`, and `make test-all` runs all of them.
+
+A group has regular expressions for the names that `make test-list` prints, each with what these tests need. A test
+belongs to the first group that matches it, or else to `main`. It has the needs of all expressions that match it.
+"""
+
+from .needs import debian, ipv6, namespaces, npm_packages, nss_wrapper, pinned, program
+from .selection import MAIN, Groups
+
+OPERATOR = "^proxy-operator/integration::"
+LEASES = "^lease-apiserver/integration::"
+LIBRARY = "^aggregated-api/integration::"
+PYTHON = "^python/cluster::"
+
+CHROMIUM = debian("chromium")
+GO = program("go")
+PINNED_KUBERNETES = pinned("kube-apiserver", "kube-controller-manager", "kubectl", "helm")
+NETWORK_NAMESPACES = [debian("iproute2", program("ip")), program("unshare"), namespaces]
+PROMETHEUS = debian("prometheus")
+REDIS = debian("redis-server")
+
+GROUPS: Groups = {
+    # Browsers crawl through leased proxies, and show the dashboard.
+    "browsers": {
+        PYTHON + "test_dashboard::(?!test_only_the_printed_url)": [CHROMIUM],
+        PYTHON + r"\w+::\w*(browser|chromium)": [CHROMIUM],
+    },
+    # The recipes for Node.js.
+    "node": {
+        PYTHON + r"\w+::\w*_(in|for)_node": [npm_packages],
+    },
+    # The recipes for Go, Java and Redis.
+    "other-clients": {
+        PYTHON + r".*(-go\]|test_go_|_in_go|_colly)": [GO],
+        PYTHON + ".*_for_java": [debian("default-jdk-headless", program("javac"))],
+        PYTHON + ".*_in_redis": [REDIS],
+    },
+    # Real proxy servers with our cloud-init templates, and a real rate limiter.
+    "proxy-servers": {
+        OPERATOR + "(cloud_init|proxy_servers)::squid": [debian("squid")],
+        OPERATOR + "(cloud_init|proxy_servers)::tinyproxy": [debian("tinyproxy")],
+        OPERATOR + "(cloud_init|proxy_servers)::dante": [
+            debian("dante-server", program("danted")),
+            debian("libnss-wrapper", nss_wrapper),
+        ],
+        OPERATOR + "proxy_servers::microsocks": [debian("microsocks")],
+        OPERATOR + "cloud_init::.*_denies_private_addresses": NETWORK_NAMESPACES,
+        PYTHON + ".*nginx": [debian("nginx")],
+    },
+    # Queries, alerts and autoscalers on real metrics servers.
+    "prometheus": {
+        "::real_prometheus::|::promtool_": [PROMETHEUS],
+        OPERATOR + "monitoring::real_prometheus::": [debian("jq")],
+        OPERATOR + "autoscaler::closed_loop::": [PROMETHEUS, debian("victoria-metrics")],
+        OPERATOR + "autoscaler::queue::": [PROMETHEUS, REDIS, debian("prometheus-redis-exporter")],
+    },
+    # Other people's emulators check our requests to the clouds.
+    "cloud-emulators": {
+        OPERATOR + "provider_contract::prism::": [npm_packages],
+        OPERATOR + "provider_contract::ec2_moto::": [],
+    },
+    # Comparisons with the servers and clients of Kubernetes.
+    "conformance": {
+        "^aggregated-api/conformance|go_sample_apiserver": [PINNED_KUBERNETES, pinned("sample-apiserver")],
+        "^aggregated-api/clients": [PINNED_KUBERNETES],
+        "::an_older_kubectl": [pinned("kubectl-1.32")],
+        "::client_go(::|_applies)|::gitops::": [GO],
+        LIBRARY + "(admission|apply::differential)::": [PINNED_KUBERNETES],
+        OPERATOR + "hpa_baseline::": [PINNED_KUBERNETES],
+    },
+    # The chart is installed, and the libraries compile as their users get them.
+    "install": {
+        OPERATOR + "install::": NETWORK_NAMESPACES,
+        OPERATOR + "chart::sidecar::pods_": [PINNED_KUBERNETES],
+        "^oldest-kubernetes": [program("micromamba"), pinned("kubectl", "helm"), *NETWORK_NAMESPACES],
+        "/alone$": [],
+    },
+    # Servers are killed at many moments.
+    "crashes": {
+        OPERATOR + "crash_(calls|two_clouds)::": [],
+        LEASES + "control_plane::replicas::kills::": [],
+        PYTHON + r"test_outage::": [],
+        PYTHON + r"\w+::test_a_(hostile_site_and_a_restart|ceiling_holds_while|lease_serves_in_an_outage)": [],
+    },
+    # Crawls of sites with unusual behaviour. They need much processor time.
+    "more-crawls": {
+        PYTHON + "test_(false_bans|redirects|scrapy_settings|vendor_list)::": [],
+    },
+    # Each of these tests starts a control plane, because it stops a server or changes the whole cluster.
+    "own-control-plane": {
+        OPERATOR + "(admission|doctor|health_defaults|unreadable_objects)::": [],
+        OPERATOR + "(forwarder::failures::without_the_api|listed_pools::permissions::a_list_is_used)": [],
+        LEASES + "control_plane::(backups|cooldowns|replicas|sessions|troubled_cluster)::": [],
+        LEASES + "control_plane::leases::(the_endpoint_shows|leases_survive|without_the_custom|the_process_waits)": [],
+        LIBRARY + "(delegated_auth|outage)::": [],
+        "^devcluster/integration::(?!build::)|^runtime-kit/control_plane": [],
+    },
+    MAIN: {
+        "over_ipv6|::health::.*_may_be_an_ipv6_address": [ipv6],
+    },
+}
