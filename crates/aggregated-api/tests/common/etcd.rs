@@ -1,95 +1,206 @@
-//! A real etcd for tests, which can be killed.
+//! A real etcd for one test: one member, or several.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use aggregated_api::store::etcd::{EtcdStore, Options};
+use aggregated_api::store::etcd::{EtcdStore, Options, Tls};
 use devcluster::binaries::{Binaries, Binary};
 use devcluster::ports::ReservedPort;
-use devcluster::{Process, ProcessGroup, wait_for};
+use devcluster::{Process, ProcessGroup, Signal, wait_for};
 
-const TIMEOUT: Duration = Duration::from_mins(2);
+/// How long anything may take before a test gives up.
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// An etcd of one member.
 pub(crate) struct Etcd {
-    process: Process,
-    group: ProcessGroup,
+    members: Vec<Member>,
     program: PathBuf,
-    ports: [ReservedPort; 2],
+    arguments: Vec<String>,
+    tls: Option<Tls>,
+    group: ProcessGroup,
     folder: tempfile::TempDir,
 }
 
+struct Member {
+    port: ReservedPort,
+    peer_port: ReservedPort,
+    process: Option<Process>,
+}
+
 impl Etcd {
-    /// Starts one on a new folder.
-    pub(crate) async fn start() -> Self {
-        let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcd]));
-        let binaries = binaries.await.unwrap().unwrap();
-        let program = binaries.get(Binary::Etcd).unwrap().to_owned();
+    /// Starts one member with further arguments.
+    pub(crate) async fn start(arguments: &[&str]) -> Self {
+        Self::start_members(1, arguments, None).await
+    }
+
+    /// Starts a cluster; with `tls` it must be served by what the arguments say.
+    pub(crate) async fn start_members(count: usize, arguments: &[&str], tls: Option<Tls>) -> Self {
+        let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcd]))
+            .await
+            .unwrap()
+            .unwrap();
         let folder = tempfile::tempdir().unwrap();
-        let group = ProcessGroup::start(&folder.path().join("logs"), None).unwrap();
-        let ports = [(); 2].map(|()| ReservedPort::reserve().unwrap());
-        let process = Self::spawn(&group, &program, &ports, &folder);
-        let etcd = Self {
-            process,
-            group,
-            program,
-            ports,
+        let member = |_| Member {
+            port: ReservedPort::reserve().unwrap(),
+            peer_port: ReservedPort::reserve().unwrap(),
+            process: None,
+        };
+        let mut etcd = Self {
+            members: (0..count).map(member).collect(),
+            program: binaries.get(Binary::Etcd).unwrap().to_owned(),
+            arguments: arguments
+                .iter()
+                .map(|&argument| argument.to_owned())
+                .collect(),
+            tls,
+            group: ProcessGroup::start(&folder.path().join("logs"), None).unwrap(),
             folder,
         };
-        etcd.serves().await;
+        for index in 0..count {
+            etcd.spawn(index);
+        }
+        etcd.wait_until_it_serves().await;
         etcd
     }
 
-    fn spawn(
-        group: &ProcessGroup,
-        program: &PathBuf,
-        ports: &[ReservedPort; 2],
-        folder: &tempfile::TempDir,
-    ) -> Process {
-        let [url, peer] = ports
-            .each_ref()
-            .map(|port| format!("http://127.0.0.1:{}", port.number()));
-        let mut command = Command::new(program);
+    pub(crate) fn port(&self, index: usize) -> u16 {
+        self.members[index].port.number()
+    }
+
+    pub(crate) fn url(&self, index: usize) -> String {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{}", self.port(index))
+    }
+
+    /// Where a member's data are.
+    pub(crate) fn data(&self, index: usize) -> PathBuf {
+        self.folder.path().join(format!("data-{index}"))
+    }
+
+    /// How to connect to all members. The timeout is long, because etcd answers late on a busy machine.
+    pub(crate) fn options(&self, prefix: &str) -> Options {
+        Options {
+            timeout: Duration::from_secs(20),
+            endpoints: (0..self.members.len())
+                .map(|index| self.url(index))
+                .collect(),
+            tls: self.tls.clone(),
+            ..Options::new("", prefix)
+        }
+    }
+
+    pub(crate) async fn connect(&self, prefix: &str) -> EtcdStore {
+        EtcdStore::connect(self.options(prefix)).await.unwrap()
+    }
+
+    /// Starts a member on the data it had.
+    pub(crate) async fn start_again(&mut self, index: usize) {
+        self.spawn(index);
+        self.wait_until_it_serves().await;
+    }
+
+    fn peer_url(&self, index: usize) -> String {
+        let port = self.members[index].peer_port.number();
+        format!("http://127.0.0.1:{port}")
+    }
+
+    /// How the members find each other.
+    fn cluster(&self) -> String {
+        let members =
+            (0..self.members.len()).map(|index| format!("member-{index}={}", self.peer_url(index)));
+        members.collect::<Vec<_>>().join(",")
+    }
+
+    /// `etcdutl snapshot restore` of a copy of the first member's database into its place, which must
+    /// be empty.
+    pub(crate) async fn restore(&self, database: &Path, flags: &[&str]) {
+        let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcdutl]))
+            .await
+            .unwrap()
+            .unwrap();
+        let output = Command::new(binaries.get(Binary::Etcdutl).unwrap())
+            .args(["snapshot", "restore"])
+            .arg(database)
+            // A copied database carries no hash, as `etcdctl snapshot save` would add.
+            .args(["--skip-hash-check", "--name=member-0"])
+            .arg(format!("--data-dir={}", self.data(0).display()))
+            .arg(format!("--initial-advertise-peer-urls={}", self.peer_url(0)))
+            .arg(format!("--initial-cluster={}", self.cluster()))
+            .args(flags)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+    }
+
+    fn spawn(&mut self, index: usize) {
+        let (url, peer) = (self.url(index), self.peer_url(index));
+        let mut command = Command::new(&self.program);
         command
-            .arg("--name=test")
-            .arg(format!(
-                "--data-dir={}",
-                folder.path().join("data").display()
-            ))
+            .arg(format!("--name=member-{index}"))
+            .arg(format!("--data-dir={}", self.data(index).display()))
             .arg(format!("--listen-client-urls={url}"))
             .arg(format!("--advertise-client-urls={url}"))
             .arg(format!("--listen-peer-urls={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster=test={peer}"))
-            .arg("--log-level=warn");
-        group.spawn("etcd", command).unwrap()
+            .arg(format!("--initial-cluster={}", self.cluster()))
+            .arg("--log-level=warn")
+            .args(&self.arguments);
+        let process = self.group.spawn(&format!("etcd-{index}"), command).unwrap();
+        self.members[index].process = Some(process);
     }
 
-    /// Where it serves.
-    pub(crate) fn url(&self) -> String {
-        let [port, _] = &self.ports;
-        format!("http://127.0.0.1:{}", port.number())
-    }
-
-    /// How to connect to it.
-    pub(crate) fn options(&self) -> Options {
-        Options::new(self.url(), "/wardle")
-    }
-
-    async fn serves(&self) {
+    async fn wait_until_it_serves(&self) {
         wait_for("etcd to serve", TIMEOUT, async || {
-            self.process.check_running()?;
-            Ok(EtcdStore::connect(self.options()).await.ok())
+            for process in self
+                .members
+                .iter()
+                .filter_map(|member| member.process.as_ref())
+            {
+                process.check_running()?;
+            }
+            let options = Options {
+                timeout: Duration::from_secs(1),
+                ..self.options("/probe")
+            };
+            Ok(EtcdStore::connect(options).await.ok())
         })
         .await
         .unwrap();
     }
 
-    /// Kills it and starts it on the same folder.
-    pub(crate) async fn kill_and_start_again(&mut self) {
-        self.process.kill9().unwrap();
-        self.process = Self::spawn(&self.group, &self.program, &self.ports, &self.folder);
-        self.serves().await;
+    /// Lets a member write down all it has.
+    pub(crate) async fn stop(&mut self, index: usize) {
+        let process = self.members[index].process.take().unwrap();
+        process.terminate().await.unwrap();
     }
+
+    /// kill -9.
+    pub(crate) fn kill(&mut self, index: usize) {
+        self.members[index].process.take().unwrap().kill9().unwrap();
+    }
+
+    /// After `SIGSTOP`, returns when all threads of the member have stopped.
+    pub(crate) fn signal(&self, index: usize, signal: Signal) {
+        let process = self.members[index].process.as_ref().unwrap();
+        process.signal(signal).unwrap();
+        while signal == Signal::SIGSTOP && !has_stopped(process.pid()) {
+            std::thread::yield_now();
+        }
+    }
+}
+
+fn has_stopped(pid: i32) -> bool {
+    let mut threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+    threads.all(|thread| {
+        let stat = std::fs::read_to_string(thread.unwrap().path().join("stat"));
+        // The state is behind the name of the thread, which is in parentheses.
+        let state = stat
+            .ok()
+            .and_then(|stat| stat.rsplit(") ").next()?.chars().next());
+        state == Some('T')
+    })
 }

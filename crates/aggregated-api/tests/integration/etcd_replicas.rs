@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use crate::common::{COLLECTION, Events, Server};
-use aggregated_api::store::etcd::EtcdStore;
 use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
 
 async fn server(etcd: &Etcd) -> Server {
-    let store = EtcdStore::connect(etcd.options()).await.unwrap();
+    let store = etcd.connect("/wardle").await;
     Server::on(Arc::new(store)).await
 }
 
@@ -43,7 +42,7 @@ async fn watch(server: &Server, after: &str) -> Events {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_to_one_replica_can_be_read_immediately_from_the_other() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::start(&[]).await;
     let (one, two) = (server(&etcd).await, server(&etcd).await);
     let created = one.create("a", json!({})).await;
     assert_eq!(
@@ -79,7 +78,7 @@ async fn a_write_to_one_replica_can_be_read_immediately_from_the_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_replicas_create_an_object_of_the_same_name_only_once() {
-    let etcd = Etcd::start().await;
+    let etcd = Etcd::start(&[]).await;
     let (one, two) = (server(&etcd).await, server(&etcd).await);
     for round in 0..20 {
         let object = json!({"metadata": {"name": format!("n-{round}")}, "spec": {}});
@@ -96,7 +95,7 @@ async fn two_replicas_create_an_object_of_the_same_name_only_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_of_both_replicas_get_the_same_events_after_etcd_was_killed() {
     const EACH: usize = 30;
-    let mut etcd = Etcd::start().await;
+    let mut etcd = Etcd::start(&[]).await;
     let servers = [server(&etcd).await, server(&etcd).await];
     let start = servers[0].create("first", json!({})).await;
     let mut watches = [
@@ -124,7 +123,8 @@ async fn watches_of_both_replicas_get_the_same_events_after_etcd_was_killed() {
         assert_eq!(by_one, by_two);
         all.extend(by_one);
         if round == 0 {
-            etcd.kill_and_start_again().await;
+            etcd.kill(0);
+            etcd.start_again(0).await;
         }
     }
     assert!(all.iter().all(|(kind, ..)| kind == "ADDED"));

@@ -6,7 +6,6 @@ use crate::common::{COLLECTION, Server};
 use crate::etcd::Etcd;
 use aggregated_api::registry::HistoryLimits;
 use aggregated_api::store::Store;
-use aggregated_api::store::etcd::EtcdStore;
 use aggregated_api::store::redb::{Options, RedbStore};
 use runtime_kit::clock::SystemClock;
 use serde_json::{Value, json};
@@ -132,7 +131,7 @@ async fn a_watch_reads_older_history_from_redb() {
 
 #[tokio::test]
 async fn a_watch_reads_older_history_from_etcd() {
-    let etcd = Etcd::start().await;
-    let store = EtcdStore::connect(etcd.options()).await.unwrap();
+    let etcd = Etcd::start(&[]).await;
+    let store = etcd.connect("/wardle").await;
     a_watch_begins_before_the_history_in_memory(Arc::new(store)).await;
 }

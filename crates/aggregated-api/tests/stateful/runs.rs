@@ -95,8 +95,8 @@ async fn a_killed_process_with_a_redb_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_killed_processes_with_etcd() {
-    let etcd = Etcd::start().await;
-    let replicas = Replicas::processes(format!("etcd:{}", etcd.url()), 2).await;
+    let etcd = Etcd::start(&[]).await;
+    let replicas = Replicas::processes(format!("etcd:{}", etcd.url(0)), 2).await;
     let mut required = ALWAYS.to_vec();
     required.extend(["kills during a write", "lost responses"]);
     run(replicas, 4, 250, &required).await;

@@ -7,7 +7,6 @@ mod network;
 mod proxy;
 mod replicas;
 mod restored;
-mod server;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +16,7 @@ use bytes::Bytes;
 use devcluster::Authority;
 use futures::StreamExt;
 
-use self::server::{Etcd, TIMEOUT};
+use crate::etcd::{Etcd, TIMEOUT};
 use aggregated_api::store::etcd::{EtcdStore, Options, Tls};
 use aggregated_api::store::{Compare, Error, Event, Op, Outcome, Revision, Store, contract};
 
