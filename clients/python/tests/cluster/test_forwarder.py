@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 from conftest import REPOSITORY
-from crawling.system import objects, wait_for
+from crawling.system import objects, reserve_port, wait_for
 from crawling.web import EXITS
 from test_docs import FORWARDER_BLOCKS, prepare_command
 
@@ -20,11 +20,6 @@ START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT, GO = FORWARDER_BLOCKS
 OTHER_CLIENTS = (REPOSITORY / "docs/other-clients.md").read_text()
 UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 SITE = "shop.example.com"
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
 
 
 def with_installed_chromium(recipe):
@@ -39,7 +34,7 @@ def with_installed_chromium(recipe):
 
 class Forwarder:
     def __init__(self, web, folder):
-        self.address = f"127.0.0.1:{free_port()}"
+        self.address = f"127.0.0.1:{reserve_port()}"
         self.folder = folder
         (folder / "ca.crt").write_bytes(web.certificate)
         names = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"]

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 import pytest
 import yaml
-from crawling.system import cooldowns, kubectl, pools, wait_for
+from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
 from crawling.web import DIRECT
 from test_docs import build_go_example, code_blocks, run_block
-from test_forwarder import SITE, Forwarder, free_port, with_installed_chromium
+from test_forwarder import SITE, Forwarder, with_installed_chromium
 from test_released import RELEASED, programs, run, start_site
 
 from crawl_leases import Client
@@ -166,7 +166,7 @@ def test_a_released_recipe_for_a_browser_works(connected, pool, shop, recipe):
 def test_the_released_settings_for_java_work(forwarder, pool, recipe):
     forwarder.run_block("bash", "keytool -importcert -noprompt -file ca.crt -keystore trusted -storepass changeit")
     trust = "-Djavax.net.ssl.trustStore=trusted -Djavax.net.ssl.trustStorePassword=changeit"
-    ports = {"3128": forwarder.address.partition(":")[2], "3129": str(free_port())}
+    ports = {"3128": forwarder.address.partition(":")[2], "3129": str(reserve_port())}
     text = re.sub("312[89]", lambda port: ports[port[0]], recipe.text)
     with forwarder.running(*CONNECT, pool, "--site", SITE, without_auth=f"127.0.0.1:{ports['3129']}"):
         recipe.check(forwarder.run_block("bash", text, JAVA_TOOL_OPTIONS=trust))
@@ -189,7 +189,7 @@ def test_a_released_worker_empties_its_queue_in_redis(forwarder, pool, tmp_path,
 
     manifests = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all((RELEASED / name).read_text())}
     (container,) = manifests["Deployment", "crawler"]["spec"]["template"]["spec"]["containers"]
-    port, sidecar = str(free_port()), f"127.0.0.1:{free_port()}"
+    port, sidecar = str(reserve_port()), f"127.0.0.1:{reserve_port()}"
     environment = forwarder.environment | {"QUEUE": f"127.0.0.1:{port}", "https_proxy": f"http://{sidecar}"}
     page, *refused = (f"https://{SITE}/{path}" for path in ("page", "forbidden", "limited"))
     with (

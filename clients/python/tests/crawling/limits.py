@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from .system import wait_for
+from .system import reserve_port, wait_for
 from .web import FORBIDDEN, Site, Visit
 
 Response = tuple[int, dict[str, str], str]
@@ -171,8 +171,7 @@ class Nginx(Limit):
     @contextmanager
     def guarding(self, site: Site) -> Iterator[str]:
         assert NGINX, "nginx is not installed (see hack/proxy-servers.sh)"
-        with socket.create_server((site.host, 0)) as free:
-            port = free.getsockname()[1]
+        port = reserve_port(site.host)
 
         def listens() -> bool:
             assert process.poll() is None, "nginx has ended"

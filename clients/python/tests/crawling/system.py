@@ -4,6 +4,7 @@ TEST_PIDS has a file with the process ID of each server that may be restarted.""
 import json
 import os
 import signal
+import socket
 import subprocess
 import time
 from contextlib import contextmanager, suppress
@@ -15,6 +16,7 @@ from crawl_leases._api import GROUP_VERSION
 TIMEOUT = 90
 #: Whether other tests may be using the servers now.
 is_shared = False
+_reservations = []
 _client = Client()
 _administrator = Client(os.environ.get("TEST_ADMIN_KUBECONFIG"))
 
@@ -28,6 +30,16 @@ def wait_for(what, check, timeout=TIMEOUT):
         # An expensive check, such as a request to the API, is repeated less often.
         time.sleep(min(0.05 + 20 * (time.monotonic() - started), 0.25))
     raise AssertionError(f"not within {timeout} s: {what}")
+
+
+def reserve_port(host="127.0.0.1"):
+    """A port for a server that starts later. It stays bound, so the kernel gives it to nobody else. The server can
+    listen on it all the same, because both sockets have SO_REUSEADDR and this one never listens."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind((host, 0))
+    _reservations.append(reservation)
+    return reservation.getsockname()[1]
 
 
 def namespace():
