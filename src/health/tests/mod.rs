@@ -207,12 +207,19 @@ impl Harness {
 
     /// Waits until the engine does nothing more before its clock advances.
     async fn wait_until_idle(&self) {
-        let (mut last, mut unchanged) = (None, 0);
+        // Counting the started probes gathers the metrics of every proxy, so it is done only once
+        // the sleepers have settled.
+        let (mut started, mut sleepers, mut unchanged) = (None, None, 0);
         until(async || {
-            let seen = Some((self.started_probes(), self.clock.sleepers()));
-            let same = std::mem::replace(&mut last, seen) == seen;
+            let seen = Some(self.clock.sleepers());
+            let same = std::mem::replace(&mut sleepers, seen) == seen;
             unchanged = if same { unchanged + 1 } else { 0 };
-            unchanged == 5
+            if unchanged < 5 {
+                return false;
+            }
+            unchanged = 0;
+            let seen = Some(self.started_probes());
+            std::mem::replace(&mut started, seen) == seen
         })
         .await;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aggregated_api::store::testing::FaultyStore;
@@ -264,15 +265,21 @@ async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accep
     for round in 0..5_u32 {
         let server = Server::start().await;
         server.proxy("a", 64);
+        let is_published = Arc::new(AtomicBool::new(false));
         let clients: Vec<_> = (0..64)
             .map(|client| {
-                let server = server.clone();
+                let (server, is_published) = (server.clone(), Arc::clone(&is_published));
                 tokio::spawn(async move {
                     for number in 0..20 {
+                        // Each client tries once more after the endpoint has shown the drain.
+                        let is_last = is_published.load(Ordering::SeqCst);
                         let name = format!("lease-{client}-{number}");
                         let (code, _) = server.create(&CRAWLER, &lease(&name, &json!({}))).await;
                         if code == 201 && number % 2 == 0 {
                             server.delete(&CRAWLER, &name).await;
+                        }
+                        if is_last {
+                            break;
                         }
                     }
                 })
@@ -290,6 +297,7 @@ async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accep
             .await;
         assert_eq!(refusing["status"]["observedProxyResourceVersion"], "7");
         let published: u64 = revision(&refusing);
+        is_published.store(true, Ordering::SeqCst);
         for client in clients {
             client.await.unwrap();
         }
