@@ -86,11 +86,13 @@ GROUPS: Groups = {
     "more-crawls": {
         PYTHON + "test_(false_bans|redirects|scrapy_settings|vendor_list)::": [],
     },
-    # Each of these tests starts a control plane, because it stops a server or changes the whole cluster.
+    # Each of these tests starts a control plane, because it stops a server or changes the whole cluster. The main
+    # scenarios of admission and of backups do so too, but run in `make test`.
     "own-control-plane": {
-        OPERATOR + "(admission|doctor|health_defaults|unreadable_objects)::": [],
+        OPERATOR + "admission::(?!the_example_policy_holds)": [],
+        OPERATOR + "(doctor|health_defaults|unreadable_objects)::": [],
         OPERATOR + "(forwarder::failures::without_the_api|listed_pools::permissions::a_list_is_used)": [],
-        LEASES + "control_plane::(backups|cooldowns|replicas|sessions|troubled_cluster)::": [],
+        LEASES + "control_plane::(cooldowns|replicas|sessions|troubled_cluster)::": [],
         LEASES + "control_plane::leases::(the_endpoint_shows|leases_survive|without_the_custom|the_process_waits)": [],
         LIBRARY + "(delegated_auth|outage)::": [],
         "^devcluster/integration::(?!build::)|^runtime-kit/control_plane": [],
