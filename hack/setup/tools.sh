@@ -23,7 +23,10 @@ use_conda_tools() {
     local environment
     environment=$(conda_environment "$@")
     if [ ! -f "$environment/complete" ]; then
-        command -v micromamba >/dev/null || fail "install micromamba (https://mamba.readthedocs.io), which gets $*"
+        if ! command -v micromamba >/dev/null; then
+            echo "error: install micromamba (https://mamba.readthedocs.io), which gets $*" >&2
+            return 1
+        fi
         micromamba create --quiet --yes --prefix "$environment" --override-channels --channel conda-forge "$@" || return
         touch "$environment/complete"
     fi

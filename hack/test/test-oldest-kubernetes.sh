@@ -3,20 +3,13 @@
 # come from conda-forge, or from the folder KUBEBUILDER_ASSETS.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+. hack/setup/tools.sh
 
 version=$(sed -nE 's/^kubeVersion: ">=([0-9]+\.[0-9]+)\..*/\1/p' charts/proxy-operator/Chart.yaml)
 assets=${KUBEBUILDER_ASSETS:-}
 if [ -z "$assets" ]; then
-    if ! command -v micromamba >/dev/null; then
-        echo "error: install micromamba, or download kube-apiserver and kube-controller-manager $version from" \
-            "https://kubernetes.io/releases/download/ and set KUBEBUILDER_ASSETS to their folder" >&2
-        exit 1
-    fi
-    environment=${PROXY_OPERATOR_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/proxy-operator}/kubernetes-$version
-    assets=$environment/bin
-    if [ ! -x "$assets/kube-apiserver" ]; then
-        micromamba create --quiet --yes --prefix "$environment" --channel conda-forge "kubernetes-server=$version"
-    fi
+    use_conda_tools "kubernetes-server=$version"
+    assets=$(conda_environment "kubernetes-server=$version")/bin
 fi
 "$assets/kube-apiserver" --version
 
