@@ -96,7 +96,9 @@ def browser():
 @pytest.fixture(scope="module")
 def no_leftovers():
     """Deletes what the earlier tests of all workers have left, because the page would show it."""
-    kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", "--all-namespaces", "--wait=false")
+    # kubectl refuses to delete in all namespaces while it has one.
+    everywhere = ["--namespace=", "--all-namespaces"]
+    kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", *everywhere, "--wait=false")
 
 
 @pytest.fixture
