@@ -2172,9 +2172,9 @@ spec:
                   minCooldownSeconds:
                     default: 300
                     description: >-
-                      A member is replaced if its cooldown will last longer than this, in seconds.
-                      The first cooldown after a ban lasts 10 to 20 minutes, and none lasts longer than a
-                      day.
+                      A member is replaced if its cooldown will last longer than this, in seconds. By
+                      default, the first cooldown after a ban lasts 10 to 20 minutes. None lasts
+                      longer than a day.
                     format: int32
                     maximum: 86000.0
                     minimum: 0.0

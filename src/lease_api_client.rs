@@ -80,7 +80,8 @@ impl From<ProxyEndpointStatus> for LeaseView {
 /// What the lease API reports about the bans of a pool's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BanView {
-    Known(Vec<MemberBan>),
+    /// With the seconds of the first cooldown after a ban, if the lease API names them.
+    Known(Vec<MemberBan>, Option<u32>),
     /// The lease API has not seen `replaceBanned` yet, is too old for it, or is not installed.
     NotListed,
     /// The lease API did not answer. With the error.
@@ -129,8 +130,9 @@ impl LeaseApi {
         let demands: Api<LeaseDemand> = Api::namespaced(self.client.clone(), namespace);
         match timeout(READ_TIMEOUT, demands.get(pool)).await {
             Ok(Ok(demand)) => {
-                let bans = demand.status.and_then(|status| status.bans);
-                bans.map_or(BanView::NotListed, BanView::Known)
+                let status = demand.status.unwrap_or_default();
+                let known = |bans| BanView::Known(bans, status.first_cooldown_seconds);
+                status.bans.map_or(BanView::NotListed, known)
             },
             Ok(Err(error)) if error.class() == ErrorClass::NotFound => BanView::NotListed,
             Ok(Err(error)) => BanView::Unavailable(runtime_kit::chain(&error).to_string()),

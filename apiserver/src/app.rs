@@ -22,6 +22,7 @@ use runtime_kit::tasks::{Spawner, Supervisor, stop_on_signal};
 use runtime_kit::tls::{KeyPairFiles, ReloadingCertificate, install_default_provider};
 use tokio::net::TcpListener;
 
+use crate::allocator::ban_history::BanTimes;
 use crate::allocator::quotas::LeaseLimits;
 use crate::args::{Args, StoreUrl};
 use crate::cluster::lookup::KubeLookup;
@@ -183,6 +184,10 @@ impl Startup {
             limits: LeaseLimits {
                 per_namespace: self.args.max_leases_per_namespace,
                 per_pod: self.args.max_leases_per_pod,
+            },
+            ban_times: BanTimes {
+                patience: self.args.lease_ban_after,
+                first_cooldown: self.args.lease_cooldown,
             },
             namespaces: self.args.namespaces,
         })?;

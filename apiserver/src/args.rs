@@ -10,6 +10,7 @@ use runtime_kit::duration;
 use runtime_kit::kubeconfig::KubeArgs;
 use runtime_kit::logging::LogArgs;
 
+use crate::allocator::ban_history::LONGEST_COOLDOWN;
 use crate::allocator::quotas::LeaseLimits;
 use crate::resources::proxyleases::{MAX_POD_TTL, MIN_TTL};
 
@@ -64,6 +65,16 @@ pub struct Args {
     /// Longest ttl of a lease. For clients whose token is not bound to a pod it is at most 1h.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = max_ttl)]
     pub max_lease_ttl: Duration,
+
+    /// Shortest length of the first cooldown after a ban. The cooldown lasts up to twice as long, and doubles with each
+    /// further ban in a row.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = first_cooldown)]
+    pub lease_cooldown: Duration,
+
+    /// How long a site must refuse an exit in spite of its pauses, while other exits work, until the exit counts as banned.
+    /// Raise it for sites whose rate limits have longer windows.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = ban_after)]
+    pub lease_ban_after: Duration,
 
     /// How many leases a namespace may have at a time, including those that wait for a proxy. A ResourceQuota for
     /// count/proxyleases.leases.crawl.example.com can set a lower limit.
@@ -191,6 +202,21 @@ fn max_ttl(text: &str) -> Result<Duration, String> {
     Ok(ttl)
 }
 
+fn first_cooldown(text: &str) -> Result<Duration, String> {
+    let time = duration::parse(text)?;
+    let is_valid = (Duration::from_secs(1)..=LONGEST_COOLDOWN / 2).contains(&time);
+    let remedy = "it must be between 1s and 12h, because no cooldown lasts longer than 24h";
+    is_valid.then_some(time).ok_or_else(|| remedy.to_owned())
+}
+
+fn ban_after(text: &str) -> Result<Duration, String> {
+    let time = duration::parse(text)?;
+    let is_valid = (Duration::from_secs(2)..=Duration::from_mins(30)).contains(&time);
+    is_valid
+        .then_some(time)
+        .ok_or_else(|| "it must be between 2s and 30m".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -269,6 +295,24 @@ mod tests {
             let refused = parse(&flags).unwrap_err();
             assert!(refused.contains(named), "{flags:?}: {refused}");
         }
+    }
+
+    #[test]
+    fn the_times_for_bans_have_the_defaults_of_the_allocator_and_bounds() {
+        let args = Args::parse_from(["lease-apiserver", "--store=memory"]);
+        let defaults = crate::allocator::ban_history::BanTimes::default();
+        assert_eq!(
+            (args.lease_cooldown, args.lease_ban_after),
+            (defaults.first_cooldown, defaults.patience)
+        );
+        assert_eq!(first_cooldown("90s"), Ok(Duration::from_secs(90)));
+        assert!(
+            ["0s", "13h", "x"]
+                .map(first_cooldown)
+                .iter()
+                .all(Result::is_err)
+        );
+        assert!(["1s", "1h"].map(ban_after).iter().all(Result::is_err));
     }
 
     #[test]

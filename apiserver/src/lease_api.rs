@@ -13,6 +13,7 @@ use runtime_kit::admin::Health;
 use runtime_kit::clock::Clock;
 
 use crate::allocator::Allocator;
+use crate::allocator::ban_history::BanTimes;
 use crate::allocator::quotas::LeaseLimits;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::lookup::ClusterLookup;
@@ -34,6 +35,7 @@ pub struct LeaseApiConfig {
     pub health: Health,
     pub max_ttl: Duration,
     pub limits: LeaseLimits,
+    pub ban_times: BanTimes,
     /// The namespaces of proxies and leases. Empty: all.
     pub namespaces: Vec<String>,
 }
@@ -57,6 +59,7 @@ impl LeaseApi {
             health,
             max_ttl,
             limits,
+            ban_times,
             namespaces,
         } = config;
         let metrics = Metrics::new(&registry)?;
@@ -73,6 +76,7 @@ impl LeaseApi {
             metrics: Arc::clone(&metrics),
             clock,
         };
+        context.allocator.set_ban_times(ban_times);
         metrics::register_gauges(&registry, context.allocator.clone(), Arc::clone(&store))?;
         let cluster = Arc::clone(&context.cluster);
         demand_metrics::register(&registry, context.allocator.clone(), cluster)?;

@@ -68,6 +68,8 @@ leaseApiserver:
   hostNetwork: false
   securePort: 6443
   healthPort: 8081
+  # Shortest length of the first cooldown after a ban, such as 30m. It lasts up to twice as long. Default: 10m.
+  cooldown: ""
   # More flags, see lease-apiserver --help.
   extraArgs: []
   # Volumes for the files that these flags name.

@@ -73,13 +73,22 @@ pub(super) fn plan_bans(
         (condition, Vec::new())
     };
     let (condition, replaceable) = match view {
-        BanView::Known(bans) => {
+        BanView::Known(bans, first_cooldown) => {
             let bans = with_members(bans, members);
             count_useless_members(&mut status.sites, &bans);
             let due = due_bans(&status, &begun, bans, threshold);
             let replaceable = choose(&mut status, &begun, &due, rollout::width(pool));
             record_sites(&mut status, &due, &begun, members, now);
-            (describe(&status, &due), replaceable)
+            let mut condition = describe(&status, &due);
+            if let Some(seconds) = first_cooldown.filter(|seconds| *seconds <= threshold) {
+                condition.message = format!(
+                    "{}. The first cooldown after a ban may last only {seconds} s, which is too short for minCooldownSeconds, \
+                     so a member may be replaced only after several bans. Lower minCooldownSeconds, or raise --lease-cooldown \
+                     of lease-apiserver",
+                    condition.message
+                );
+            }
+            (condition, replaceable)
         },
         BanView::NotListed => unknown(
             c::REASON_PENDING,

@@ -23,6 +23,7 @@ struct World {
     /// The members are named m0, m1 and so on.
     proxies: BTreeMap<String, Proxy>,
     bans: Vec<MemberBan>,
+    first_cooldown: Option<u32>,
     api_is_down: bool,
     second: i64,
     created: usize,
@@ -38,6 +39,7 @@ impl World {
             pool,
             proxies: BTreeMap::new(),
             bans: Vec::new(),
+            first_cooldown: Some(600),
             api_is_down: false,
             second: 0,
             created: 0,
@@ -71,7 +73,7 @@ impl World {
         let view = if self.api_is_down {
             BanView::Unavailable("503".into())
         } else {
-            BanView::Known(self.bans.clone())
+            BanView::Known(self.bans.clone(), self.first_cooldown)
         };
         let bans = banned::plan_bans(&self.pool, &state.members, &view, now);
         if let Some(bans) = &bans {
@@ -138,6 +140,17 @@ impl World {
         annotations.insert(ANNOTATION_RESUME.into(), time.into());
         self.settle();
     }
+}
+
+#[test]
+fn a_pool_says_when_the_first_cooldown_is_too_short_for_a_replacement() {
+    let mut world = World::new(2);
+    world.first_cooldown = Some(120);
+    world.pass();
+    world.assert_says(
+        c::REASON_NO_BANNED_MEMBERS,
+        "may last only 120 s, which is too short",
+    );
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl ControllerContext {
                 proxysites::fields::key(&object),
                 proxysites::fields::limits(&object),
             );
-            let state = proxysites::fields::state(&object, self.clock.now());
+            let state = proxysites::fields::state(&object, &*self.clock);
             self.allocator.restore_site(&key, limits, &state);
         }
         let prefix = sessions::KEY_PREFIX;

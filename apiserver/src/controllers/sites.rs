@@ -17,15 +17,15 @@ use crate::resources::proxyleases::status::{self, EndReason};
 use crate::resources::proxysites::fields;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// If more sites change at once, their status is written less often, so that the store gets about so many writes in a second.
-const WRITES_PER_SECOND: u32 = 50;
+/// A round writes the status of so many sites at most. So the store is not flooded, and no block waits for long.
+const WRITES_PER_ROUND: usize = 100;
 
 impl ControllerContext {
     pub(super) async fn sync_sites(self) {
         // The state that each object shows. It is `None` if the object must be written in any case.
         let stored = self.collections.sites.try_iter().flatten();
         let mut shown: HashMap<_, _> = stored.map(|it| (fields::key(&it), None)).collect();
-        let mut next_writes = Duration::ZERO;
+        let mut last_written = None;
         loop {
             for key in self.allocator.take_written_sites() {
                 shown.insert(key.clone(), None);
@@ -41,12 +41,7 @@ impl ControllerContext {
                 }
             })
             .await;
-            // A block does not wait for this, because the writes of thousands of sites are minutes apart.
-            if next_writes <= self.clock.elapsed() || shown.is_empty() {
-                let writes = self.write_sites(&mut shown).await;
-                let spread = Duration::from_secs(1) * writes / WRITES_PER_SECOND;
-                next_writes = self.clock.elapsed() + spread;
-            }
+            self.write_sites(&mut shown, &mut last_written).await;
             if shown.is_empty() {
                 self.allocator.notifiers().sites.notified().await;
             } else {
@@ -76,32 +71,33 @@ impl ControllerContext {
         Ok(())
     }
 
-    /// Writes the objects whose state has changed, and returns their number.
-    async fn write_sites(&self, shown: &mut HashMap<SiteKey, Option<SiteState>>) -> u32 {
-        // The time since the last refusal grows by itself, and the number of refusals shows a new one.
-        let comparable = |state: SiteState| SiteState {
-            last_refusal: None,
-            ..state
-        };
+    /// Writes objects whose state has changed. They take turns in the order of their keys, beginning after `last`.
+    async fn write_sites(
+        &self,
+        shown: &mut HashMap<SiteKey, Option<SiteState>>,
+        last: &mut Option<SiteKey>,
+    ) {
         let states: HashMap<_, _> = self.allocator.site_states().into_iter().collect();
         let forgotten = shown.keys().filter(|key| !states.contains_key(key));
         let mut outdated: Vec<_> = forgotten.map(|key| (key.clone(), None)).collect();
         for (key, state) in states {
-            if *shown.entry(key.clone()).or_default() != Some(comparable(state)) {
+            if shown.entry(key.clone()).or_default().as_ref() != Some(&state) {
                 outdated.push((key, Some(state)));
             }
         }
+        outdated.sort_by_cached_key(|(key, _)| (Some(key) <= last.as_ref(), key.clone()));
+        outdated.truncate(WRITES_PER_ROUND);
+        *last = outdated.last().map(|(key, _)| key.clone());
         let writes = outdated.into_iter().map(|(key, state)| {
             let context = self.clone();
-            async move { (context.write_site(&key, state).await, key, state) }
+            async move { (context.write_site(&key, state.as_ref()).await, key, state) }
         });
         let writes = futures::stream::iter(writes).buffer_unordered(CONCURRENCY);
         let writes: Vec<_> = writes.collect().await;
-        let number = u32::try_from(writes.len()).unwrap_or(u32::MAX);
         let mut failure = None;
         for (result, key, state) in writes {
             match (result, state) {
-                (Ok(true), Some(state)) => drop(shown.insert(key, Some(comparable(state)))),
+                (Ok(true), Some(state)) => drop(shown.insert(key, Some(state))),
                 (Ok(true), None) => drop(shown.remove(&key)),
                 (Ok(false), _) => {},
                 (Err(error), _) => failure = Some(error),
@@ -110,14 +106,14 @@ impl ControllerContext {
         if let Some(error) = failure {
             self.back_off("writing a ProxySite", &error).await;
         }
-        number
     }
 
     /// Without a state, the site has no limit any more. Returns `false` if the object was changed meanwhile.
-    async fn write_site(&self, key: &SiteKey, state: Option<SiteState>) -> Result<bool, ApiError> {
+    async fn write_site(&self, key: &SiteKey, state: Option<&SiteState>) -> Result<bool, ApiError> {
         let (sites, name) = (&self.collections.sites, site::name_of(&key.domain));
         let stored = sites.get_latest(&key.namespace, &name).await?;
-        let status = Some(fields::status(&state.unwrap_or_default(), self.clock.now()));
+        let nothing = SiteState::default();
+        let status = Some(fields::status(state.unwrap_or(&nothing), &*self.clock));
         let extras = TxnExtras::default();
         Ok(match stored {
             Some(object) if state.is_none() && fields::is_only_learned(&object) => {
@@ -128,7 +124,7 @@ impl ControllerContext {
                 object.status = status;
                 matches!(sites.replace(object, extras).await?, Written::Committed(_))
             },
-            None if state.is_some_and(|state| state.learned.is_some()) => {
+            None if state.is_some_and(|state| !state.hosts.is_empty()) => {
                 let mut object = fields::learned_object(key);
                 object.status = status;
                 matches!(sites.create(object, extras).await?, Written::Committed(_))

@@ -60,7 +60,10 @@ impl LeaseDemands {
         let mut demand = LeaseDemand::new(&key.name, spec);
         demand.metadata.namespace = Some(key.namespace.to_string());
         demand.metadata.labels.clone_from(&pool.metadata.labels);
+        let first_cooldown = self.allocator.ban_times().first_cooldown.as_secs();
         demand.status = Some(LeaseDemandStatus {
+            first_cooldown_seconds: (pool.spec.replace_banned.as_ref())
+                .and_then(|_| first_cooldown.try_into().ok()),
             as_of: Some(api_time(ctx.now)),
             bans: (pool.spec.replace_banned.as_ref()).map(|_| self.allocator.member_bans(key)),
             ..status(&self.allocator.demand(key), &pool)
@@ -87,6 +90,7 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
     for_scaling.largest_target_wanted_with_cooldown =
         number(scaling.largest_target_wanted_with_cooldown);
     LeaseDemandStatus {
+        first_cooldown_seconds: None,
         as_of: None,
         active: number(demand.active),
         waiting: number(all.waiting),

@@ -78,6 +78,9 @@ spec:
         {{- with .Values.namespaces }}
         - --namespaces={{ join "," . }}
         {{- end }}
+        {{- with .Values.leaseApiserver.cooldown }}
+        - --lease-cooldown={{ . }}
+        {{- end }}
         {{- if $admission.enforce }}
         - --enforce-admission
         {{- end }}

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ReplaceBanned {
-    /// A member is replaced if its cooldown will last longer than this, in seconds. The first cooldown after a ban lasts 10 to
-    /// 20 minutes, and none lasts longer than a day.
+    /// A member is replaced if its cooldown will last longer than this, in seconds. By default, the first cooldown after a ban
+    /// lasts 10 to 20 minutes. None lasts longer than a day.
     #[serde(default = "default_min_cooldown_seconds")]
     #[schemars(range(min = 0, max = 86_000))]
     pub min_cooldown_seconds: u32,

@@ -138,6 +138,9 @@ pub struct LeaseDemandStatus {
     /// The bans of members that were reported from the pool's own namespace. Missing unless the pool has `replaceBanned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bans: Option<Vec<MemberBan>>,
+    /// The shortest length of the first cooldown after a ban. Missing unless the pool has `replaceBanned`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_cooldown_seconds: Option<u32>,
 }
 
 /// The leases without a proxy that a larger pool would help. A lease counts in the same way whether it waits or was denied,

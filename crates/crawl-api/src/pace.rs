@@ -8,16 +8,21 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The longest time for which an exit pauses. If a site asks for more, or goes on refusing, the exit gets a cooldown.
+/// The longest time for which an exit pauses. If a site goes on refusing it for longer, it may get a cooldown.
 pub const MAX_PAUSE: Duration = Duration::from_mins(2);
 
-/// How long an exit pauses after a refusal for rate. `in_a_row` counts the refusals since its last success, from 1.
+/// How long an exit pauses after a refusal. `in_a_row` counts the refusals since its last success, from 1.
 ///
-/// The pause begins at one second and doubles each time, unless the site's `Retry-After` asks for more.
+/// The pause begins at one second and doubles up to 16 seconds, unless the site's `Retry-After` asks for more.
 pub fn pause_after(in_a_row: u32, retry_after: Option<Duration>) -> Duration {
-    let doubled = Duration::from_secs(1 << in_a_row.saturating_sub(1).min(6));
+    let doubled = Duration::from_secs(1 << in_a_row.saturating_sub(1).min(4));
     doubled.max(retry_after.unwrap_or_default())
 }
+
+/// So many hosts of a domain have rates and pauses of their own. Further ones share those of [`OTHER_HOSTS`].
+pub const MAX_HOSTS: usize = 16;
+/// The name that stands for all hosts of a domain that are not listed.
+pub const OTHER_HOSTS: &str = "*";
 
 /// A number of requests a second, which need not be whole.
 #[derive(
@@ -60,6 +65,28 @@ pub struct Pace {
     pub pause_milliseconds: u32,
     /// The holder should send its next report after this time.
     pub report_after_milliseconds: u32,
+    /// The hosts of the site that have a rate or a pause. Only a holder that reports `hosts` needs them: each of its
+    /// requests must keep both the pace above and that of its host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostPace>,
+}
+
+/// How fast the holder of a lease may send requests to one host of its site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct HostPace {
+    /// The host name, or `*` for all hosts that are not listed, together.
+    pub name: String,
+    /// How many requests the holder may start in a second. It is missing if the host has no known limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: Option<Rate>,
+    /// Which limit has set the rate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<RateLimit>,
+    /// The holder must start no request to the host for this long.
+    #[serde(default)]
+    pub pause_milliseconds: u32,
 }
 
 /// The limits that can set the rate of a lease.
@@ -120,6 +147,56 @@ pub struct PaceReport {
     /// Whether a request had to wait for the pace in that time, or waits now.
     #[serde(default)]
     pub held_back: bool,
+    /// The same counts for each host, if the holder keeps the paces of the hosts apart. Without this list, everything
+    /// counts for the host in the target of the lease.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub hosts: Vec<HostReport>,
+    /// What the holder has observed around a refusal. With it, the server decides whether the refusal is a rate limit, a
+    /// ban or an outage. Without it, the refusal is taken for a rate limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evidence: Option<Evidence>,
+    /// Whether the server may give the lease another exit if this one keeps being refused and another is free. The
+    /// response then has the phase `Pending`, as after `then: Replace`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_move: bool,
+}
+
+/// What a holder has sent to one host since its last report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct HostReport {
+    /// The host name. Hosts that the holder does not tell apart can share another name, such as `*.*`.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+    /// Responses of the host that were no refusals.
+    #[serde(default)]
+    #[schemars(range(max = 1_000_000_000))]
+    pub successes: u32,
+    /// The time in which these came.
+    #[serde(default)]
+    pub milliseconds: u64,
+    /// Whether a request had to wait for the pace of the host.
+    #[serde(default)]
+    pub held_back: bool,
+    /// Whether the refusal of this report came from this host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refused: bool,
+}
+
+/// What a holder has observed around a refusal that was not the fault of the page.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct Evidence {
+    /// The site did not say that there were too many requests: it answered 403 or 5xx, showed a captcha, or dropped the
+    /// connection. If waiting does not cure such a refusal, it is a ban.
+    pub unexplained: bool,
+    /// Since the refusals of this exit began, a later request of the same crawler has worked through another exit.
+    pub other_exit_worked: bool,
+    /// The exit has worked again since the refusal. So the refusal counts for the rate, but the exit does not pause.
+    pub has_passed: bool,
 }
 
 #[cfg(test)]
@@ -132,7 +209,7 @@ mod tests {
             pause_after(in_a_row, asked.map(Duration::from_secs)).as_secs()
         };
         let doubled = [1, 2, 3, 7, 99].map(|in_a_row| seconds(in_a_row, None));
-        assert_eq!(doubled, [1, 2, 4, 64, 64]);
+        assert_eq!(doubled, [1, 2, 4, 16, 16]);
         assert_eq!((seconds(1, Some(30)), seconds(3, Some(0))), (30, 4));
     }
 

@@ -121,7 +121,7 @@ pub struct ProxySiteSpec {
 #[non_exhaustive]
 pub struct ProxySiteStatus {
     /// The rate that the site has accepted, as learned from the reports of this namespace. It is missing if the site has
-    /// not refused them.
+    /// not refused them. If `hosts` has several entries, this field and the next two show the busiest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub learned_requests_per_second: Option<Rate>,
     /// Whether the learned rate is that of each exit, or of all exits together.
@@ -154,6 +154,68 @@ pub struct ProxySiteStatus {
     /// The refusals for rate that were reported since this object exists.
     #[serde(default)]
     pub refusals: i64,
+    /// The hosts of the site that have refused requests of this namespace. The busiest one comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostStatus>,
+}
+
+/// What the server has learned about one host of a site.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct HostStatus {
+    /// The host name, or `*` for all hosts that are not listed.
+    pub name: String,
+    /// The rate that the host has accepted. It is missing as long as refusals are rare or random.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub learned_requests_per_second: Option<Rate>,
+    /// Whether the learned rate is that of each exit, or of all exits together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub learned_for: Option<LearnedFor>,
+    /// The details with which the server goes on learning after a restart.
+    #[serde(default)]
+    pub learning: Learning,
+    /// When the learned rate last changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_change_time: Option<Time>,
+    /// Why it changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_change_cause: Option<RateChange>,
+    /// When the host last refused a request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_refusal_time: Option<Time>,
+    /// Since when the host refuses every exit that is tried. It is missing if an exit works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refuses_all_exits_since: Option<Time>,
+    /// Until when it has asked to get no requests, if it refuses every exit and has sent `Retry-After`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refuses_all_exits_until: Option<Time>,
+}
+
+/// Why a learned rate has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum RateChange {
+    /// The host has refused requests, and has accepted them again after a pause.
+    Refused,
+    /// The host has accepted a higher rate.
+    Accepted,
+    /// Lowering the rate has not helped, so the refusals are random.
+    Random,
+    /// A faster exit has got other exits refused, so the limit is one for all exits together.
+    SharedByExits,
+}
+
+impl RateChange {
+    /// Names the cause in a clause that can follow "because".
+    pub fn meaning(self) -> &'static str {
+        match self {
+            Self::Refused => "the site refused requests, and accepted them again after a pause",
+            Self::Accepted => "the site accepted a higher rate",
+            Self::Random => "a lower rate did not prevent the refusals",
+            Self::SharedByExits => "a faster exit got the other exits refused",
+        }
+    }
 }
 
 /// What a learned rate applies to.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_review::LeaseReviewSpec;
-use crawl_api::pace::{Rate, RateLimit};
-use crawl_api::site::{self, LearnedFor, ProxySite};
+use crawl_api::pace::{OTHER_HOSTS, Rate, RateLimit};
+use crawl_api::site::{self, HostStatus, LearnedFor, ProxySite};
 use crawl_api::target;
 use kube::ResourceExt;
 use runtime_kit::plural::{count, count_with};
@@ -125,6 +125,12 @@ pub(crate) fn verdict<'a>(sites: impl IntoIterator<Item = &'a ProxySite> + Copy)
         return "No lease is granted while the site is blocked, so more exits would not help."
             .to_owned();
     }
+    let statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
+    let mut busiest = statuses.filter_map(|status| status.hosts.first());
+    if busiest.any(|host| host.refuses_all_exits_since.is_some()) {
+        return "The site is down, has closed itself to the crawler, or has no quota left. Each exit tries it again after a pause."
+            .to_owned();
+    }
     let Some(limit) = limit(sites) else {
         return "No limit holds the crawl back now.".to_owned();
     };
@@ -146,14 +152,9 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
     let ceiling = |rate: Option<Rate>, scope: &str| {
         rate.map(|rate| format!("The ceiling is {} for {scope}.", per_second(rate.0)))
     };
-    let learned = status.learned_requests_per_second.map(|rate| {
-        let scope = match status.learned_for {
-            Some(LearnedFor::AllExits) => "all exits together",
-            Some(LearnedFor::EachExit) | None => "each exit",
-        };
-        let rate = per_second(rounded(rate.0));
-        format!("The learned rate is {rate} for {scope}.")
-    });
+    let learned = learned_rate(status.learned_requests_per_second, status.learned_for);
+    let learned = learned.filter(|_| status.hosts.len() <= 1);
+    let learned = learned.map(|rate| format!("The learned rate is {rate}."));
     let present = if status.leases == 0 {
         Some("Nobody has a lease for the site now.".to_owned())
     } else {
@@ -174,7 +175,51 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
         present,
         unpaced(site).map(|phrase| format!("{phrase}.")),
     ];
-    facts.into_iter().flatten().collect()
+    let has_several = status.hosts.len() > 1;
+    let of_hosts = status
+        .hosts
+        .iter()
+        .flat_map(|it| host_facts(it, has_several));
+    facts.into_iter().chain(of_hosts).flatten().collect()
+}
+
+fn learned_rate(rate: Option<Rate>, learned_for: Option<LearnedFor>) -> Option<String> {
+    let scope = match learned_for {
+        Some(LearnedFor::AllExits) => "all exits together",
+        Some(LearnedFor::EachExit) | None => "each exit",
+    };
+    rate.map(|rate| format!("{} for {scope}", per_second(rounded(rate.0))))
+}
+
+fn host_facts(host: &HostStatus, with_rate: bool) -> [Option<String>; 3] {
+    let name = if host.name == OTHER_HOSTS {
+        "any other host"
+    } else {
+        &host.name
+    };
+    let rate = learned_rate(host.learned_requests_per_second, host.learned_for);
+    let rate = rate.filter(|_| with_rate);
+    let change = host.last_change_time.as_ref().zip(host.last_change_cause);
+    let closed = host.refuses_all_exits_since.as_ref().map(|since| {
+        let until = host.refuses_all_exits_until.as_ref();
+        let until = until.map(|until| format!(", and has asked for no requests until {}", until.0));
+        format!(
+            "Since {}, {name} refuses every exit{}.",
+            since.0,
+            until.unwrap_or_default()
+        )
+    });
+    [
+        rate.map(|rate| format!("The learned rate of {name} is {rate}.")),
+        change.map(|(time, cause)| {
+            format!(
+                "The rate of {name} last changed at {}, because {}.",
+                time.0,
+                cause.meaning()
+            )
+        }),
+        closed,
+    ]
 }
 
 fn unpaced(site: &ProxySite) -> Option<String> {
@@ -248,6 +293,28 @@ pub(crate) mod tests {
                 "Nobody has a lease for the site now."
             ]
         );
+    }
+
+    #[test]
+    fn hosts_have_their_rates_their_last_change_and_their_outages() {
+        let www = json!({"name": "www.example.com", "learnedRequestsPerSecond": 3, "learnedFor": "EachExit",
+            "refusesAllExitsSince": "2026-03-02T10:15:00Z", "refusesAllExitsUntil": "2026-03-02T10:30:00Z"});
+        let api = json!({"name": "api.example.com", "lastChangeTime": "2026-03-02T09:00:00Z", "lastChangeCause": "Random"});
+        let site = site(
+            "a",
+            &json!({}),
+            &json!({"learnedRequestsPerSecond": 3, "hosts": [www, api]}),
+        );
+        assert_eq!(
+            facts(&site),
+            [
+                "Nobody has a lease for the site now.",
+                "The learned rate of www.example.com is 3 requests a second for each exit.",
+                "Since 2026-03-02T10:15:00Z, www.example.com refuses every exit, and has asked for no requests until 2026-03-02T10:30:00Z.",
+                "The rate of api.example.com last changed at 2026-03-02T09:00:00Z, because a lower rate did not prevent the refusals.",
+            ]
+        );
+        assert!(verdict([&site]).starts_with("The site is down"));
     }
 
     #[test]

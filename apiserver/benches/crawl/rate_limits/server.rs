@@ -10,7 +10,7 @@ use lease_apiserver::allocator::constraints::{Candidates, LeaseConstraints};
 use lease_apiserver::allocator::lease::{LeaseKey, NewLease};
 use lease_apiserver::allocator::quotas::LeaseLimits;
 use lease_apiserver::allocator::sites::{
-    Learned, PaceOutcome, RateRefusal, SiteKey, SiteLimits, SiteState,
+    HostState, Learned, PaceOutcome, Refusal, SiteKey, SiteLimits, SiteState,
 };
 use lease_apiserver::allocator::{Allocator, GrantOutcome, testing};
 use runtime_kit::SteppedClock;
@@ -35,8 +35,13 @@ impl Server {
             namespace: testing::pool().namespace,
             domain: SITE.into(),
         };
+        let host = known.map(|learned| HostState {
+            name: SITE.into(),
+            learned,
+            ..HostState::default()
+        });
         let state = SiteState {
-            learned: known,
+            hosts: host.into_iter().collect(),
             ..SiteState::default()
         };
         allocator.restore_site(&key, SiteLimits::default(), &state);
@@ -87,7 +92,7 @@ impl Server {
         &mut self,
         number: usize,
         report: &PaceReport,
-        refusal: Option<RateRefusal>,
+        refusal: Option<Refusal>,
         now: f64,
     ) -> PaceOutcome {
         self.advance(now);
@@ -96,6 +101,14 @@ impl Server {
     }
 
     pub(super) fn learned(&mut self) -> Option<Learned> {
-        self.allocator.site_states().first()?.1.learned
+        Some(
+            self.allocator
+                .site_states()
+                .first()?
+                .1
+                .hosts
+                .first()?
+                .learned,
+        )
     }
 }

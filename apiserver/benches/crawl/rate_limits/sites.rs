@@ -5,6 +5,9 @@ use std::collections::VecDeque;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+/// A page takes about so many seconds.
+pub(super) const PAGE_SECONDS: f64 = 0.1;
+
 /// How a site counts the requests of one address, or of all together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
@@ -14,15 +17,31 @@ pub(crate) enum Limit {
     SlidingWindow(usize, f64),
     /// So many requests in each so many seconds of the clock.
     FixedWindow(usize, f64),
+    /// So many requests in so many seconds, as HAProxy counts them: with the refused ones, and with a falling part of the
+    /// period before.
+    CountingWindow(f64, f64),
+    /// So many requests at a time.
+    Concurrent(usize),
     /// This share of requests is refused, whatever their rate.
     Random(f64),
+}
+
+/// What a refusal tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Says {
+    /// 429 with `Retry-After`.
+    When,
+    /// 429.
+    TooMany,
+    /// 403, 503 or a dropped connection.
+    Nothing,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     pub(crate) name: &'static str,
     pub(crate) limit: Limit,
-    pub(crate) has_retry_after: bool,
+    pub(crate) says: Says,
     /// After a refusal, all requests are refused for so many seconds.
     pub(crate) penalty: f64,
     pub(crate) counts_all_addresses: bool,
@@ -34,7 +53,7 @@ const fn ordinary(name: &'static str, limit: Limit) -> Rules {
     Rules {
         name,
         limit,
-        has_retry_after: true,
+        says: Says::When,
         penalty: 0.0,
         counts_all_addresses: false,
         is_hard: false,
@@ -43,7 +62,14 @@ const fn ordinary(name: &'static str, limit: Limit) -> Rules {
 
 const fn silent(name: &'static str, limit: Limit) -> Rules {
     Rules {
-        has_retry_after: false,
+        says: Says::TooMany,
+        ..ordinary(name, limit)
+    }
+}
+
+const fn mute(name: &'static str, limit: Limit) -> Rules {
+    Rules {
+        says: Says::Nothing,
         ..ordinary(name, limit)
     }
 }
@@ -63,7 +89,7 @@ const fn bucket(rate: f64, burst: f64) -> Limit {
     changing(rate, rate, burst)
 }
 
-pub(crate) const SITES: [Rules; 13] = [
+pub(crate) const SITES: [Rules; 21] = [
     ordinary("bucket, 5 a second", bucket(5.0, 5.0)),
     ordinary("bucket, 1 a second, burst of 20", bucket(1.0, 20.0)),
     silent("bucket, 2 a second, no Retry-After", bucket(2.0, 4.0)),
@@ -79,6 +105,26 @@ pub(crate) const SITES: [Rules; 13] = [
     ),
     ordinary("5 a second falls to 2", changing(5.0, 2.0, 5.0)),
     ordinary("2 a second rises to 6", changing(2.0, 6.0, 5.0)),
+    silent(
+        "60 in each minute of the clock, as in Flask-Limiter",
+        Limit::FixedWindow(60, 60.0),
+    ),
+    mute(
+        "503 above 1 a second, burst of 5, as in nginx",
+        bucket(1.0, 6.0),
+    ),
+    mute("503 above 2 a second without a burst", bucket(2.0, 1.0)),
+    mute("503 above one request at a time", Limit::Concurrent(1)),
+    mute(
+        "403 above 10 in 10 s, as in HAProxy",
+        Limit::CountingWindow(10.0, 10.0),
+    ),
+    hard(mute(
+        "403 above 60 in a minute, as in HAProxy",
+        Limit::CountingWindow(60.0, 60.0),
+    )),
+    mute("403 above 60 in any minute", Limit::SlidingWindow(60, 60.0)),
+    hard(mute("403 at random, 2 %", Limit::Random(0.02))),
     hard(Rules {
         penalty: 60.0,
         ..ordinary(
@@ -99,7 +145,11 @@ impl Rules {
     pub(crate) fn at_later_rate(&self) -> Self {
         let limit = match self.limit {
             Limit::Bucket { later, burst, .. } => bucket(later, burst),
-            Limit::SlidingWindow(..) | Limit::FixedWindow(..) | Limit::Random(_) => self.limit,
+            Limit::SlidingWindow(..)
+            | Limit::FixedWindow(..)
+            | Limit::CountingWindow(..)
+            | Limit::Concurrent(_)
+            | Limit::Random(_) => self.limit,
         };
         Self { limit, ..*self }
     }
@@ -112,6 +162,8 @@ impl Rules {
             Limit::SlidingWindow(requests, window) | Limit::FixedWindow(requests, window) => {
                 Some(seconds * number(requests) / window)
             },
+            Limit::CountingWindow(requests, window) => Some(seconds * requests / window),
+            Limit::Concurrent(requests) => Some(seconds * number(requests) / PAGE_SECONDS),
             Limit::Random(_) => None,
         }
     }
@@ -124,16 +176,18 @@ pub(crate) struct Visitor {
     full_at: f64,
     /// When each request of its window no longer counts.
     window: VecDeque<f64>,
+    /// The number of its present period, and its requests in that one and in the one before.
+    periods: (f64, f64, f64),
     refused_until: f64,
 }
 
 impl Visitor {
-    /// Answers a request. A refusal has the seconds after which a request would be accepted.
+    /// Answers a request, whose page `ends` later. A refusal has the seconds after which a request would be accepted.
     pub(crate) fn answer(
         &mut self,
         rules: &Rules,
         is_later: bool,
-        now: f64,
+        (now, ends): (f64, f64),
         random: &mut StdRng,
     ) -> Result<(), f64> {
         if now < self.refused_until {
@@ -154,6 +208,21 @@ impl Visitor {
             Limit::FixedWindow(most, seconds) => {
                 self.count(most, ((now / seconds).floor() + 1.0) * seconds, now)
             },
+            Limit::CountingWindow(most, seconds) => {
+                let (period, (known, requests, before)) = ((now / seconds).floor(), self.periods);
+                self.periods = match period - known {
+                    ..0.5 => (period, requests + 1.0, before),
+                    0.5..1.5 => (period, 1.0, requests),
+                    _ => (period, 1.0, 0.0),
+                };
+                let counted = self.periods.1 + self.periods.2 * (period + 1.0 - now / seconds);
+                if counted.floor() <= most {
+                    Ok(())
+                } else {
+                    Err(seconds)
+                }
+            },
+            Limit::Concurrent(most) => self.count(most, ends, now),
             Limit::Random(share) if random.random_bool(share) => Err(1.0),
             Limit::Random(_) => Ok(()),
         };

@@ -3,6 +3,7 @@
 use super::State;
 use super::session_choice::SessionGrant;
 use crate::allocator::limits::quotas::{self, ExceededQuota};
+use crate::allocator::limits::sites::Standing;
 use crate::allocator::model::lease::NewLease;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
@@ -88,6 +89,6 @@ impl State {
         let country = record.and_then(|record| record.exit.country.clone());
         country
             .and_then(|country| self.proxies.choose_in_country(lease, &country))
-            .or_else(|| self.proxies.choose(lease))
+            .or_else(|| self.choose_by_standing(lease, Standing::Paused))
     }
 }

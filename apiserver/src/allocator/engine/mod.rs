@@ -25,7 +25,7 @@ use crate::allocator::index::lease_index::LeaseIndex;
 use crate::allocator::index::proxy_index::ProxyIndex;
 use crate::allocator::index::recent_denials::RecentDenials;
 use crate::allocator::index::wait_queue::{Position, QueueKey, WaitQueue};
-use crate::allocator::limits::ban_history::BanHistory;
+use crate::allocator::limits::ban_history::{BanHistory, BanTimes};
 use crate::allocator::limits::ban_record::BanKey;
 use crate::allocator::limits::cooldowns::CooldownKey;
 use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
@@ -108,6 +108,15 @@ impl State {
             quotas: Quotas::new(limits),
             ..Self::default()
         }
+    }
+
+    pub(crate) fn ban_times(&self) -> BanTimes {
+        self.ban_history.times
+    }
+
+    pub(crate) fn set_ban_times(&mut self, times: BanTimes) {
+        self.ban_history.times = times;
+        self.sites.patience = Some(times.patience);
     }
 
     pub(crate) fn proxies(&self) -> &ProxyIndex {

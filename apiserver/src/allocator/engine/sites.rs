@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use crawl_api::pace::{Pace, PaceReport};
+use crawl_api::site;
 
 use super::State;
 use crate::allocator::limits::sites::{
-    Held, PaceOutcome, RateRefusal, SiteKey, SiteLease, SiteLimits, SiteState,
+    Held, PaceOutcome, Refusal, SiteKey, SiteLease, SiteLimits, SiteState, Standing,
 };
 use crate::allocator::model::lease::{LeaseKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::LeaseFacts;
 
 impl State {
     /// It is `None` while the lease waits, or while its proxy is unknown after a start.
@@ -21,6 +24,8 @@ impl State {
             proxy_namespace: Arc::clone(&info.namespace),
             exit: (!info.is_gateway()).then(|| Arc::clone(proxy.exit())),
             keeps_pace: lease.keeps_pace,
+            host: lease.host.clone().or_else(|| lease.target.clone())?,
+            is_whole_domain: lease.host == lease.target,
         })
     }
 
@@ -28,7 +33,13 @@ impl State {
         if self.sites.has(domain) {
             return;
         }
-        let leases = self.leases.for_target(domain);
+        let name = site::name_of(domain);
+        let spellings = [
+            Arc::clone(domain),
+            site::domain_of(&name).into(),
+            name.into(),
+        ];
+        let leases = spellings.iter().flat_map(|it| self.leases.for_target(it));
         let leases = leases.filter_map(|lease| {
             let uid = Arc::clone(&lease.key.uid);
             Some((uid, self.site_lease(lease)?))
@@ -76,15 +87,45 @@ impl State {
         &mut self,
         uid: &str,
         report: &PaceReport,
-        refusal: Option<RateRefusal>,
+        refusal: Option<Refusal>,
     ) -> PaceOutcome {
-        let Some(domain) = self.leases.get(uid).and_then(|lease| lease.target.clone()) else {
+        let lease = self.leases.get(uid);
+        let lease = lease.and_then(|it| Some((it.target.clone()?, Arc::clone(&it.key.uid))));
+        let Some((domain, uid)) = lease else {
             return PaceOutcome::default();
         };
         if refusal.is_some() {
             self.add_site(&domain);
         }
-        self.sites.report(&domain, uid, report, refusal, self.now)
+        self.sites.report(&domain, &uid, report, refusal, self.now)
+    }
+
+    /// The best proxy that the rules allow, among those whose exits the site treats best. `worst` is the worst standing
+    /// that will do.
+    pub(super) fn choose_by_standing(
+        &mut self,
+        lease: &LeaseFacts<'_>,
+        worst: Standing,
+    ) -> Option<ProxyId> {
+        let LeaseRequest {
+            target, namespace, ..
+        } = lease.request;
+        let standing = target
+            .as_ref()
+            .and_then(|it| self.sites.standings(it, namespace, self.now));
+        let Some(standing) = standing else {
+            return self.proxies.choose(lease, |_| true);
+        };
+        let standings = [Standing::Open, Standing::Doubtful, Standing::Paused];
+        let mut accepted = standings.into_iter().filter(|it| *it <= worst);
+        accepted.find_map(|most| self.proxies.choose(lease, |exit| standing(exit) <= most))
+    }
+
+    /// Whether a new lease would get an exit that does not pause.
+    pub(crate) fn has_unpaused_exit(&mut self, request: &LeaseRequest) -> bool {
+        let lease = self.lease_facts(request);
+        self.choose_by_standing(&lease, Standing::Doubtful)
+            .is_some()
     }
 
     pub(crate) fn set_site_limits(&mut self, key: &SiteKey, limits: SiteLimits) {

@@ -13,6 +13,7 @@ use super::pending_write::store_op;
 use super::shared_state::SharedState;
 pub(crate) use crate::allocator::engine::bans::MAX_REPORTED_TARGETS;
 pub use crate::allocator::engine::bans::RefusalReport;
+use crate::allocator::limits::ban_history::BanTimes;
 use crate::allocator::limits::ban_record::{BanKey, BanRecord};
 use crate::allocator::limits::cooldowns::{
     Cooldown, CooldownKey, Parties, REPLACEMENT_PREFIX, REPLACEMENT_TIME,
@@ -118,6 +119,14 @@ impl Allocator {
     pub(crate) fn report_acceptance(&self, proxy_uid: &str, target: &Arc<str>, namespace: &str) {
         self.0
             .update(|state| state.count_acceptance(proxy_uid, target, namespace));
+    }
+
+    pub(crate) fn ban_times(&self) -> BanTimes {
+        self.0.read().ban_times()
+    }
+
+    pub(crate) fn set_ban_times(&self, times: BanTimes) {
+        self.0.update(|state| state.set_ban_times(times));
     }
 
     /// The bans of a pool's members that were reported from its own namespace.

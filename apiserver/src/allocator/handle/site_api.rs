@@ -5,8 +5,10 @@ use aggregated_api::store::Revision;
 use crawl_api::pace::{Pace, PaceReport};
 
 use super::Allocator;
-use crate::allocator::limits::sites::{PaceOutcome, RateRefusal, SiteKey, SiteLimits, SiteState};
+use crate::allocator::limits::sites::{PaceOutcome, Refusal, SiteKey, SiteLimits, SiteState};
+use crate::allocator::model::constraints::LeaseConstraints;
 use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::request::LeaseRequest;
 
 impl Allocator {
     /// The last pace of a lease, or its first one if its site has got a limit since.
@@ -19,7 +21,7 @@ impl Allocator {
         &self,
         lease_uid: &str,
         report: &PaceReport,
-        refusal: Option<RateRefusal>,
+        refusal: Option<Refusal>,
     ) -> PaceOutcome {
         let outcome = self
             .0
@@ -28,6 +30,15 @@ impl Allocator {
             self.0.notifiers.sites.notify_one();
         }
         outcome
+    }
+
+    /// Whether a lease could get another exit that does not pause for its site.
+    pub(crate) fn has_unpaused_exit(&self, constraints: &LeaseConstraints) -> bool {
+        let request = LeaseRequest {
+            session: None,
+            ..LeaseRequest::of(constraints)
+        };
+        self.0.update(|state| state.has_unpaused_exit(&request))
     }
 
     /// Adds a `ProxySite` that was read at start.

@@ -9,12 +9,34 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::pace::MAX_PAUSE;
 use serde::{Deserialize, Serialize};
 
 /// How long the bans of an exit are remembered after its rest.
 const MEMORY: Duration = Duration::from_hours(24);
 /// Beyond this number, those whose rest ended first are forgotten.
 const MAX_EXITS: usize = 100_000;
+
+/// No cooldown after a ban lasts longer.
+pub const LONGEST_COOLDOWN: Duration = Duration::from_hours(24);
+
+/// What the owner of the server has set for bans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BanTimes {
+    /// An exit that is refused for this long, while other exits work, is banned.
+    pub patience: Duration,
+    /// The first cooldown after a ban lasts between this time and twice as long.
+    pub first_cooldown: Duration,
+}
+
+impl Default for BanTimes {
+    fn default() -> Self {
+        Self {
+            patience: MAX_PAUSE,
+            first_cooldown: Duration::from_mins(10),
+        }
+    }
+}
 
 /// How a site refuses an exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +59,7 @@ pub(crate) struct HistoryKey {
 
 #[derive(Debug, Default)]
 pub(crate) struct BanHistory {
+    pub(crate) times: BanTimes,
     exits: HashMap<HistoryKey, Refusals>,
     /// By the time at which they are forgotten.
     by_end: BTreeSet<(Duration, HistoryKey)>,
@@ -73,17 +96,17 @@ struct Streak {
 
 impl BanKind {
     /// Shortest and longest rest.
-    fn limits(self) -> (Duration, Duration) {
+    fn limits(self, times: BanTimes) -> (Duration, Duration) {
         match self {
             Self::RateLimited => (Duration::from_mins(1), Duration::from_mins(15)),
-            Self::Banned => (Duration::from_mins(10), Duration::from_hours(24)),
+            Self::Banned => (times.first_cooldown, LONGEST_COOLDOWN),
         }
     }
 
     /// How long an exit rests after this many refusals in a row: half of the time is fixed, and half random, so
     /// that exits that were banned together do not return together. `random` is between 0 and 1.
-    fn rest(self, level: u32, random: f64) -> Duration {
-        let (min, max) = self.limits();
+    fn rest(self, times: BanTimes, level: u32, random: f64) -> Duration {
+        let (min, max) = self.limits(times);
         let longest = min.saturating_mul(2_u32.saturating_pow(level)).min(max);
         let half = longest / 2;
         half + half.mul_f64(random.clamp(0.0, 1.0))
@@ -131,7 +154,7 @@ impl BanHistory {
     ) -> (u32, Duration) {
         self.forget_old(now);
         let level = self.get(&key).streak(refusal).level + 1;
-        let rest_end = now + refusal.rest(level, random).max(retry_after);
+        let rest_end = now + refusal.rest(self.times, level, random).max(retry_after);
         self.set(key, refusal, level, rest_end);
         (level, rest_end)
     }
@@ -145,7 +168,7 @@ impl BanHistory {
             level = refusals.owner_bans;
             self.changed.insert(key.clone());
         }
-        BanKind::Banned.rest(level, random)
+        BanKind::Banned.rest(self.times, level, random)
     }
 
     /// Extends a rest without counting another refusal. Returns its level.
@@ -281,7 +304,7 @@ mod tests {
     }
 
     fn minutes(refusal: BanKind, random: f64) -> Vec<u64> {
-        let rests = (1..10).map(|level| refusal.rest(level, random));
+        let rests = (1..10).map(|level| refusal.rest(BanTimes::default(), level, random));
         rests.map(|rest| rest.as_secs() / 60).collect()
     }
 
@@ -303,7 +326,22 @@ mod tests {
             minutes(BanKind::Banned, 1.0),
             [20, 40, 80, 160, 320, 640, 1280, 1440, 1440]
         );
-        assert_eq!(BanKind::Banned.rest(u32::MAX, 1.0), MINUTE * 1440);
+        assert_eq!(
+            BanKind::Banned.rest(BanTimes::default(), u32::MAX, 1.0),
+            MINUTE * 1440
+        );
+    }
+
+    #[test]
+    fn the_owner_sets_the_first_cooldown_of_bans_but_not_of_rate_limits() {
+        let times = BanTimes {
+            first_cooldown: MINUTE / 2,
+            ..BanTimes::default()
+        };
+        let rests = [(1, 0.0), (1, 1.0), (2, 0.0)]
+            .map(|(level, random)| BanKind::Banned.rest(times, level, random));
+        assert_eq!(rests, [MINUTE / 2, MINUTE, MINUTE]);
+        assert_eq!(BanKind::RateLimited.rest(times, 1, 0.0), MINUTE);
     }
 
     #[test]

@@ -46,8 +46,9 @@ pub struct NewLease {
 pub struct StoredLease {
     pub key: LeaseKey,
     pub state: StoredState,
-    /// Registrable domain.
+    /// Registrable domain, and the host in it that the lease names.
     pub target: Option<Arc<str>>,
+    pub host: Option<Arc<str>>,
     pub ttl: Duration,
     pub renewed_at: Option<Timestamp>,
     pub pod_uid: Option<Arc<str>>,
@@ -78,8 +79,9 @@ pub struct TrackedLease {
     pub committed: bool,
     /// Whether the write that ends the lease is pending or may have failed.
     pub releasing: bool,
-    /// Registrable domain.
+    /// Registrable domain, and the host in it that the lease names.
     pub target: Option<Arc<str>>,
+    pub host: Option<Arc<str>>,
     /// When the lease ends unless it is renewed, or when it has waited for too long.
     pub expires_at: Duration,
     /// When the lease ends because its proxy is drained.
@@ -104,6 +106,7 @@ impl NewLease {
             committed: false,
             releasing: false,
             target: request.target.clone(),
+            host: request.host.clone(),
             expires_at,
             drain_deadline: None,
             ttl: self.ttl,

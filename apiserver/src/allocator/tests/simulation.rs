@@ -443,6 +443,7 @@ impl Simulation {
 
     pub(super) fn stored(row: &LeaseRow) -> StoredLease {
         StoredLease {
+            host: None,
             key: row.key.clone(),
             state: StoredState::Bound(Arc::clone(&row.proxy)),
             target: row.target.clone(),

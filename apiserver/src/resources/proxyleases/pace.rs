@@ -9,7 +9,7 @@ use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
 
 use super::binding::Binding;
 use super::{LeaseStrategy, fields};
-use crate::allocator::sites::{PaceOutcome, RateRefusal};
+use crate::allocator::sites::{PaceOutcome, Refusal, Verdict};
 use crate::resources::{check_proxies_listed, target_domain};
 
 pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
@@ -23,7 +23,16 @@ pub(super) fn validate_report(
     report: &LeaseReportSpec,
     target: Option<&str>,
 ) -> Option<FieldError> {
-    report.pace.as_ref()?;
+    let hosts = &report.pace.as_ref()?.hosts;
+    let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:*".contains(&byte);
+    if let Some(host) = hosts.iter().find(|it| !it.name.bytes().all(is_in_name)) {
+        let detail = "must be a host name without a scheme or a path, or *";
+        return Some(FieldError::invalid(
+            "spec.pace.hosts.name",
+            &host.name,
+            detail,
+        ));
+    }
     if !fields::keeps_pace(&lease.spec) {
         let detail = "needs a lease with spec.keepsPace";
         return Some(FieldError::forbidden("spec.pace", detail));
@@ -38,11 +47,18 @@ pub(super) fn is_routine(report: &LeaseReportSpec) -> bool {
     report.pace.is_some() && report.result == ReportResult::Ok
 }
 
+/// Whether the site has refused a request without saying that there were too many.
+pub(super) fn is_unexplained(report: &LeaseReportSpec) -> bool {
+    let evidence = report.pace.as_ref().and_then(|pace| pace.evidence);
+    evidence.is_some_and(|evidence| evidence.unexplained)
+}
+
 /// Whether a response has come through the proxy.
 pub(super) fn has_response(report: &LeaseReportSpec) -> bool {
     match report.result {
         ReportResult::Ok => report.pace.as_ref().is_none_or(|pace| pace.successes > 0),
-        ReportResult::RateLimited | ReportResult::Banned => true,
+        ReportResult::RateLimited => !is_unexplained(report) || report.http_status.is_some(),
+        ReportResult::Banned => true,
         ReportResult::Error => false,
     }
 }
@@ -63,19 +79,53 @@ impl LeaseStrategy {
             let pace = (!ctx.dry_run).then(|| self.allocator.pace(&binding.lease.uid));
             return Ok(Some(PaceOutcome {
                 pace: pace.flatten(),
-                needs_cooldown: false,
+                ..PaceOutcome::default()
             }));
         }
         // Until then, the shares of a ceiling are unknown.
         check_proxies_listed(&self.cluster)?;
         let asked = report.retry_after_seconds;
-        let refusal = (report.result == ReportResult::RateLimited).then_some(RateRefusal {
+        let refusal = (report.result == ReportResult::RateLimited).then_some(Refusal {
+            evidence: pace.evidence,
+            is_error: report.http_status.is_none_or(|status| status >= 500),
             retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
         });
         let outcome = self
             .allocator
             .report_pace(&binding.lease.uid, pace, refusal);
+        for host in &outcome.changes {
+            tracing::info!(
+                namespace = &*binding.lease.namespace,
+                site = &*binding.target,
+                host = &*host.name,
+                requests_per_second = host.learned.rate,
+                for_all_exits = host.learned.is_total,
+                "the learned rate has changed, because {}",
+                host.last_change.map_or("", |(_, cause)| cause.meaning()),
+            );
+        }
         Ok(Some(outcome))
+    }
+
+    /// Whether a lease gets another exit because of a refusal. A session keeps its exit while that may be a rate limit.
+    pub(super) fn moves(
+        &self,
+        lease: &ProxyLease,
+        report: &LeaseReportSpec,
+        verdict: Verdict,
+    ) -> bool {
+        let has_free_exit = || {
+            let constraints = fields::constraints(&fields::key(lease).namespace, &lease.spec);
+            constraints.is_ok_and(|constraints| self.allocator.has_unpaused_exit(&constraints))
+        };
+        let has_session = lease.spec.session.is_some();
+        report.pace.as_ref().is_some_and(|pace| pace.may_move)
+            && match verdict {
+                Verdict::Continues => false,
+                Verdict::Waits => !has_session && has_free_exit(),
+                Verdict::Closed => (!has_session || is_unexplained(report)) && has_free_exit(),
+                Verdict::Cooldown => true,
+            }
     }
 
     /// Writes the present pace into the status of a lease.

@@ -28,6 +28,7 @@ use crate::allocator::Allocator;
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::lease::{LeaseKey, StoredLease};
+use crate::allocator::sites::Verdict;
 use crate::binding_log::{BindingLog, EndedBinding};
 use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::metrics::Metrics;
@@ -63,7 +64,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let is_present = present.is_some();
         let binding = present.or_else(|| strategy.past_binding(&lease, named));
 
-        let mut result = strategy
+        let (mut result, verdict) = strategy
             .count_report(ctx, spec, target, binding.as_ref())
             .await?;
         let accepted = AcceptedReport {
@@ -72,9 +73,14 @@ impl SubresourceStrategy<ProxyLease> for Report {
             log: Arc::clone(strategy.past_bindings.log()),
             binding: binding.filter(|_| is_present),
             at: ctx.now,
-            report: spec.clone(),
+            report: LeaseReportSpec {
+                result: judged(spec, verdict),
+                ..spec.clone()
+            },
         };
-        let then = spec.then.unwrap_or(AfterReport::Keep);
+        let asked = spec.then.unwrap_or(AfterReport::Keep);
+        let moves = asked == AfterReport::Keep && strategy.moves(&lease, spec, verdict);
+        let then = if moves { AfterReport::Replace } else { asked };
         let gives_up_proxy = then != AfterReport::Keep
             && is_present
             && strategy.check_bound(&lease, "released").is_ok();
@@ -119,7 +125,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         strategy.check_user(ctx, name, holder, "report on").await?;
         let target = validate(spec, name)?;
         let status = strategy.count_report(ctx, spec, target, Some(&binding));
-        let status = status.await?;
+        let (status, _) = status.await?;
         if !ctx.dry_run && !pace::is_routine(spec) {
             strategy.metrics.count_report(spec);
         }
@@ -150,6 +156,16 @@ fn shows_acceptance(spec: &LeaseReportSpec) -> bool {
 fn looks_like_rate_limit(spec: &LeaseReportSpec) -> bool {
     spec.http_status == Some(429)
         || (spec.http_status == Some(503) && spec.retry_after_seconds.is_some())
+}
+
+/// What a report counts as. An unexplained refusal that has outlasted the pauses is a ban.
+fn judged(spec: &LeaseReportSpec, verdict: Verdict) -> ReportResult {
+    let is_ban = verdict == Verdict::Cooldown && pace::is_unexplained(spec);
+    if is_ban && !looks_like_rate_limit(spec) {
+        ReportResult::Banned
+    } else {
+        spec.result
+    }
 }
 
 /// Returns the registrable domain of `spec.target`.
@@ -189,7 +205,7 @@ impl LeaseStrategy {
         spec: &LeaseReportSpec,
         target: Option<Arc<str>>,
         binding: Option<&Binding>,
-    ) -> Result<LeaseReportStatus, ApiError> {
+    ) -> Result<(LeaseReportStatus, Verdict), ApiError> {
         let now = ctx.clock.elapsed();
         let is_recent = |binding: &&Binding| {
             binding
@@ -198,17 +214,18 @@ impl LeaseStrategy {
         };
         let Some(binding) = binding.filter(is_recent) else {
             ctx.warn("the report does not count: the lease has not had this proxy in the last ten minutes");
-            return Ok(LeaseReportStatus::default());
+            return Ok((LeaseReportStatus::default(), Verdict::default()));
         };
         let target = target.unwrap_or_else(|| Arc::clone(&binding.target));
-        if !ctx.dry_run && !pace::is_routine(spec) {
-            self.traffic
-                .add_report(&binding.proxy_uid, &target, spec.result);
-        }
         let paced = self.count_pace(ctx, spec, binding)?;
-        let is_paused = paced.as_ref().is_some_and(|paced| !paced.needs_cooldown);
+        let verdict = paced.as_ref().map(|it| it.verdict).unwrap_or_default();
+        let result = judged(spec, verdict);
+        if !ctx.dry_run && !pace::is_routine(spec) {
+            self.traffic.add_report(&binding.proxy_uid, &target, result);
+        }
+        let is_paused = paced.is_some() && verdict != Verdict::Cooldown;
         let pace = paced.and_then(|paced| paced.pace);
-        let refusal = match spec.result {
+        let refusal = match result {
             ReportResult::RateLimited if is_paused => None,
             ReportResult::RateLimited => Some(BanKind::RateLimited),
             ReportResult::Banned => Some(BanKind::Banned),
@@ -230,11 +247,12 @@ impl LeaseStrategy {
                         .report_acceptance(&binding.proxy_uid, &target, namespace);
                 }
             }
-            return Ok(LeaseReportStatus {
+            let status = LeaseReportStatus {
                 counted: true,
                 pace,
                 ..LeaseReportStatus::default()
-            });
+            };
+            return Ok((status, verdict));
         };
         let report = RefusalReport {
             refusal,
@@ -248,12 +266,13 @@ impl LeaseStrategy {
         };
         let counted = self.store_refusal(ctx, &report).await?;
         let rest_end = self.allocator.rest_end(&report);
-        Ok(LeaseReportStatus {
+        let status = LeaseReportStatus {
             counted,
             rest_until: rest_end.map(|end| proxycooldowns::fields::wall_time(end, &*ctx.clock)),
             pace,
             ..LeaseReportStatus::default()
-        })
+        };
+        Ok((status, verdict))
     }
 
     /// Whether the proxy is a gateway. A ban concerns one of its many exits, so the others do not rest.
@@ -324,8 +343,9 @@ impl LeaseStrategy {
             && then == AfterReport::Replace
         {
             let is_gateway = self.is_gateway(&binding);
-            // First, so that no waiting lease of the session gets the same exit as its new one.
-            if !is_gateway {
+            // First, so that no waiting lease of the session gets the same exit as its new one. If the server moves the
+            // lease by itself, the exit pauses or rests already.
+            if !is_gateway && report.report.then == Some(AfterReport::Replace) {
                 let exit = self
                     .allocator
                     .counted_exit(&binding.proxy_uid, &binding.exit);
@@ -333,7 +353,9 @@ impl LeaseStrategy {
                     .avoid_exit(&binding.lease, &exit, &binding.target);
             }
             // After a rate limit, the session returns to its exit when that has rested. At a gateway, no exit rests.
-            if is_gateway || report.report.result != ReportResult::RateLimited {
+            let is_rate_limit = report.report.result == ReportResult::RateLimited
+                && !pace::is_unexplained(&report.report);
+            if is_gateway || !is_rate_limit {
                 self.replace_session_exit(&binding);
             }
         }

@@ -131,6 +131,7 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
         target: target
             .or_else(|| target_domain::of(&lease.spec))
             .map(Into::into),
+        host: target_domain::host_of(&lease.spec).map(Into::into),
         ttl: fields::ttl(&lease.spec),
         renewed_at: renewed_at(lease),
         pod_uid: holder

@@ -1,14 +1,14 @@
 //! Converts between a `ProxySite` and what the allocator knows of its site.
 
-use std::time::Duration;
-
 use crawl_api::conditions::api_time;
-use crawl_api::pace::Rate;
-use crawl_api::site::{self, LearnedFor, Learning, ProxySite, ProxySiteSpec, ProxySiteStatus};
-use jiff::Timestamp;
+use crawl_api::pace::{OTHER_HOSTS, Rate};
+use crawl_api::site::{self, HostStatus, LearnedFor, ProxySite, ProxySiteSpec, ProxySiteStatus};
+use jiff::SignedDuration;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use runtime_kit::Clock;
 
-use crate::allocator::sites::{Learned, SiteKey, SiteLimits, SiteState};
+use crate::allocator::sites::{HostState, Learned, SiteKey, SiteLimits, SiteState};
 
 /// The server has created the objects with this label. It deletes them when it forgets the rate, unless they have a spec.
 const LABEL_LEARNED: &str = "crawl.example.com/learned";
@@ -49,18 +49,19 @@ pub fn is_only_learned(object: &ProxySite) -> bool {
 }
 
 /// What goes on after a restart.
-pub fn state(object: &ProxySite, now: Timestamp) -> SiteState {
+pub fn state(object: &ProxySite, clock: &dyn Clock) -> SiteState {
     let status = object.status.clone().unwrap_or_default();
-    let since = |time: Timestamp| Duration::try_from(now.duration_since(time)).unwrap_or_default();
+    let mut hosts = status.hosts;
+    // Version 0.3.0 has stored one rate for all hosts.
+    if let Some(learning) = status.learning.filter(|_| hosts.is_empty()) {
+        let mut all = HostStatus::default();
+        (all.name, all.learning) = (OTHER_HOSTS.to_owned(), learning);
+        all.learned_requests_per_second = status.learned_requests_per_second;
+        (all.learned_for, all.last_refusal_time) = (status.learned_for, status.last_refusal_time);
+        hosts.push(all);
+    }
     SiteState {
-        learned: status.learning.map(|learning| Learned {
-            rate: status.learned_requests_per_second.map(|rate| rate.0),
-            is_total: status.learned_for == Some(LearnedFor::AllExits),
-            burst: learning.burst,
-            pause_seconds: learning.pause_seconds,
-            random_share: learning.random_refusal_percent / 100.0,
-        }),
-        last_refusal: status.last_refusal_time.map(|time| since(time.0)),
+        hosts: hosts.iter().map(|host| host_state(host, clock)).collect(),
         refused_share: status.refused_percent / 100.0,
         successes: status.successes.try_into().unwrap_or_default(),
         refusals: status.refusals.try_into().unwrap_or_default(),
@@ -68,25 +69,65 @@ pub fn state(object: &ProxySite, now: Timestamp) -> SiteState {
     }
 }
 
-pub fn status(state: &SiteState, now: Timestamp) -> ProxySiteStatus {
-    let mut status = ProxySiteStatus::default();
-    if let Some(learned) = state.learned {
-        let mut learning = Learning::default();
-        learning.burst = rounded(learned.burst);
-        learning.pause_seconds = rounded(learned.pause_seconds);
-        learning.random_refusal_percent = rounded(learned.random_share * 100.0);
-        status.learning = Some(learning);
-        status.learned_requests_per_second = learned.rate.map(|rate| Rate(rounded(rate)));
-        status.learned_for = learned.rate.map(|_| {
-            if learned.is_total {
-                LearnedFor::AllExits
-            } else {
-                LearnedFor::EachExit
-            }
-        });
+fn host_state(host: &HostStatus, clock: &dyn Clock) -> HostState {
+    let now = clock.elapsed().as_secs_f64();
+    let seconds = |time: &Time| now - clock.now().duration_since(time.0).as_secs_f64();
+    let changed_at = host.last_change_time.as_ref().map(seconds);
+    HostState {
+        name: host.name.as_str().into(),
+        learned: Learned {
+            rate: host.learned_requests_per_second.map(|rate| rate.0),
+            is_total: host.learned_for == Some(LearnedFor::AllExits),
+            burst: host.learning.burst,
+            pause_seconds: host.learning.pause_seconds,
+            random_share: host.learning.random_refusal_percent / 100.0,
+        },
+        last_change: changed_at.zip(host.last_change_cause),
+        last_refusal: host.last_refusal_time.as_ref().map_or(now, seconds),
+        ..HostState::default()
     }
-    let refused_at = state.last_refusal.and_then(|ago| now.checked_sub(ago).ok());
-    status.last_refusal_time = refused_at.map(api_time);
+}
+
+fn host_status(host: &HostState, clock: &dyn Clock) -> HostStatus {
+    let time = |seconds: f64| {
+        let ago = SignedDuration::try_from_secs_f64(clock.elapsed().as_secs_f64() - seconds);
+        clock.now().checked_sub(ago.ok()?).ok().map(api_time)
+    };
+    let (mut status, learned) = (HostStatus::default(), host.learned);
+    status.name = String::from(&*host.name);
+    status.learning.burst = rounded(learned.burst);
+    status.learning.pause_seconds = rounded(learned.pause_seconds);
+    status.learning.random_refusal_percent = rounded(learned.random_share * 100.0);
+    status.learned_requests_per_second = learned.rate.map(|rate| Rate(rounded(rate)));
+    status.learned_for = learned.rate.map(|_| {
+        if learned.is_total {
+            LearnedFor::AllExits
+        } else {
+            LearnedFor::EachExit
+        }
+    });
+    status.last_change_time = host.last_change.and_then(|(at, _)| time(at));
+    status.last_change_cause = host.last_change.map(|(_, cause)| cause);
+    status.last_refusal_time = time(host.last_refusal);
+    status.refuses_all_exits_since = host.closed_since.and_then(time);
+    status.refuses_all_exits_until = host.closed_until.and_then(time);
+    status
+}
+
+pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
+    let mut status = ProxySiteStatus::default();
+    status.hosts = state
+        .hosts
+        .iter()
+        .map(|it| host_status(it, clock))
+        .collect();
+    if let Some(busiest) = status.hosts.first() {
+        status.learning = Some(busiest.learning.clone());
+        status.learned_requests_per_second = busiest.learned_requests_per_second;
+        status.learned_for = busiest.learned_for;
+    }
+    let refusals = status.hosts.iter().map(|it| it.last_refusal_time.clone());
+    status.last_refusal_time = refusals.max().flatten();
     status.requests_per_second = Rate(rounded(state.present_rate));
     status.refused_percent = (state.refused_share * 1000.0).round() / 10.0;
     status.limited_by = state.limited_by;

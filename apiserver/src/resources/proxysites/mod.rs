@@ -56,7 +56,8 @@ impl SiteStrategy {
 fn validate_name(site: &ProxySite) -> Option<FieldError> {
     let generates_name = site.metadata.generate_name.as_deref().unwrap_or_default() != "";
     let name = site.name_any();
-    let detail = match target_domain::registrable(&site::domain_of(&name)) {
+    let domain = target_domain::registrable(&site::domain_of(&name));
+    let detail = match domain.or_else(|_| target_domain::registrable(&name)) {
         Ok(domain) if !generates_name && site::name_of(&domain) == name => return None,
         Ok(domain) if !generates_name => format!(
             "must be {}: limits apply to the registrable domain of a site, with all its hosts",

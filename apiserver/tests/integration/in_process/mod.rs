@@ -41,6 +41,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::core::Status;
+use lease_apiserver::allocator::ban_history::BanTimes;
 use lease_apiserver::allocator::disposition::LeaseDisposition;
 use lease_apiserver::allocator::pool_info::{PoolInfo, PoolKey};
 use lease_apiserver::allocator::proxy_auth::ProxyAuth;
@@ -194,6 +195,7 @@ impl Server {
             health: Health::new(),
             max_ttl: Duration::from_hours(24),
             limits,
+            ban_times: BanTimes::default(),
             namespaces: Vec::new(),
         })
         .unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use lease_apiserver::allocator::testing;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use runtime_kit::Clock;
 use serde_json::{Value, json};
 
 use super::{Caller, Server};
@@ -80,11 +81,17 @@ impl Server {
 
     /// Two exits get ten pages in a second, and are then asked to wait for one. So the site accepts five a second.
     async fn learn_five_a_second(&self) -> Value {
-        let mut pace = Value::Null;
         for name in ["a", "b"] {
             let mut refusal = paced("RateLimited", &Value::Null, 10);
             refusal["retryAfterSeconds"] = 1.into();
-            pace = self.report_status(name, &refusal).await["pace"].clone();
+            let status = self.report_status(name, &refusal).await;
+            assert_eq!(status["pace"]["pauseMilliseconds"], 1000);
+        }
+        self.clock.advance(Duration::from_secs(1));
+        let mut pace = Value::Null;
+        for name in ["a", "b"] {
+            let success = paced("OK", &Value::Null, 1);
+            pace = self.report_status(name, &success).await["pace"].clone();
         }
         pace
     }
@@ -103,13 +110,17 @@ async fn a_refusal_pauses_the_exit_and_the_learned_rate_survives_a_restart() {
     );
 
     let pace = server.learn_five_a_second().await;
-    assert_eq!(pace["pauseMilliseconds"], 1000);
     assert_eq!(pace["limitedBy"], "SitePerExit");
     assert!((4.5..=5.0).contains(&rate(&pace)), "{pace}");
     assert!(server.cooldowns().await.is_empty());
     let has_rate = |status: &Value| status["learnedFor"] == "EachExit";
     let site = server.site_with("crawlers", has_rate).await;
     assert_eq!(site["status"]["refusals"], 2);
+    let host = &site["status"]["hosts"][0];
+    assert_eq!(
+        (&host["name"], &host["lastChangeCause"]),
+        (&json!("www.shop.example"), &json!("Refused"))
+    );
 
     let server = server.restarted(Duration::from_hours(1)).await;
     server.exits(3);
@@ -157,7 +168,7 @@ async fn refusals_that_outlast_the_pauses_start_a_cooldown_only_if_other_exits_w
             server.paced_lease(name).await;
         }
         let mut pauses = Vec::new();
-        while pauses.len() < 8 {
+        while pauses.len() < 13 {
             let refusal = paced("RateLimited", &Value::Null, 0);
             let status = server.report_status("a", &refusal).await;
             if status["restUntil"].is_string() {
@@ -169,12 +180,67 @@ async fn refusals_that_outlast_the_pauses_start_a_cooldown_only_if_other_exits_w
             let other = paced("OK", &Value::Null, other_exit_works.into());
             server.report_status("b", &other).await;
         }
-        let expected = &[1, 2, 4, 8, 16, 32, 64, 64][..if other_exit_works { 6 } else { 8 }];
+        let expected = &[1, 2, 4, 8, 16, 16, 16, 16, 16, 16, 16, 16, 16]
+            [..if other_exit_works { 11 } else { 13 }];
         assert_eq!(pauses, expected);
         assert_eq!(
             server.cooldowns().await.len(),
             usize::from(other_exit_works)
         );
+    }
+}
+
+fn forbidden() -> Value {
+    let mut report = paced("RateLimited", &Value::Null, 0);
+    report["httpStatus"] = 403.into();
+    report["pace"]["evidence"] = json!({"unexplained": true, "otherExitWorked": true});
+    report["pace"]["mayMove"] = true.into();
+    report
+}
+
+#[tokio::test]
+async fn a_403_that_outlasts_the_pauses_is_a_ban_like_a_reported_one() {
+    let server = Server::start().await;
+    server.exits(1);
+    server.paced_lease("a").await;
+    assert_eq!(
+        server.report_status("a", &forbidden()).await["phase"],
+        "Bound"
+    );
+    server.clock.advance(Duration::from_mins(2));
+    let status = server.report_status("a", &forbidden()).await;
+    assert_eq!(status["phase"], "Pending");
+    let until: jiff::Timestamp = status["restUntil"].as_str().unwrap().parse().unwrap();
+    let minutes = until.duration_since(server.clock.now()).as_mins();
+    assert!((9..=20).contains(&minutes), "{minutes}");
+    let path = sites("crawlers").replace("proxysites", "proxycooldowns");
+    let cooldown = server.read(&path).await.unwrap()["items"][0].clone();
+    assert!(cooldown["status"]["ownerBan"].is_object(), "{cooldown}");
+}
+
+#[tokio::test]
+async fn a_lease_that_is_refused_again_takes_a_free_exit_unless_it_has_a_session() {
+    for (exits, session, moves) in [(2, None, true), (1, None, false), (2, Some("me"), false)] {
+        let server = Server::start().await;
+        server.exits(exits);
+        let spec = json!({"target": SITE, "keepsPace": true, "session": session});
+        let (_, made) = server.create(&CRAWLER, &lease("a", &spec)).await;
+        assert_eq!(
+            server.report_status("a", &forbidden()).await["phase"],
+            "Bound"
+        );
+        server.clock.advance(Duration::from_secs(1));
+        let status = server.report_status("a", &forbidden()).await;
+        assert_eq!(status["phase"] == "Pending", moves, "{status}");
+        let bound = async || {
+            server
+                .get("a")
+                .await
+                .filter(|it| it["status"]["phase"] == "Bound")
+        };
+        let bound = server.until("an exit", bound).await;
+        assert_eq!(bound["status"]["proxy"] != made["status"]["proxy"], moves);
+        assert!(server.cooldowns().await.is_empty());
     }
 }
 

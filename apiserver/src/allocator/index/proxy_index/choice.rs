@@ -31,10 +31,14 @@ struct Found {
 }
 
 impl ProxyIndex {
-    /// The best proxy that the rules allow.
-    pub(crate) fn choose(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+    /// The best proxy that the rules allow, among those whose exit `is_wanted`.
+    pub(crate) fn choose(
+        &mut self,
+        lease: &LeaseFacts<'_>,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Option<ProxyId> {
         let (group, class) = self.prepare_choice(lease.request);
-        let found = self.find_best(group, &class, lease);
+        let found = self.find_best(group, &class, lease, is_wanted);
         self.inspected += found.inspected;
         if found.skipped > MAX_SKIPPED {
             self.add_class_ranking(group, &class);
@@ -71,12 +75,21 @@ impl ProxyIndex {
         }
     }
 
-    fn find_best(&self, id: GroupId, class: &LeaseClass, lease: &LeaseFacts<'_>) -> Found {
+    fn find_best(
+        &self,
+        id: GroupId,
+        class: &LeaseClass,
+        lease: &LeaseFacts<'_>,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Found {
         let Some(group) = self.groups.get(&id) else {
             return Found::default();
         };
         let request = lease.request;
-        let can_take = |id| self.check(lease, id).is_ok();
+        let can_take = |id| {
+            self.get(id).is_some_and(|proxy| is_wanted(&proxy.exit))
+                && self.check(lease, id).is_ok()
+        };
         match group.ranking(class) {
             Some(ranking) => Self::find_first(ranking.iter(request.schemes), can_take),
             None => self.compare(group, class, request, can_take),

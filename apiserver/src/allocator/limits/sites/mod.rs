@@ -1,35 +1,42 @@
 //! The sites that have a limit: a learned rate, a ceiling or a block. Other sites have no state here, and cost one lookup.
 //!
 //! ```text
-//! exit_run  what one exit has sent since its last pause
-//! learning  the rule that learns the rate of a site from its refusals
+//! exit      the runs and the pauses of one exit on one host
+//! learner   learns the rate of a host from its refusals
+//! host      the rule for refusals: a pause, a rate, a cooldown, or a host that is down
 //! scope     what one namespace has set or learned for a site
-//! shares    divides a ceiling among leases
+//! shares    divides a limit among leases
 //! site      the leases of one site, and the pace of each
+//! ceilings  their shares of its ceilings
 //! ```
 
-mod exit_run;
-mod learning;
+mod ceilings;
+mod exit;
+mod host;
+mod learner;
+#[cfg(test)]
+mod rule_tests;
 mod scope;
 mod shares;
 mod site;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::pace::{Pace, PaceReport};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport};
 
-pub use self::learning::Learned;
+pub use self::host::{HostState, Refusal, Verdict};
+pub use self::learner::Learned;
 pub use self::scope::{SiteLimits, SiteState};
 pub(crate) use self::shares::Held;
-pub use self::site::RateRefusal;
 use self::site::Site;
 pub(crate) use self::site::SiteLease;
 
-/// The server learns the rates of so many sites in a namespace. Refusals of further sites start cooldowns.
+/// The server learns the rates of so many sites in a namespace. Rate limits of further sites start cooldowns.
 pub const MAX_LEARNED_SITES: usize = 5000;
 
 /// Identifies a `ProxySite`.
@@ -41,15 +48,29 @@ pub struct SiteKey {
 }
 
 /// The result of a report of a holder that keeps pace.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PaceOutcome {
     pub pace: Option<Pace>,
-    /// Whether the refusal cannot be met with a pause.
-    pub needs_cooldown: bool,
+    pub verdict: Verdict,
+    /// The hosts whose learned rate has changed.
+    pub changes: Vec<HostState>,
+}
+
+/// How suitable an exit is for a new lease. The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Standing {
+    /// It has not been refused, or one more request will show whether it is banned.
+    Open,
+    /// Its pause is over, but it has not worked since.
+    Doubtful,
+    /// It pauses, or no exit has worked since it was refused.
+    Paused,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Sites {
+    /// After so much time, the pauses of an exit run out. By default, that is [`MAX_PAUSE`].
+    pub(crate) patience: Option<Duration>,
     by_domain: HashMap<Arc<str>, Site>,
     /// The number of sites that are being learned, by namespace.
     learning: HashMap<Arc<str>, usize>,
@@ -60,7 +81,7 @@ pub(crate) struct Sites {
 
 impl Sites {
     pub(crate) fn has(&self, domain: &str) -> bool {
-        self.by_domain.contains_key(domain)
+        self.by_domain.contains_key(&*spelling(domain))
     }
 
     /// Later paces have higher serials, so that none is mistaken for one of an earlier process.
@@ -70,21 +91,21 @@ impl Sites {
 
     /// Begins to keep state for a site. `leases` are those that it has already.
     pub(crate) fn add(&mut self, domain: &Arc<str>, leases: Vec<(Arc<str>, SiteLease)>) {
-        let site = self.by_domain.entry(Arc::clone(domain)).or_default();
+        let site = self.by_domain.entry(spelling(domain).into()).or_default();
         for (uid, lease) in leases {
             site.join(&uid, lease, Held::Unlimited);
         }
     }
 
     pub(crate) fn set_limits(&mut self, key: &SiteKey, limits: SiteLimits) {
-        if let Some(site) = self.by_domain.get_mut(&key.domain) {
+        if let Some(site) = self.by_domain.get_mut(&*spelling(&key.domain)) {
             site.scope(&key.namespace).limits = limits;
         }
     }
 
     /// Goes on from the status of an object. An empty state forgets what was learned.
     pub(crate) fn restore(&mut self, key: &SiteKey, state: &SiteState, now: Duration) {
-        if let Some(site) = self.by_domain.get_mut(&key.domain) {
+        if let Some(site) = self.by_domain.get_mut(&*spelling(&key.domain)) {
             site.scope(&key.namespace).restore(state, now.as_secs_f64());
         }
     }
@@ -108,7 +129,7 @@ impl Sites {
         namespace: &'a str,
         proxy_namespace: &'a str,
     ) -> impl Iterator<Item = SiteLimits> + use<'a> {
-        let site = self.by_domain.get(domain).into_iter();
+        let site = self.by_domain.get(&*spelling(domain)).into_iter();
         let scopes = site.flat_map(move |site| site.scopes_of(namespace, proxy_namespace));
         scopes.map(|(_, scope)| scope.limits)
     }
@@ -142,7 +163,7 @@ impl Sites {
         proxy_namespace: &str,
         now: Duration,
     ) -> bool {
-        self.by_domain.get(domain).is_some_and(|site| {
+        self.by_domain.get(&*spelling(domain)).is_some_and(|site| {
             let mut scopes = site.scopes_of(namespace, proxy_namespace);
             scopes.any(|(name, _)| site.reached_limit(name, now.as_secs_f64()).is_some())
         })
@@ -157,7 +178,7 @@ impl Sites {
         held: Held,
         now: Duration,
     ) {
-        let Some(site) = self.by_domain.get_mut(domain) else {
+        let Some(site) = self.by_domain.get_mut(&*spelling(domain)) else {
             return;
         };
         if lease.keeps_pace
@@ -172,14 +193,14 @@ impl Sites {
     }
 
     pub(crate) fn leave(&mut self, domain: &str, uid: &str, now: Duration) {
-        if let Some(site) = self.by_domain.get_mut(domain) {
+        if let Some(site) = self.by_domain.get_mut(&*spelling(domain)) {
             site.leave(uid, now.as_secs_f64());
         }
     }
 
     /// The last pace of a lease, or its first one.
     pub(crate) fn pace(&mut self, domain: &str, uid: &str, now: Duration) -> Option<Pace> {
-        let site = self.by_domain.get_mut(domain)?;
+        let site = self.by_domain.get_mut(&*spelling(domain))?;
         site.told(uid, now.as_secs_f64()).or_else(|| {
             self.last_serial += 1;
             site.tell(uid, self.last_serial, now.as_secs_f64())
@@ -189,26 +210,65 @@ impl Sites {
     pub(crate) fn report(
         &mut self,
         domain: &str,
-        uid: &str,
+        uid: &Arc<str>,
         report: &PaceReport,
-        refusal: Option<RateRefusal>,
+        refusal: Option<Refusal>,
         now: Duration,
     ) -> PaceOutcome {
-        let Some(site) = self.by_domain.get_mut(domain) else {
+        let times = (now.as_secs_f64(), self.patience());
+        let Some(site) = self.by_domain.get_mut(&*spelling(domain)) else {
             return PaceOutcome::default();
         };
-        if let Some(lease) = site.lease(uid).filter(|_| refusal.is_some()).cloned()
-            && lease.exit.is_some()
-            && !site.is_learning(&lease.namespace)
-            && count_site(&mut self.learning, &lease.namespace)
-        {
-            site.scope(&lease.namespace).start_learning();
-        }
+        let lease = site.lease(uid).filter(|lease| lease.exit.is_some());
+        let namespace = refusal.and(lease).map(|lease| Arc::clone(&lease.namespace));
+        let namespace =
+            namespace.filter(|it| site.is_learning(it) || count_site(&mut self.learning, it));
+        let can_pause = namespace.map(|it| site.scope(&it)).is_some();
+        let observed = site.observe(uid, report, refusal.filter(|_| can_pause), times);
+        // Without pauses, nothing shows that an unexplained refusal is a ban.
+        let is_explained = |refusal: Refusal| refusal.evidence.is_none_or(|it| !it.unexplained);
+        let needs_cooldown = !can_pause && refusal.is_some_and(is_explained);
         self.last_serial += 1;
         PaceOutcome {
-            needs_cooldown: site.observe(uid, report, refusal, now.as_secs_f64()),
-            pace: site.tell(uid, self.last_serial, now.as_secs_f64()),
+            verdict: if needs_cooldown {
+                Verdict::Cooldown
+            } else {
+                observed.verdict
+            },
+            changes: observed.changes,
+            pace: site.tell(uid, self.last_serial, times.0),
         }
+    }
+
+    fn patience(&self) -> f64 {
+        self.patience.unwrap_or(MAX_PAUSE).as_secs_f64()
+    }
+
+    /// Tells how the hosts of a site treat each exit of a namespace. It is `None` if they have refused none.
+    pub(crate) fn standings<'a>(
+        &'a self,
+        domain: &str,
+        namespace: &str,
+        now: Duration,
+    ) -> Option<impl Fn(&str) -> Standing + use<'a>> {
+        let hosts = &self
+            .by_domain
+            .get(&*spelling(domain))?
+            .scopes
+            .get(namespace)?
+            .hosts;
+        let (now, patience) = (now.as_secs_f64(), self.patience());
+        (!hosts.is_empty()).then_some(move |exit: &str| {
+            let pauses = hosts
+                .values()
+                .filter_map(|host| Some((host, host.pause_of(exit)?)));
+            let standings = pauses.map(|(host, pause)| match pause {
+                _ if now < pause.ends || host.is_closed() => Standing::Paused,
+                _ if now < pause.began + patience => Standing::Doubtful,
+                _ => Standing::Open,
+            });
+            standings.max().unwrap_or(Standing::Open)
+        })
     }
 
     /// Forgets the sites that have no limit any more, and returns the state of the others.
@@ -231,6 +291,15 @@ impl Sites {
             !site.scopes.is_empty()
         });
         states
+    }
+}
+
+/// The name of a `ProxySite` has `u--u` for an underscore, so it stands for the domains with either spelling.
+fn spelling(domain: &str) -> Cow<'_, str> {
+    if domain.contains("u--u") {
+        crawl_api::site::domain_of(domain).into()
+    } else {
+        domain.into()
     }
 }
 

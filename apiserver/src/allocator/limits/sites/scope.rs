@@ -1,10 +1,11 @@
 //! What one namespace has set or learned for a site. This is the content of one `ProxySite`.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crawl_api::pace::RateLimit;
+use crawl_api::pace::{MAX_HOSTS, OTHER_HOSTS, RateLimit};
 
-use super::learning::{Learned, Learner};
+use super::host::{Host, HostState};
 
 /// The share of refusals is that of about the last so many seconds of crawling.
 const RECENT_SECONDS: f64 = 30.0;
@@ -18,12 +19,10 @@ pub struct SiteLimits {
 }
 
 /// What the status of a `ProxySite` says.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct SiteState {
-    /// It is `None` if the site has not refused the leases of this namespace.
-    pub learned: Option<Learned>,
-    /// The time since the last refusal.
-    pub last_refusal: Option<Duration>,
+    /// The hosts that have refused leases of this namespace. The busiest one comes first.
+    pub hosts: Vec<HostState>,
     pub present_rate: f64,
     pub refused_share: f64,
     pub limited_by: Option<RateLimit>,
@@ -37,8 +36,10 @@ pub struct SiteState {
 #[derive(Debug, Default)]
 pub(super) struct Scope {
     pub(super) limits: SiteLimits,
-    pub(super) learner: Option<Learner>,
-    pub(super) last_refusal: f64,
+    /// [`OTHER_HOSTS`] is among them if there are too many, or if an earlier release has stored one rate for all.
+    pub(super) hosts: BTreeMap<Arc<str>, Host>,
+    /// It stays when no host gets requests.
+    busiest: Option<Arc<str>>,
     pub(super) successes: u64,
     pub(super) refusals: u64,
     /// Successes and refusals that count less as they age, and when they were last counted.
@@ -48,14 +49,44 @@ pub(super) struct Scope {
 impl Scope {
     /// Goes on from what an earlier process or another namespace has learned.
     pub(super) fn restore(&mut self, state: &SiteState, now: f64) {
-        self.learner = state.learned.map(|learned| Learner::restored(learned, now));
-        self.last_refusal = now - state.last_refusal.unwrap_or_default().as_secs_f64();
+        let hosts = state.hosts.iter();
+        let hosts = hosts.map(|host| (Arc::clone(&host.name), Host::new(host, now)));
+        self.hosts = hosts.collect();
+        self.busiest = state.hosts.first().map(|host| Arc::clone(&host.name));
         (self.successes, self.refusals) = (state.successes, state.refusals);
         self.recent = (1.0 - state.refused_share, state.refused_share, now);
     }
 
-    pub(super) fn start_learning(&mut self) {
-        self.learner.get_or_insert_default();
+    /// The name under which the requests of a lease count, unless its holder tells hosts apart. A lease for the whole
+    /// domain probably crawls the host that others crawl.
+    pub(super) fn host_of_lease(&self, host: &Arc<str>, is_whole_domain: bool) -> Arc<str> {
+        let is_unknown = is_whole_domain && !self.hosts.contains_key(host);
+        let busiest = self.busiest.as_ref().filter(|_| is_unknown);
+        let busiest = busiest.filter(|name| &***name != OTHER_HOSTS);
+        Arc::clone(busiest.unwrap_or(host))
+    }
+
+    pub(super) fn host(&self, name: &str) -> Option<&Host> {
+        self.hosts.get(name).or_else(|| self.hosts.get(OTHER_HOSTS))
+    }
+
+    /// The entry in which a report about a host counts. A host gets its own with its first refusal, or when it takes over
+    /// the rate of [`OTHER_HOSTS`].
+    pub(super) fn host_for_report(
+        &mut self,
+        name: &str,
+        is_refusal: bool,
+        now: f64,
+    ) -> Option<(Arc<str>, &mut Host)> {
+        let has_entry = self.hosts.contains_key(name) || self.hosts.len() < MAX_HOSTS;
+        let name: Arc<str> = if has_entry { name } else { OTHER_HOSTS }.into();
+        if !self.hosts.contains_key(&name) {
+            let inherited = self.hosts.get(OTHER_HOSTS).map(|it| it.state(&name, now));
+            let state = inherited.or_else(|| is_refusal.then(HostState::default))?;
+            self.hosts.insert(Arc::clone(&name), Host::new(&state, now));
+            self.busiest.get_or_insert_with(|| Arc::clone(&name));
+        }
+        Some((Arc::clone(&name), self.hosts.get_mut(&name)?))
     }
 
     pub(super) fn count(&mut self, successes: u32, is_refusal: bool, now: f64) {
@@ -70,18 +101,21 @@ impl Scope {
         );
     }
 
-    /// The time since the last refusal.
-    pub(super) fn silence(&self, now: f64) -> Duration {
-        Duration::try_from_secs_f64(now - self.last_refusal).unwrap_or_default()
+    /// Also finds the busiest host again.
+    pub(super) fn forget_old(&mut self, now: f64) {
+        self.hosts.retain(|_, host| host.forget_old(now));
+        let rates = self.hosts.iter().map(|(name, host)| {
+            let was_busiest = Some(name) == self.busiest.as_ref();
+            (host.present_rate(now), was_busiest, name)
+        });
+        let busiest = rates.max_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+        self.busiest = busiest.map(|(.., name)| Arc::clone(name));
     }
 
-    /// A site that has a learned rate is remembered for a week after its last refusal, any other for ten minutes.
-    pub(super) fn forget_old(&mut self, now: f64) {
-        let silence = self.silence(now);
-        self.learner.take_if(|learner| {
-            learner.forget_old(now);
-            let has_rate = learner.learned().rate.is_some();
-            silence > Duration::from_mins(if has_rate { 7 * 24 * 60 } else { 10 })
-        });
+    pub(super) fn host_states(&self, now: f64) -> Vec<HostState> {
+        let hosts = self.hosts.iter().map(|(name, host)| host.state(name, now));
+        let mut hosts: Vec<_> = hosts.collect();
+        hosts.sort_by_key(|host| Some(&host.name) != self.busiest.as_ref());
+        hosts
     }
 }

@@ -1,4 +1,6 @@
-//! How a ceiling is divided among leases, so that their rates never add up to more than it.
+//! How a limit is divided among leases. Their shares of a ceiling never add up to more than it.
+
+use super::exit::Stretch;
 
 /// The highest rate that the holder of a lease may be keeping.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,7 +20,57 @@ pub(super) struct Claim {
     pub(super) wanted: f64,
 }
 
-/// Shares may add up to this part more or less than a learned limit before they are computed again.
+/// A holder that waits for its turns, and uses this part of its rate, would use a higher one.
+const BUSY_PART: f64 = 0.75;
+/// Any other one wants this multiple of what it uses, and this much more. So it can speed up before its next report.
+const HEADROOM: f64 = 1.25;
+const IDLE_RATE: f64 = 0.01;
+
+/// How fast the holder of a lease has sent, as of its last reports.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    /// Requests a second.
+    pub(super) used: f64,
+    /// Whether it would send more if it had a higher rate.
+    pub(super) wants_more: bool,
+}
+
+impl Default for Demand {
+    /// A holder that has not reported yet has taken its lease in order to use it.
+    fn default() -> Self {
+        Self {
+            used: 0.0,
+            wants_more: true,
+        }
+    }
+}
+
+impl Demand {
+    /// `kept` is the rate that the holder had while it has `sent` this.
+    pub(super) fn update(&mut self, sent: Stretch, held_back: bool, kept: Option<f64>) {
+        let allowed = kept.unwrap_or_default() * sent.seconds;
+        self.wants_more = held_back && sent.successes + 1.0 >= BUSY_PART * allowed;
+        // The mean covers about ten requests at the permitted rate, so that slow rates are smoothed for longer.
+        let kept = kept.unwrap_or(f64::INFINITY);
+        let weight = (sent.seconds * (kept / 10.0).clamp(0.05, 1.0)).min(1.0);
+        self.used = (self.used + weight * (sent.rate() - self.used)).min(kept);
+    }
+
+    pub(super) fn is_idle(self) -> bool {
+        !self.wants_more && self.used < IDLE_RATE
+    }
+
+    pub(super) fn claim(self, held: Held) -> Claim {
+        let wanted = if self.wants_more {
+            f64::INFINITY
+        } else {
+            self.used * HEADROOM + IDLE_RATE
+        };
+        Claim { held, wanted }
+    }
+}
+
+/// Shares may add up to this part more or less than a limit before they are computed again.
 const TOLERANCE: f64 = 0.01;
 
 /// A limit, divided among leases. Each lease gets what it wants, up to an equal level. What nobody wants is divided equally.

@@ -38,6 +38,8 @@ impl Crawl {
                 proxy_namespace: Arc::clone(&namespace),
                 exit: Some(Arc::clone(&uid)),
                 keeps_pace: true,
+                host: "shop.example".into(),
+                is_whole_domain: true,
             };
             crawl.site.join(&uid, lease, Held::Rate(0.0));
             let pace = crawl.tell(holder);
@@ -63,7 +65,8 @@ impl Crawl {
             report.milliseconds = 20_000;
             report.held_back = holder < busy;
             report.successes = if holder < busy { 20_000 } else { 0 };
-            self.site.observe(&holder.to_string(), &report, None, 0.0);
+            self.site
+                .observe(&holder.to_string().into(), &report, None, (0.0, 120.0));
             let pace = self.tell(holder);
             sum += rate(&pace) - rate(&self.paces[holder]);
             assert!(sum <= CEILING + 1e-6, "the rates add up to {sum}");

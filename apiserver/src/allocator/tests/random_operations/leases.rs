@@ -275,6 +275,7 @@ impl Driver {
 /// The stored form of a lease that waits.
 pub(super) fn waiting(lease: &Lease, wait: Duration) -> StoredLease {
     StoredLease {
+        host: None,
         key: lease.key.clone(),
         state: StoredState::Pending(lease.constraints.clone(), wait),
         target: lease.constraints.target.clone(),

@@ -9,7 +9,7 @@ const ORIGIN: &str =
 /// The path of each copy in the repository, and its text.
 pub(crate) fn files() -> [(&'static str, String); 2] {
     [
-        ("clients/python/src/crawl_leases/_reasons.py", python()),
+        ("clients/python/src/crawl_leases/_kube/reasons.py", python()),
         (
             "crates/kubectl-px/src/dashboard/page/reasons.js",
             javascript(),

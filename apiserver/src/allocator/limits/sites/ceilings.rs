@@ -1,0 +1,101 @@
+//! Divides the ceilings of a site among its leases.
+
+use std::sync::Arc;
+
+use crawl_api::pace::RateLimit;
+
+use super::shares::{Claim, Division};
+use super::site::{Holder, Site};
+
+/// A site with more leases keeps its divisions between reports. For fewer, they are computed for each pace.
+pub(super) const FEW_HOLDERS: usize = 128;
+/// Divisions are kept for at most this long, because they do not notice when the ceiling of an exit changes.
+const DIVISION_SECONDS: f64 = 1.0;
+
+impl Site {
+    /// The lowest ceiling of the exit of a lease, for all its leases together.
+    pub(super) fn ceiling_of_exit(&self, holder: &Holder) -> Option<f64> {
+        holder.lease.exit.as_ref()?;
+        let scopes = self.scopes_of(&holder.lease.namespace, &holder.lease.proxy_namespace);
+        let ceilings = scopes.filter_map(|(_, scope)| scope.limits.ceiling_per_exit);
+        ceilings.min_by(f64::total_cmp)
+    }
+
+    /// What a holder has and could use of a ceiling for the whole fleet.
+    fn claim_of_total(&self, holder: &Holder) -> Claim {
+        let claim = holder.claim();
+        let limits = [self.ceiling_of_exit(holder), holder.most_of_exit];
+        let wanted = limits.into_iter().flatten().fold(claim.wanted, f64::min);
+        Claim { wanted, ..claim }
+    }
+
+    /// Removes the claim of a holder from the divisions before it changes (`sign` is -1), or adds it afterwards (1).
+    pub(super) fn count_claim(&mut self, uid: &str, sign: f64) {
+        let Some(holder) = self.holders.get(uid).filter(|_| !self.divisions.is_empty()) else {
+            return;
+        };
+        let claim = self.claim_of_total(holder);
+        for (namespace, division) in &mut self.divisions {
+            if holder.shares_ceiling_of(namespace) {
+                division.count(claim, sign);
+            }
+        }
+    }
+
+    /// Computes the divisions that the pace of a lease needs, unless they are up to date.
+    pub(super) fn divide_ceilings(&mut self, uid: &str, now: f64) {
+        if self.holders.len() <= FEW_HOLDERS || now >= self.divided_at + DIVISION_SECONDS {
+            self.divisions.clear();
+            self.divided_at = now;
+        }
+        let Some(own) = self.holders.get(uid).filter(|own| own.lease.keeps_pace) else {
+            return;
+        };
+        let scopes = self.scopes_of(&own.lease.namespace, &own.lease.proxy_namespace);
+        let ceilings = scopes.filter_map(|(name, it)| Some((Arc::clone(name), it.limits.ceiling?)));
+        for (namespace, rate) in ceilings.collect::<Vec<_>>() {
+            if self
+                .divisions
+                .get(&namespace)
+                .is_some_and(|it| it.fits(rate))
+            {
+                continue;
+            }
+            let holders = self.holders.values();
+            let holders = holders.filter(|it| it.shares_ceiling_of(&namespace));
+            let claims: Vec<_> = holders.map(|it| self.claim_of_total(it)).collect();
+            #[cfg(test)]
+            {
+                self.sorted_claims += claims.len();
+            }
+            self.divisions
+                .insert(namespace, Division::new(rate, &claims));
+        }
+    }
+
+    /// The rate that each ceiling leaves to a lease. [`Self::divide_ceilings`] must come first.
+    pub(super) fn shares_of_ceilings(&self, own: &Holder) -> Vec<(f64, RateLimit)> {
+        let share =
+            |division: &Division, claim| division.fair_share(claim).min(division.available(claim));
+        let mut rates = Vec::new();
+        for (name, scope) in self.scopes_of(&own.lease.namespace, &own.lease.proxy_namespace) {
+            if let Some(ceiling) = scope.limits.ceiling_per_exit
+                && own.lease.exit.is_some()
+            {
+                let holders = self.sharing_exit(own).filter(|it| it.lease.is_in(name));
+                let claims: Vec<_> = holders.map(Holder::claim).collect();
+                let rate = share(&Division::new(ceiling, &claims), own.claim());
+                rates.push((rate, RateLimit::CeilingPerExit));
+            }
+            if scope.limits.ceiling.is_some()
+                && let Some(division) = self.divisions.get(name)
+            {
+                rates.push((
+                    share(division, self.claim_of_total(own)),
+                    RateLimit::Ceiling,
+                ));
+            }
+        }
+        rates
+    }
+}

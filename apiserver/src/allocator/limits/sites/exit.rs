@@ -1,0 +1,182 @@
+//! What one host has done with the requests of one exit. Times are seconds of the monotonic clock.
+
+use std::time::Duration;
+
+use crawl_api::pace::{MAX_PAUSE, pause_after};
+
+/// An exit that has sent nothing for so many seconds begins a new run.
+const IDLE_SECONDS: f64 = 10.0;
+/// A report may take so many seconds. If it covers an earlier time than that before a pause, it cannot end the pause.
+const REPORT_SECONDS: f64 = 1.0;
+
+/// A number of successes and the time in which they came.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Stretch {
+    pub(super) successes: f64,
+    pub(super) seconds: f64,
+}
+
+impl Stretch {
+    pub(super) fn rate(self) -> f64 {
+        self.successes / self.seconds.max(0.001)
+    }
+
+    pub(super) fn plus(self, successes: f64, seconds: f64) -> Self {
+        Self {
+            successes: self.successes + successes,
+            seconds: self.seconds + seconds,
+        }
+    }
+}
+
+/// The successes of an exit since its last pause.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Run {
+    began: f64,
+    successes: f64,
+    /// Whether it began with a refusal or the end of a pause, so that the exit had used up its burst.
+    follows_refusal: bool,
+}
+
+/// The refusals of an exit since its last success.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pause {
+    pub(super) began: f64,
+    pub(super) ends: f64,
+    pub(super) refusals: u32,
+    /// When the host probably accepts requests again: at the time that it has named, or in the middle of the last pause.
+    reopens: f64,
+    /// The run that the first refusal has ended.
+    run: Run,
+}
+
+/// A run, and the wait after it until the host accepted requests again. The host has accepted its rate, whether it counts
+/// with a token bucket or with a window.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cycle {
+    pub(super) run: Stretch,
+    pub(super) wait: f64,
+    pub(super) follows_refusal: bool,
+}
+
+impl Cycle {
+    pub(super) fn whole(self) -> Stretch {
+        self.run.plus(0.0, self.wait)
+    }
+}
+
+impl Run {
+    fn new(began: f64, follows_refusal: bool) -> Self {
+        Self {
+            began,
+            successes: 0.0,
+            follows_refusal,
+        }
+    }
+
+    fn cycle(self, refused_at: f64, wait: f64) -> Cycle {
+        Cycle {
+            run: Stretch::default().plus(self.successes, refused_at - self.began),
+            wait,
+            follows_refusal: self.follows_refusal,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Working(Run),
+    /// It stays so after the end of the pause, until a request has worked.
+    Refused(Pause),
+}
+
+#[derive(Debug)]
+pub(super) struct Exit {
+    state: State,
+    pub(super) last_report: f64,
+}
+
+impl Exit {
+    pub(super) fn new(began: f64) -> Self {
+        Self {
+            state: State::Working(Run::new(began, false)),
+            last_report: began,
+        }
+    }
+
+    pub(super) fn pause(&self) -> Option<Pause> {
+        match self.state {
+            State::Working(_) => None,
+            State::Refused(pause) => Some(pause),
+        }
+    }
+
+    /// Adds what a report covers. Returns the cycle whose pause its successes have ended.
+    pub(super) fn add(&mut self, sent: Stretch, is_idle: bool, now: f64) -> Option<Cycle> {
+        let has_gap = now - sent.seconds > self.last_report + IDLE_SECONDS;
+        self.last_report = now;
+        match &mut self.state {
+            State::Working(run) => {
+                if has_gap {
+                    *run = Run::new(now - sent.seconds, false);
+                } else if is_idle && sent.seconds >= IDLE_SECONDS / 2.0 {
+                    *run = Run::new(now, false);
+                }
+                run.successes += sent.successes;
+                None
+            },
+            State::Refused(pause)
+                if sent.successes > 0.0
+                    && now >= pause.ends
+                    && now - sent.seconds >= pause.began - REPORT_SECONDS =>
+            {
+                let cycle = pause.run.cycle(pause.began, pause.reopens - pause.began);
+                let began = pause.ends.max(now - sent.seconds);
+                self.state = State::Working(Run {
+                    successes: sent.successes,
+                    ..Run::new(began, began < pause.ends + IDLE_SECONDS)
+                });
+                Some(cycle)
+            },
+            State::Refused(_) => None,
+        }
+    }
+
+    /// Ends the run at a refusal after which the exit has worked without a pause.
+    pub(super) fn pass(&mut self, now: f64) -> Option<Cycle> {
+        let State::Working(run) = &mut self.state else {
+            return None;
+        };
+        Some(std::mem::replace(run, Run::new(now, true)).cycle(now, 0.0))
+    }
+
+    /// Pauses the exit. A refusal during a pause was on its way when that began, and can only lengthen it.
+    pub(super) fn refuse(&mut self, asked: Duration, now: f64) -> Pause {
+        let mut pause = match self.state {
+            State::Refused(pause) => pause,
+            State::Working(run) => Pause {
+                began: now,
+                ends: now,
+                refusals: 0,
+                reopens: now,
+                run,
+            },
+        };
+        let asked = asked.min(MAX_PAUSE);
+        if now >= pause.ends {
+            pause.refusals += 1;
+            let seconds = pause_after(pause.refusals, None).as_secs_f64();
+            pause.ends = now + seconds;
+            pause.reopens = now
+                + if pause.refusals > 1 {
+                    seconds / 2.0
+                } else {
+                    seconds
+                };
+        }
+        pause.ends = pause.ends.max(now + asked.as_secs_f64());
+        pause.reopens = pause.reopens.max(now + asked.as_secs_f64());
+        self.state = State::Refused(pause);
+        pause
+    }
+}

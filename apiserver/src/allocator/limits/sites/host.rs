@@ -1,0 +1,337 @@
+//! The rule for refusals, for one host and the leases of one namespace.
+//!
+//! A refused exit pauses, and the pauses grow. If it works again, the learner gets its cycle. If the pauses run out while
+//! other exits work, it needs a cooldown. If no exit works, the host is down or closed to us, and nobody gets one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::pace::{Evidence, HostReport, MAX_PAUSE, RateLimit};
+use crawl_api::site::RateChange;
+
+use super::exit::{Cycle, Exit, Pause, Stretch};
+use super::learner::{Learned, Learner, Sent};
+use super::shares::{self, Demand, Division, Held};
+
+/// Exits that have not reported for so many seconds are forgotten: working ones, and refused ones. A later crawl can
+/// confirm the ban of a refused one.
+pub(super) const EXIT_MEMORY: f64 = 600.0;
+const REFUSED_EXIT_MEMORY: f64 = 3600.0;
+/// A host that has a learned rate is remembered for so many seconds after its last refusal.
+const RATE_MEMORY: f64 = 7.0 * 24.0 * 3600.0;
+/// A lease that has not reported for so many seconds gets no share of a learned rate.
+const SILENT_SECONDS: f64 = 30.0;
+/// A host that has refused an exit within so many seconds of one that it has banned is banning one exit after another.
+const WAVE_SECONDS: f64 = 30.0;
+/// After so many seconds of refusals without a success, the status says that the host refuses every exit.
+const CLOSED_SECONDS: f64 = 5.0;
+/// While no exit works, leases stop moving when they have left so many refused exits behind.
+const MAX_LEFT_EXITS: usize = 16;
+/// An unexplained refusal teaches a rate only if the exit has been refused before within so many seconds.
+const REPEATED_SECONDS: f64 = 180.0;
+
+/// A refusal that a holder reports.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Refusal {
+    pub retry_after: Option<Duration>,
+    /// It is `None` if the holder has decided that the refusal is a rate limit.
+    pub evidence: Option<Evidence>,
+    /// Whether it was a 5xx or no response at all, as from a host that is down.
+    pub is_error: bool,
+}
+
+/// What follows from a refusal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Verdict {
+    /// The lease should stay, because the pause is short, or because the next request decides.
+    #[default]
+    Continues,
+    /// The exit pauses for longer, so another one would be faster.
+    Waits,
+    /// The pauses have run out, but the exit is not to blame.
+    Closed,
+    Cooldown,
+}
+
+/// What the status of a `ProxySite` says about a host. Times are seconds of the monotonic clock, and may be negative.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct HostState {
+    pub name: Arc<str>,
+    pub learned: Learned,
+    pub last_change: Option<(f64, RateChange)>,
+    pub last_refusal: f64,
+    /// Since when it refuses every exit, and until when it has asked to get no requests.
+    pub closed_since: Option<f64>,
+    pub closed_until: Option<f64>,
+}
+
+/// The lease that reports.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reporter<'a> {
+    pub(super) uid: &'a Arc<str>,
+    pub(super) exit: &'a Arc<str>,
+    /// When it was told the pace that it keeps. It is minus infinity if it keeps none.
+    pub(super) told_at: f64,
+}
+
+/// An exit, with what is known about its present refusals, and the leases that use it for this host.
+#[derive(Debug)]
+struct Visitor {
+    exit: Exit,
+    /// When the holder got the rate at which the exit was refused. It is `None` if the refusal teaches no rate.
+    refused_rate_at: Option<f64>,
+    /// Whether another exit has worked for the same crawler since they began.
+    has_witness: bool,
+    cured_at: f64,
+    leases: HashMap<Arc<str>, (Demand, f64)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) learner: Learner,
+    visitors: HashMap<Arc<str>, Visitor>,
+    last_success: f64,
+    last_refusal: f64,
+    last_cure: f64,
+    /// When the refusals of the last banned exit began.
+    last_ban: f64,
+    /// The first refusal since the last success, and the end of the longest `Retry-After` since then.
+    closed: Option<(f64, f64)>,
+}
+
+impl Host {
+    pub(super) fn new(state: &HostState, now: f64) -> Self {
+        Self {
+            learner: Learner::restored(state.learned, state.last_change, now),
+            visitors: HashMap::new(),
+            last_success: f64::MIN,
+            last_refusal: state.last_refusal,
+            last_cure: f64::MIN,
+            last_ban: f64::MIN,
+            closed: None,
+        }
+    }
+
+    /// Counts what a lease has sent, and then its refusal. After `patience` seconds, the pauses of an exit run out.
+    pub(super) fn observe(
+        &mut self,
+        from: Reporter<'_>,
+        report: &HostReport,
+        refusal: Option<Refusal>,
+        (now, patience): (f64, f64),
+    ) -> Verdict {
+        let seconds = Duration::from_millis(report.milliseconds).as_secs_f64();
+        let stretch = Stretch::default().plus(report.successes.into(), seconds);
+        let kept = self.rate_for(from.uid, from.exit, now).map(|it| it.0);
+        let known = self.visitors.remove(from.exit);
+        let mut visitor = known.unwrap_or_else(|| Visitor::new(now - seconds));
+        let (demand, reported_at) = visitor.leases.entry(Arc::clone(from.uid)).or_default();
+        demand.update(stretch, report.held_back, kept);
+        *reported_at = now;
+        let others = self.visitors.values().filter(|it| it.is_sending(now));
+        let sent = Sent {
+            exit: from.exit,
+            stretch,
+            told_at: from.told_at,
+            held_back: report.held_back && refusal.is_none(),
+            exits: shares::number(others.count() + 1),
+        };
+        let is_idle = report.successes == 0 && !report.held_back && refusal.is_none();
+        if let Some(cycle) = visitor.exit.add(stretch, is_idle, now) {
+            self.learn(&mut visitor, cycle, &sent, now);
+        }
+        if report.successes > 0 && visitor.exit.pause().is_none() {
+            (self.last_success, self.closed) = (now, None);
+        }
+        // A holder that cannot count its requests reports no time, and teaches no rate.
+        if seconds > 0.0 {
+            self.learner.count_successes(&sent, now);
+        }
+        let verdict = refusal.map_or(Verdict::Continues, |refusal| {
+            self.refuse(&mut visitor, &sent, refusal, (now, patience))
+        });
+        if verdict != Verdict::Cooldown {
+            self.visitors.insert(Arc::clone(from.exit), visitor);
+        }
+        verdict
+    }
+
+    fn refuse(
+        &mut self,
+        visitor: &mut Visitor,
+        sent: &Sent<'_>,
+        refusal: Refusal,
+        (now, patience): (f64, f64),
+    ) -> Verdict {
+        self.last_refusal = now;
+        let evidence = refusal.evidence.unwrap_or_default();
+        if visitor.exit.pause().is_none() {
+            // Waiting also cures an outage, which does not come again.
+            let is_repeated = now < visitor.cured_at + REPEATED_SECONDS;
+            let is_limit = !evidence.unexplained || evidence.has_passed || is_repeated;
+            let is_wanted = self.learner.count_refusal(sent, now);
+            let teaches = is_limit && is_wanted && sent.stretch.seconds > 0.0;
+            visitor.refused_rate_at = teaches.then_some(sent.told_at);
+            visitor.has_witness = false;
+        }
+        if evidence.has_passed {
+            if let Some(cycle) = visitor.exit.pass(now) {
+                self.learn(visitor, cycle, sent, now);
+            }
+            return Verdict::Continues;
+        }
+        // One page may ask everybody to wait for an hour, so such a time counts from the second refusal in a row.
+        let is_first = refusal.evidence.is_some() && visitor.exit.pause().is_none();
+        let asked = refusal
+            .retry_after
+            .filter(|asked| *asked <= MAX_PAUSE || !is_first);
+        let asked = asked.unwrap_or_default();
+        let pause = visitor.exit.refuse(asked, now);
+        let (_, until) = self.closed.get_or_insert((now, now));
+        *until = until.max(now + asked.as_secs_f64());
+
+        let has_run_out = now >= pause.began + patience;
+        let needs_cooldown = match refusal.evidence {
+            Some(_) => has_run_out && self.is_to_blame(visitor, pause, refusal, now),
+            None => asked > MAX_PAUSE || (has_run_out && (self.works(now) || sent.exits <= 1.0)),
+        };
+        if needs_cooldown && visitor.has_witness && evidence.unexplained {
+            self.last_ban = self.last_ban.max(pause.began);
+        }
+        // At the end of an outage, other exits work too. So a witness counts only if the exit is refused once more.
+        let is_new_witness = evidence.other_exit_worked && !visitor.has_witness;
+        visitor.has_witness |= is_new_witness;
+        if needs_cooldown {
+            Verdict::Cooldown
+        } else if (has_run_out && is_new_witness) || self.has_tried_enough() {
+            Verdict::Continues
+        } else if has_run_out {
+            Verdict::Closed
+        } else if pause.ends - pause.began > 1.0 {
+            Verdict::Waits
+        } else {
+            Verdict::Continues
+        }
+    }
+
+    /// Whether the host refuses this exit because of its address.
+    fn is_to_blame(&self, visitor: &Visitor, pause: Pause, refusal: Refusal, now: f64) -> bool {
+        if self.works(now) {
+            return visitor.has_witness;
+        }
+        // If the host fails, or cures other refusals, a witness from before the outage may be a coincidence.
+        let only_bans = !refusal.is_error && self.last_cure < pause.began - REPEATED_SECONDS;
+        only_bans && (visitor.has_witness || (pause.began - self.last_ban).abs() < WAVE_SECONDS)
+    }
+
+    fn has_tried_enough(&self) -> bool {
+        let left = self.visitors.values().filter(|it| it.leases.is_empty());
+        let pauses = left.filter_map(|visitor| visitor.exit.pause());
+        pauses.filter(|it| it.began > self.last_success).count() >= MAX_LEFT_EXITS
+    }
+
+    /// Whether no exit has worked since the last refusal.
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.is_some()
+    }
+
+    fn works(&self, now: f64) -> bool {
+        now < self.last_success + SILENT_SECONDS
+    }
+
+    /// Waiting has cured the refusals of an exit, or they have passed by themselves.
+    fn learn(&mut self, visitor: &mut Visitor, cycle: Cycle, sent: &Sent<'_>, now: f64) {
+        (visitor.cured_at, self.last_cure) = (now, now);
+        let told_at = visitor.refused_rate_at.take();
+        if cycle.run.successes > 0.0 && cycle.wait <= MAX_PAUSE.as_secs_f64() {
+            self.learner.measure_burst(cycle);
+            if let Some(told_at) = told_at {
+                self.learner.count_cycle(cycle, told_at, sent.exits, now);
+            }
+        }
+    }
+
+    /// The part of the learned rate that a lease gets. Only leases that send to the host share it.
+    pub(super) fn rate_for(&self, uid: &str, exit: &str, now: f64) -> Option<(f64, RateLimit)> {
+        let rate = self.learner.rate_for(exit)?;
+        let visitor = self.visitors.get(exit);
+        let own = visitor.and_then(|visitor| visitor.leases.get(uid));
+        let own = own.map_or_else(Demand::default, |(demand, _)| *demand);
+        let (sharing, limit): (Vec<_>, _) = if self.learner.learned().is_total {
+            (self.visitors.values().collect(), RateLimit::SiteTotal)
+        } else {
+            (visitor.into_iter().collect(), RateLimit::SitePerExit)
+        };
+        let others = sharing.iter().flat_map(|visitor| visitor.demands(now));
+        let demands = others.filter(|(other, _)| ***other != *uid).map(|it| it.1);
+        let claim = |demand: Demand| demand.claim(Held::Unlimited);
+        let claims: Vec<_> = demands.chain([own]).map(claim).collect();
+        Some((Division::new(rate, &claims).fair_share(claim(own)), limit))
+    }
+
+    pub(super) fn pause_of(&self, exit: &str) -> Option<Pause> {
+        self.visitors.get(exit)?.exit.pause()
+    }
+
+    pub(super) fn leave(&mut self, uid: &str, exit: &str) {
+        if let Some(visitor) = self.visitors.get_mut(exit) {
+            visitor.leases.remove(uid);
+        }
+    }
+
+    /// The requests a second that its leases have sent recently.
+    pub(super) fn present_rate(&self, now: f64) -> f64 {
+        let demands = self.visitors.values().flat_map(|it| it.demands(now));
+        demands.map(|(_, demand)| demand.used).sum()
+    }
+
+    /// Forgets the exits that have not reported for a long time. Returns whether anything is left to remember.
+    pub(super) fn forget_old(&mut self, now: f64) -> bool {
+        self.visitors.retain(|_, Visitor { exit, .. }| {
+            now < exit.last_report + exit.pause().map_or(EXIT_MEMORY, |_| REFUSED_EXIT_MEMORY)
+        });
+        let rate = self.learner.learned().rate;
+        now < self.last_refusal + rate.map_or(EXIT_MEMORY, |_| RATE_MEMORY)
+            || self.visitors.values().any(|it| it.exit.pause().is_some())
+            || self.closed.is_some_and(|(_, until)| now < until)
+    }
+
+    pub(super) fn state(&self, name: &Arc<str>, now: f64) -> HostState {
+        let closed = self.closed.filter(|(since, until)| {
+            let is_current = now < until.max(self.last_refusal + MAX_PAUSE.as_secs_f64());
+            is_current && until.max(self.last_refusal) >= since + CLOSED_SECONDS
+        });
+        HostState {
+            name: Arc::clone(name),
+            learned: self.learner.learned(),
+            last_change: self.learner.last_change,
+            last_refusal: self.last_refusal,
+            closed_since: closed.map(|(since, _)| since),
+            closed_until: closed.map(|(_, until)| until).filter(|until| now < *until),
+        }
+    }
+}
+
+impl Visitor {
+    fn new(began: f64) -> Self {
+        Self {
+            exit: Exit::new(began),
+            refused_rate_at: None,
+            has_witness: false,
+            cured_at: f64::MIN,
+            leases: HashMap::new(),
+        }
+    }
+
+    fn demands(&self, now: f64) -> impl Iterator<Item = (&Arc<str>, Demand)> {
+        let leases = self.leases.iter();
+        let reporting = leases.filter(move |(_, (_, at))| now < at + SILENT_SECONDS);
+        reporting.map(|(uid, (demand, _))| (uid, *demand))
+    }
+
+    fn is_sending(&self, now: f64) -> bool {
+        let mut demands = self.demands(now);
+        demands.any(|(_, demand)| !demand.is_idle() || self.exit.pause().is_some())
+    }
+}

@@ -1,0 +1,482 @@
+//! Learns the rate of one host from its refusals. It reads no clock: times are seconds of the monotonic one.
+//!
+//! ```text
+//!            too many refusals           calm, and crawlers wait
+//! Unlimited ------------------> Holding ------------------------> Trying
+//!           <------------------         <------------------------
+//!            lowering is in vain         the trial is refused
+//! ```
+//!
+//! `make bench BENCH=crawl` shows what a change of the constants does to each kind of site.
+
+use std::sync::Arc;
+
+use crawl_api::pace::MAX_PAUSE;
+use crawl_api::site::RateChange;
+
+use super::exit::{Cycle, Stretch};
+
+/// The lowest rate that is learned: one request a minute.
+const MIN_RATE: f64 = 1.0 / 60.0;
+/// The rate stays at this part of what the host has accepted.
+const MARGIN: f64 = 0.975;
+
+/// These shares of refusals never lower the rate. Without a rate, pacing would cost more than a few short pauses.
+const TOLERATED_SHARE: f64 = 0.005;
+const TOLERATED_SHARE_WITHOUT_RATE: f64 = 0.02;
+/// So many refusals beyond the tolerated ones lower the rate: at least, and at most if many exits send.
+const EXCESS_REFUSALS: (f64, f64) = (1.5, 4.5);
+/// A refusal that costs so many seconds is no accident, and lowers the rate by itself.
+const LONG_WAIT: f64 = 4.0;
+/// Above this share of refusals, the rate is far too high.
+const HIGH_SHARE: f64 = 0.06;
+/// A lowering leaves at most the first part of the rate. It leaves at least the second, or the third if the rate is far
+/// too high.
+const MOST_LEFT: f64 = 0.97;
+const LEAST_LEFT: f64 = 0.9;
+const LEAST_LEFT_OF_HIGH: f64 = 0.5;
+/// After so many successes, a rate has held.
+const CALM_SUCCESSES: f64 = 400.0;
+/// After so many lowerings that have not held, the refusals count as random. A rate that is far too high counts half.
+const VAIN_LOWERINGS: f64 = 5.0;
+/// The highest share of refusals that is taken for random, and the seconds after which that is tested again.
+const MAX_RANDOM_SHARE: f64 = 0.2;
+const RANDOM_SECONDS: f64 = 600.0;
+
+/// The next trial comes after so many seconds while the limit is being searched, and otherwise after `CALM_SUCCESSES`
+/// within these bounds.
+const SHORT_HOLD: f64 = 3.0;
+const LONG_HOLD: (f64, f64) = (10.0, 60.0);
+/// The hold is also so many times as long as the pause that a trial costs each exit on average.
+const HOLD_FOR_PAUSE: f64 = 10.0;
+/// A trial begins this far above the rate, or one step further while the limit is being searched. Each step that the host
+/// accepts multiplies the next one, up to a doubling of the rate.
+const FIRST_STEP: f64 = 0.05;
+const STEP_GROWTH: f64 = 4.0;
+const MAX_STEP: f64 = 1.0;
+/// The search ends when a refused rate is less than this multiple of the learned one.
+const CLOSE_ENOUGH: f64 = 1.15;
+/// A step lasts for so many seconds and so many bursts at least, and twice as many below a rate that was refused.
+const STEP_SECONDS: f64 = 1.5;
+const STEP_BURSTS: f64 = 3.0;
+/// A crawler that uses less than this part of the rate of a trial proves nothing about that rate.
+const USED_PART: f64 = 0.8;
+/// If after so many trials in a row the rate has to fall to this part within so many seconds, the limit is one for all
+/// exits together.
+const SHARED_TRIALS: u32 = 2;
+const SHARED_FALL: f64 = 0.85;
+const SHARED_SECONDS: f64 = 20.0;
+/// Such a limit is tested again if the rate rises by this factor, or is refused for so many times fewer exits.
+const SHARED_DRIFT: f64 = 1.5;
+
+/// What is stored of a host, so that learning goes on after a restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Learned {
+    /// Requests a second. It is `None` as long as refusals are rare or random.
+    pub rate: Option<f64>,
+    /// Whether the rate is that of all exits together.
+    pub is_total: bool,
+    /// How many requests the host accepts from a rested exit beyond its rate.
+    pub burst: f64,
+    pub pause_seconds: f64,
+    /// The share of requests that the host refuses at any rate.
+    pub random_share: f64,
+}
+
+/// What the holder of a lease has sent through its exit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sent<'a> {
+    pub(super) exit: &'a Arc<str>,
+    pub(super) stretch: Stretch,
+    pub(super) held_back: bool,
+    /// When the holder was told the pace that it has kept. It is minus infinity if it has kept none.
+    pub(super) told_at: f64,
+    /// How many exits send to the host for this namespace.
+    pub(super) exits: f64,
+}
+
+#[derive(Clone, Debug, Default)]
+enum State {
+    /// Refusals are rare or random, so there is no rate.
+    #[default]
+    Unlimited,
+    /// All exits keep the rate. The next trial may begin at this time, with this step.
+    Holding {
+        until: f64,
+        step: f64,
+    },
+    Trying(Trial),
+}
+
+/// One exit, the scout, tries higher and higher rates. The others follow as far as its successes prove a rate.
+#[derive(Clone, Debug)]
+struct Trial {
+    /// It is `None` if the rate is that of all exits, which then make the trial together.
+    scout: Option<Arc<str>>,
+    rate: f64,
+    step: f64,
+    /// When the step and the whole trial began, and the successes since then.
+    of_step: (f64, f64),
+    of_all_steps: (f64, f64),
+    last_report: f64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    successes: f64,
+    refusals: f64,
+}
+
+impl Tally {
+    fn share(self) -> f64 {
+        self.refusals / (self.refusals + self.successes).max(1.0)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Learner {
+    learned: Learned,
+    state: State,
+    /// When and why the rate last changed.
+    pub(super) last_change: Option<(f64, RateChange)>,
+    /// The cycle of a rested exit, which shows how much the host accepts at once.
+    first_cycle: Stretch,
+    /// The refusals beyond the tolerated ones (a CUSUM test), and the sum of their cycles.
+    excess: f64,
+    excess_cycles: Stretch,
+    lowered_at: Option<f64>,
+    /// The requests at the present rate.
+    since_change: Tally,
+    /// The lowest rate that a trial was refused at, until one gets close to it again.
+    too_fast: Option<f64>,
+    /// The lowerings since a rate has last held, the lowest rate of an exit that they have led to, and the requests
+    /// since the first of them.
+    vain_lowerings: f64,
+    lowest_rate: Option<f64>,
+    since_calm: Tally,
+    /// The trials in a row that have got other exits refused, and the total rate and the exits after the last one.
+    shared_trials: u32,
+    shared: (f64, f64),
+    /// When a trial last raised the rate, and to what, unless that has got the other exits refused.
+    raised: Option<(f64, f64)>,
+}
+
+impl Learner {
+    /// A stored rate is not taken as proved, so it is tested soon.
+    pub(super) fn restored(learned: Learned, change: Option<(f64, RateChange)>, now: f64) -> Self {
+        let (until, step) = (now + LONG_HOLD.0, FIRST_STEP);
+        let holding = learned.rate.map(|_| State::Holding { until, step });
+        Self {
+            learned,
+            state: holding.unwrap_or_default(),
+            last_change: change,
+            first_cycle: Stretch::default().plus(learned.burst, learned.pause_seconds),
+            shared: (learned.rate.unwrap_or_default(), f64::INFINITY),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn learned(&self) -> Learned {
+        self.learned
+    }
+
+    /// The rate of this exit, or of all exits together if [`Learned::is_total`].
+    pub(super) fn rate_for(&self, exit: &str) -> Option<f64> {
+        match &self.state {
+            State::Trying(trial) if trial.includes(exit) => Some(trial.rate),
+            State::Unlimited | State::Holding { .. } | State::Trying(_) => self.learned.rate,
+        }
+    }
+
+    /// Whether the rate may change soon, so that holders should report often.
+    pub(super) fn is_searching(&self, now: f64) -> bool {
+        match self.state {
+            State::Unlimited => self.excess > 0.0,
+            State::Holding { until, .. } => until < now + SHORT_HOLD,
+            State::Trying(_) => true,
+        }
+    }
+
+    pub(super) fn count_successes(&mut self, sent: &Sent<'_>, now: f64) {
+        let successes = sent.stretch.successes;
+        self.since_calm.successes += successes;
+        if self.is_outdated(sent.told_at) {
+            return;
+        }
+        self.since_change.successes += successes;
+        self.excess -= successes * self.tolerated_share();
+        if self.excess <= 0.0 {
+            (self.excess, self.excess_cycles) = (0.0, Stretch::default());
+        }
+        if self.since_change.successes >= CALM_SUCCESSES * (1.0 + self.since_change.refusals) {
+            (self.vain_lowerings, self.lowest_rate) = (0.0, None);
+        }
+        if self
+            .last_change
+            .is_none_or(|(at, _)| now > at + RANDOM_SECONDS)
+        {
+            self.learned.random_share = 0.0;
+        }
+        match (&self.state, self.learned.rate) {
+            (&State::Holding { until, step }, Some(rate))
+                if now >= until && sent.held_back && successes > 0.0 =>
+            {
+                self.begin_trial(rate, step, sent.exit, now);
+            },
+            (State::Trying(_), Some(rate)) => self.follow_trial(rate, sent, now),
+            _ => {},
+        }
+    }
+
+    /// An exit has been refused after a success. Returns whether the learner wants the cycle, when waiting has cured it.
+    pub(super) fn count_refusal(&mut self, sent: &Sent<'_>, now: f64) -> bool {
+        self.since_calm.refusals += 1.0;
+        if let (State::Trying(trial), Some(rate)) = (&self.state, self.learned.rate)
+            && trial.includes(sent.exit)
+        {
+            let is_news = self
+                .too_fast
+                .is_none_or(|known| trial.rate < known * MOST_LEFT);
+            let is_searching = is_news && trial.rate > rate * CLOSE_ENOUGH;
+            self.too_fast = Some(trial.rate);
+            if trial.scout.is_none() {
+                self.lowered_at = Some(now);
+            }
+            self.hold(is_searching, sent.exits, now);
+            return false;
+        }
+        let is_current = !self.is_outdated(sent.told_at);
+        self.since_change.refusals += f64::from(u8::from(is_current));
+        is_current
+    }
+
+    /// Remembers how much the host has accepted from a rested exit that kept no rate.
+    pub(super) fn measure_burst(&mut self, cycle: Cycle) {
+        if !cycle.follows_refusal && self.learned.rate.is_none() {
+            // A short pause is longer than the host needs, and would hide the burst.
+            let wait = if cycle.wait < LONG_WAIT {
+                0.0
+            } else {
+                cycle.wait
+            };
+            self.first_cycle = cycle.run.plus(0.0, wait);
+        }
+    }
+
+    /// Waiting has cured a refusal. The holder got the refused rate at `told_at`.
+    pub(super) fn count_cycle(&mut self, cycle: Cycle, told_at: f64, exits: f64, now: f64) {
+        if self.is_outdated(told_at) {
+            return;
+        }
+        self.learned.pause_seconds = cycle.wait.max(self.learned.pause_seconds * LEAST_LEFT);
+        // A refusal without a pause costs little.
+        self.excess += if cycle.wait > 0.0 { 1.0 } else { 0.5 };
+        let whole = cycle.whole();
+        self.excess_cycles = self.excess_cycles.plus(whole.successes, whole.seconds);
+        // A limit refuses most exits at about the same time, and chance does not.
+        let (least, most) = EXCESS_REFUSALS;
+        let needed = if self.learned.rate.is_none() || self.learned.random_share > 0.0 {
+            (exits / 2.0).clamp(least, most) + 100.0 * self.learned.random_share
+        } else {
+            least
+        };
+        let is_long = cycle.wait >= LONG_WAIT;
+        if !is_long && self.excess < needed {
+            return;
+        }
+        if self.vain_lowerings >= VAIN_LOWERINGS && !is_long {
+            self.tolerate(now);
+        } else {
+            self.lower(cycle, exits, now);
+        }
+    }
+
+    /// Whether the rate has been lowered since a holder got its own. Its refusals must not lower it again.
+    fn is_outdated(&self, told_at: f64) -> bool {
+        self.lowered_at.is_some_and(|at| told_at < at)
+    }
+
+    fn tolerated_share(&self) -> f64 {
+        let share = match self.state {
+            State::Unlimited => TOLERATED_SHARE_WITHOUT_RATE,
+            State::Holding { .. } | State::Trying(_) => TOLERATED_SHARE,
+        };
+        share.max(2.0 * self.learned.random_share)
+    }
+
+    /// How many exits share the learned rate.
+    fn scale(&self, exits: f64) -> f64 {
+        if self.learned.is_total { exits } else { 1.0 }
+    }
+
+    /// Lowers the rate to a little below what the host has accepted in the cycles of the excess refusals.
+    fn lower(&mut self, last: Cycle, exits: f64, now: f64) {
+        let is_long = last.wait >= LONG_WAIT;
+        // One refusal may be chance, however soon it comes.
+        self.since_change.refusals -= 1.0;
+        let is_far_off = self.since_change.share() > HIGH_SHARE + self.tolerated_share();
+        let accepted = self.excess_cycles.rate() * MARGIN;
+        let per_exit = if let Some(old) = self.learned.rate.map(|it| it / self.scale(exits)) {
+            let least = if is_far_off || is_long {
+                LEAST_LEFT_OF_HIGH
+            } else {
+                LEAST_LEFT
+            };
+            accepted.clamp(old * least, old * MOST_LEFT)
+        } else if last.follows_refusal {
+            // A window that is still nearly full lets only a few requests pass between two pauses.
+            let Stretch { successes, seconds } = self.first_cycle;
+            accepted.max(self.excess_cycles.plus(successes, seconds).rate() * MARGIN)
+        } else {
+            accepted
+        };
+        let is_searching = is_far_off || self.learned.rate.is_none();
+        // If the exits cannot all keep a rate that one of them has proved, the limit is not one for each address.
+        let is_caused = |&mut (at, proved): &mut (f64, f64)| {
+            now < at + SHARED_SECONDS && per_exit < proved * SHARED_FALL && !is_long
+        };
+        if exits > 1.0 && self.raised.take_if(is_caused).is_some() {
+            self.shared_trials += 1;
+        }
+        let mut cause = RateChange::Refused;
+        if self.shared_trials >= SHARED_TRIALS && !self.learned.is_total {
+            (self.learned.is_total, self.shared) = (true, (per_exit * exits, exits));
+            cause = RateChange::SharedByExits;
+        }
+        self.set_rate(
+            (per_exit * self.scale(exits)).max(MIN_RATE),
+            cause,
+            exits,
+            now,
+        );
+        if self.vain_lowerings == 0.0 {
+            self.since_calm = Tally::default();
+        }
+        // A rate that returns to where it has been was only raised too far.
+        if self.lowest_rate.is_none_or(|lowest| per_exit < lowest) {
+            self.lowest_rate = Some(per_exit);
+            self.vain_lowerings += if is_far_off { 0.5 } else { 1.0 };
+        }
+        (self.lowered_at, self.too_fast) = (Some(now), None);
+        (self.excess, self.excess_cycles) = (0.0, Stretch::default());
+        self.hold(is_searching, exits, now);
+    }
+
+    fn set_rate(&mut self, mut rate: f64, cause: RateChange, exits: f64, now: f64) {
+        let (rate_then, exits_then) = self.shared;
+        let falls_with_exits = cause == RateChange::Refused && exits * SHARED_DRIFT < exits_then;
+        if self.learned.is_total && (falls_with_exits || rate > rate_then * SHARED_DRIFT) {
+            (self.learned.is_total, self.shared_trials) = (false, SHARED_TRIALS - 1);
+            (rate, self.too_fast) = (rate / exits, None);
+            self.state = State::Holding {
+                until: now,
+                step: FIRST_STEP,
+            };
+        }
+        let running = (self.first_cycle.seconds - self.learned.pause_seconds).max(0.0);
+        self.learned.burst =
+            (self.first_cycle.successes - rate / self.scale(exits) * running).max(1.0);
+        (self.learned.rate, self.last_change) = (Some(rate), Some((now, cause)));
+        self.since_change = Tally::default();
+    }
+
+    fn hold(&mut self, is_searching: bool, exits: f64, now: f64) {
+        let total = self.learned.rate.unwrap_or_default() * exits / self.scale(exits);
+        let calm = (CALM_SUCCESSES / total).clamp(LONG_HOLD.0, LONG_HOLD.1);
+        let (seconds, step) = if is_searching {
+            (SHORT_HOLD, FIRST_STEP * STEP_GROWTH)
+        } else {
+            let for_pause = HOLD_FOR_PAUSE * self.learned.pause_seconds / exits;
+            (calm.max(for_pause), FIRST_STEP)
+        };
+        self.state = State::Holding {
+            until: now + seconds,
+            step,
+        };
+    }
+
+    /// Lowering has not helped, so the host refuses this share of requests at any rate.
+    fn tolerate(&mut self, now: f64) {
+        *self = Self {
+            learned: Learned {
+                random_share: self.since_calm.share().min(MAX_RANDOM_SHARE),
+                ..Learned::default()
+            },
+            last_change: Some((now, RateChange::Random)),
+            ..Self::default()
+        };
+    }
+
+    fn begin_trial(&mut self, rate: f64, step: f64, exit: &Arc<str>, now: f64) {
+        if self.raised.take().is_some() {
+            self.shared_trials = 0;
+        }
+        let mut trial = Trial {
+            scout: (!self.learned.is_total).then(|| Arc::clone(exit)),
+            rate,
+            step,
+            of_step: (now, 0.0),
+            of_all_steps: (now, 0.0),
+            last_report: now,
+        };
+        trial.take_step(&mut self.too_fast, now);
+        self.state = State::Trying(trial);
+    }
+
+    /// Raises the rate as far as the trial has proved it, and takes the next step if this one has lasted long enough.
+    fn follow_trial(&mut self, rate: f64, sent: &Sent<'_>, now: f64) {
+        // A token bucket lets a burst pass beyond its rate. A window has none, but refuses only when it is full.
+        let at_once = self.first_cycle.successes * self.scale(sent.exits);
+        let burst = (at_once - rate * self.first_cycle.seconds).max(1.0);
+        let State::Trying(trial) = &mut self.state else {
+            return;
+        };
+        if !trial.includes(sent.exit) {
+            // The lease of the scout may have ended.
+            if now > trial.last_report + LONG_HOLD.0 {
+                self.hold(true, sent.exits, now);
+            }
+            return;
+        }
+        trial.last_report = now;
+        trial.of_step.1 += sent.stretch.successes;
+        trial.of_all_steps.1 += sent.stretch.successes;
+        let since = |(began, successes)| Stretch::default().plus(successes, now - began);
+        let (step, all) = (since(trial.of_step), since(trial.of_all_steps));
+        let has_filled_window = step.successes > at_once || step.seconds > MAX_PAUSE.as_secs_f64();
+        if !has_filled_window || step.seconds < STEP_SECONDS {
+            return;
+        }
+        let [of_step, of_all] = [step, all].map(|sent| sent.plus(-burst, 0.0).rate());
+        let proved = of_step.max(of_all).min(trial.rate) * MARGIN;
+        let bursts = STEP_BURSTS * if self.too_fast.is_some() { 2.0 } else { 1.0 };
+        // The step may have begun just after one request, and end just before another.
+        if step.plus(2.0, 0.0).rate() < USED_PART * trial.rate {
+            self.hold(false, sent.exits, now);
+        } else if step.successes >= bursts * burst {
+            trial.take_step(&mut self.too_fast, now);
+        }
+        if proved * MARGIN > rate {
+            (self.raised, self.vain_lowerings) = (Some((now, proved)), 0.0);
+            self.set_rate(proved, RateChange::Accepted, sent.exits, now);
+        }
+    }
+}
+
+impl Trial {
+    fn includes(&self, exit: &str) -> bool {
+        self.scout.as_deref().is_none_or(|scout| scout == exit)
+    }
+
+    /// Goes half of the way to a rate that was refused, or else by a growing step.
+    fn take_step(&mut self, too_fast: &mut Option<f64>, now: f64) {
+        let half_way = too_fast.map(|refused| (refused / self.rate).sqrt());
+        if let Some(factor) = half_way.filter(|factor| *factor > 1.0 + FIRST_STEP / 2.0) {
+            (self.rate, self.step) = (self.rate * factor, FIRST_STEP);
+        } else {
+            self.rate *= 1.0 + self.step;
+            (self.step, *too_fast) = ((self.step * STEP_GROWTH).min(MAX_STEP), None);
+        }
+        self.of_step = (now, 0.0);
+    }
+}

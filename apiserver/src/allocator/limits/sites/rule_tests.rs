@@ -1,0 +1,436 @@
+//! The rule for refusals and the learner, through the reports of a few leases.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::pace::{Evidence, HostReport, MAX_HOSTS, OTHER_HOSTS, Pace, PaceReport};
+use crawl_api::site::RateChange;
+
+use super::{
+    Held, HostState, Learned, Refusal, SiteKey, SiteLease, SiteLimits, SiteState, Sites, Standing,
+    Verdict,
+};
+
+const SITE: &str = "shop.example";
+
+/// A lease has the name of its exit, perhaps with a suffix after a slash.
+#[derive(Default)]
+struct Crawl {
+    sites: Sites,
+    now: Duration,
+    /// The pace of each lease, and when it has last reported.
+    leases: HashMap<&'static str, (Option<Pace>, Duration)>,
+}
+
+fn key() -> SiteKey {
+    SiteKey {
+        namespace: "crawlers".into(),
+        domain: SITE.into(),
+    }
+}
+
+#[expect(
+    clippy::unnecessary_wraps,
+    reason = "a report takes an optional refusal"
+)]
+fn observed(unexplained: bool, other_exit_worked: bool) -> Option<Refusal> {
+    let mut evidence = Evidence::default();
+    (evidence.unexplained, evidence.other_exit_worked) = (unexplained, other_exit_worked);
+    Some(Refusal {
+        evidence: Some(evidence),
+        ..Refusal::default()
+    })
+}
+
+fn too_many(seconds: u64) -> Option<Refusal> {
+    let retry_after = Some(Duration::from_secs(seconds));
+    observed(false, false).map(|refusal| Refusal {
+        retry_after,
+        ..refusal
+    })
+}
+
+impl Crawl {
+    fn of(exits: &[&'static str]) -> Self {
+        let mut crawl = Self::default();
+        crawl.sites.add(&SITE.into(), Vec::new());
+        for exit in exits {
+            crawl.join(exit, "crawlers");
+        }
+        crawl
+    }
+
+    fn restored(name: &str, rate: f64) -> Self {
+        let mut crawl = Self::of(&["a"]);
+        let learned = Learned {
+            rate: Some(rate),
+            burst: 1.0,
+            pause_seconds: 15.0,
+            ..Learned::default()
+        };
+        let hosts = vec![HostState {
+            name: name.into(),
+            learned,
+            ..HostState::default()
+        }];
+        crawl.sites.restore(
+            &key(),
+            &SiteState {
+                hosts,
+                ..SiteState::default()
+            },
+            crawl.now,
+        );
+        crawl
+    }
+
+    fn join(&mut self, name: &'static str, namespace: &str) {
+        let lease = SiteLease {
+            namespace: namespace.into(),
+            proxy_namespace: "fleet".into(),
+            exit: name.split('/').next().map(Arc::from),
+            keeps_pace: true,
+            host: SITE.into(),
+            is_whole_domain: true,
+        };
+        self.sites
+            .join(SITE, &name.into(), lease, Held::Rate(0.0), self.now);
+        self.leases
+            .insert(name, (self.sites.pace(SITE, name, self.now), self.now));
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        self.now += Duration::from_secs(seconds);
+    }
+
+    fn report(&mut self, name: &'static str, successes: u32, refusal: Option<Refusal>) -> Verdict {
+        self.report_for(name, None, successes, refusal)
+    }
+
+    fn report_for(
+        &mut self,
+        name: &'static str,
+        host: Option<&str>,
+        successes: u32,
+        refusal: Option<Refusal>,
+    ) -> Verdict {
+        let (pace, reported_at) = &self.leases[name];
+        let mut report = PaceReport::default();
+        report.serial = pace.as_ref().map(|pace| pace.serial);
+        (report.successes, report.held_back) = (successes, true);
+        report.milliseconds = (1000 * self.now.saturating_sub(*reported_at).as_secs()).max(1);
+        report.hosts.extend(host.map(|name| {
+            let mut host = HostReport::default();
+            (host.name, host.refused) = (name.to_owned(), refusal.is_some());
+            (host.successes, host.milliseconds) = (successes, report.milliseconds);
+            host
+        }));
+        let outcome = self
+            .sites
+            .report(SITE, &name.into(), &report, refusal, self.now);
+        self.leases.insert(name, (outcome.pace, self.now));
+        outcome.verdict
+    }
+
+    fn pace(&self, name: &str) -> Pace {
+        self.leases[name].0.clone().unwrap_or_default()
+    }
+
+    fn rate(&self, name: &str) -> Option<f64> {
+        Some(self.pace(name).requests_per_second?.0)
+    }
+
+    fn hosts(&mut self) -> Vec<HostState> {
+        let mut states = self.sites.states(self.now).into_iter();
+        states.find(|(it, _)| *it == key()).unwrap().1.hosts
+    }
+
+    /// An exit gets 60 pages in ten seconds, is refused, and works again after 50.
+    fn fill_window(&mut self, name: &'static str, host: Option<&str>, refusal: Option<Refusal>) {
+        self.pass(10);
+        let retry_after = Some(Duration::from_secs(50));
+        self.report_for(
+            name,
+            host,
+            60,
+            refusal.map(|it| Refusal { retry_after, ..it }),
+        );
+        self.pass(50);
+        self.report_for(name, host, 1, None);
+    }
+
+    /// Refuses the exits whenever their pauses end, and returns after how many seconds each got a cooldown.
+    fn refuse(
+        &mut self,
+        exits: &[(&'static str, bool)],
+        working: Option<&'static str>,
+        seconds: u64,
+    ) -> Vec<(&str, u64)> {
+        let (mut cooldowns, mut next) = (Vec::new(), vec![0; exits.len()]);
+        for second in 0..seconds {
+            for (&(name, has_witness), next) in
+                exits.iter().zip(&mut next).filter(|it| *it.1 == second)
+            {
+                if self.report(name, 0, observed(true, has_witness)) == Verdict::Cooldown {
+                    cooldowns.push((name, second));
+                } else {
+                    *next += u64::from(self.pace(name).pause_milliseconds / 1000);
+                }
+            }
+            self.pass(1);
+            working.map(|name| self.report(name, 5, None));
+        }
+        cooldowns
+    }
+}
+
+#[test]
+fn an_exit_is_banned_when_its_pauses_run_out_while_another_works_for_the_same_crawler() {
+    let mut crawl = Crawl::of(&["a", "b"]);
+    assert_eq!(crawl.refuse(&[("a", true)], Some("b"), 200), [("a", 127)]);
+    assert_eq!(crawl.hosts()[0].learned.rate, None);
+}
+
+#[test]
+fn a_banned_cookie_starts_no_cooldown_although_another_crawler_gets_pages() {
+    let mut crawl = Crawl::of(&["a", "b", "c"]);
+    assert_eq!(
+        crawl.refuse(&[("a", false), ("b", false)], Some("c"), 600),
+        []
+    );
+}
+
+#[test]
+fn an_outage_is_shown_and_leaves_no_cooldown_and_no_rate() {
+    for seconds in [20, 1200] {
+        let mut crawl = Crawl::of(&["a", "b"]);
+        crawl.pass(2);
+        crawl.report("a", 20, observed(true, false));
+        crawl.pass(1);
+        assert_eq!(
+            crawl.refuse(&[("a", false), ("b", false)], None, seconds),
+            []
+        );
+        assert_eq!(crawl.hosts()[0].closed_since, Some(2.0));
+        crawl.pass(16);
+        crawl.report("b", 1, None);
+        assert_ne!(
+            crawl.report("a", 0, observed(true, true)),
+            Verdict::Cooldown,
+            "it was on its way"
+        );
+        crawl.pass(16);
+        crawl.report("a", 1, None);
+        let host = &crawl.hosts()[0];
+        assert_eq!((host.learned.rate, host.closed_since), (None, None));
+    }
+}
+
+#[test]
+fn a_site_that_bans_one_exit_after_another_gets_all_of_them_cooled_down() {
+    let mut crawl = Crawl::of(&["a", "b", "c"]);
+    let cooldowns = crawl.refuse(&[("c", false), ("a", true), ("b", false)], None, 200);
+    assert_eq!(cooldowns, [("a", 127), ("b", 127), ("c", 143)]);
+}
+
+#[test]
+fn errors_of_a_failing_site_are_no_wave_of_bans_although_one_page_came_at_their_start() {
+    let mut crawl = Crawl::of(&["a"]);
+    let failing = observed(true, true).map(|refusal| Refusal {
+        is_error: true,
+        ..refusal
+    });
+    for _ in 0..20 {
+        assert_ne!(crawl.report("a", 0, failing), Verdict::Cooldown);
+        crawl.pass(16);
+    }
+}
+
+#[test]
+fn leases_stop_trying_new_exits_when_many_were_refused_and_none_works() {
+    let (mut crawl, mut moves) = (Crawl::of(&[]), 0);
+    for exit in 0..100 {
+        let name = exit.to_string().leak();
+        crawl.join(name, "crawlers");
+        crawl.report(name, 0, observed(true, false));
+        crawl.pass(1);
+        if crawl.report(name, 0, observed(true, false)) != Verdict::Waits {
+            break;
+        }
+        crawl.sites.leave(SITE, name, crawl.now);
+        moves += 1;
+    }
+    assert_eq!(moves, 16);
+}
+
+#[test]
+fn successes_from_before_a_pause_do_not_end_it() {
+    let mut crawl = Crawl::of(&["a", "a/second"]);
+    crawl.pass(3);
+    crawl.report("a", 5, observed(true, false));
+    crawl.pass(1);
+    crawl.report("a/second", 5, None);
+    crawl.report("a", 0, observed(true, false));
+    assert_eq!(crawl.pace("a").pause_milliseconds, 2000);
+}
+
+#[test]
+fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
+    let mut crawl = Crawl::of(&["a", "b"]);
+    crawl.report("a", 0, observed(true, true));
+    crawl.report("b", 1, None);
+    crawl.sites.leave(SITE, "a", crawl.now);
+    crawl.join("a/next", "crawlers");
+    assert_eq!(crawl.pace("a/next").pause_milliseconds, 1000);
+    let standings = [0, 5, 600].map(|seconds| {
+        crawl.pass(seconds);
+        crawl.sites.standings(SITE, "crawlers", crawl.now).unwrap()("a")
+    });
+    assert_eq!(
+        standings,
+        [Standing::Paused, Standing::Doubtful, Standing::Open]
+    );
+    assert_eq!(
+        crawl.report("a/next", 0, observed(true, false)),
+        Verdict::Cooldown
+    );
+}
+
+#[test]
+fn a_page_that_asks_for_an_hour_costs_a_second_and_a_used_up_quota_is_shown() {
+    let mut crawl = Crawl::of(&["a"]);
+    assert_eq!(crawl.report("a", 5, too_many(3600)), Verdict::Continues);
+    crawl.pass(1);
+    assert_eq!(crawl.report("a", 0, too_many(3600)), Verdict::Waits);
+    assert_eq!(crawl.pace("a").pause_milliseconds, 120_000);
+    assert_eq!(crawl.hosts()[0].closed_until, Some(3601.0));
+}
+
+#[test]
+fn a_429_teaches_the_rate_with_its_first_pause_and_a_403_with_its_second() {
+    for (unexplained, windows) in [(false, 1), (true, 2)] {
+        let mut crawl = Crawl::of(&["a"]);
+        for _ in 0..windows {
+            assert_eq!(crawl.rate("a"), None);
+            crawl.fill_window("a", None, observed(unexplained, false));
+        }
+        assert!((0.95..=1.0).contains(&crawl.rate("a").unwrap()));
+        assert_eq!(crawl.hosts()[0].last_change.unwrap().1, RateChange::Refused);
+    }
+}
+
+#[test]
+fn a_stored_rate_that_is_far_too_low_heals_within_minutes() {
+    let mut crawl = Crawl::restored(SITE, 0.0635);
+    let mut sent = 1.0;
+    for _ in 0..240 {
+        let successes = u32::from(sent >= 1.0);
+        crawl.report("a", successes, None);
+        sent = (sent + crawl.rate("a").unwrap() - f64::from(successes)).min(1.0);
+        crawl.pass(1);
+    }
+    let host = &crawl.hosts()[0];
+    assert!(host.learned.rate > Some(0.5), "{host:?}");
+    assert_eq!(host.last_change.unwrap().1, RateChange::Accepted);
+}
+
+#[test]
+fn refusals_that_no_lower_rate_prevents_are_tolerated() {
+    let mut crawl = Crawl::of(&["a"]);
+    for _ in 0..30 {
+        crawl.pass(3);
+        crawl.report("a", 24, too_many(1));
+        crawl.pass(1);
+        crawl.report("a", 1, None);
+    }
+    let host = &crawl.hosts()[0];
+    assert_eq!(
+        (host.learned.rate, host.last_change.unwrap().1),
+        (None, RateChange::Random)
+    );
+    assert!(
+        (0.03..0.05).contains(&host.learned.random_share),
+        "{host:?}"
+    );
+}
+
+#[test]
+fn the_leases_and_refusals_of_another_namespace_change_nothing() {
+    let mut crawl = Crawl::of(&["a"]);
+    crawl.fill_window("a", None, too_many(50));
+    let before = (crawl.rate("a"), crawl.hosts());
+    for name in ["a/1", "a/2", "b"] {
+        crawl.join(name, "others");
+    }
+    crawl.report("a/1", 0, too_many(60));
+    crawl.report("a", 1, None);
+    assert_eq!((crawl.rate("a"), crawl.hosts()), before);
+    assert_eq!(crawl.pace("a").pause_milliseconds, 0);
+}
+
+#[test]
+fn rates_and_pauses_belong_to_a_host_and_further_hosts_share_one() {
+    let mut crawl = Crawl::of(&["a"]);
+    crawl.fill_window("a", Some("api.shop.example"), too_many(50));
+    crawl.report_for("a", Some("api.shop.example"), 0, too_many(9));
+    crawl.report_for("a", Some("www.shop.example"), 100, None);
+    let pace = crawl.pace("a");
+    assert_eq!(
+        (pace.requests_per_second, pace.pause_milliseconds),
+        (None, 0)
+    );
+    let [api] = &pace.hosts[..] else {
+        panic!("{pace:?}")
+    };
+    assert_eq!(
+        (&*api.name, api.pause_milliseconds),
+        ("api.shop.example", 9000)
+    );
+    assert!(api.requests_per_second.is_some());
+
+    for number in 0..2 * MAX_HOSTS {
+        crawl.report_for("a", Some(&format!("{number}.shop.example")), 0, too_many(1));
+    }
+    assert_eq!(crawl.hosts().len(), MAX_HOSTS + 1);
+}
+
+#[test]
+fn the_one_rate_of_an_earlier_release_is_where_each_host_starts() {
+    let mut crawl = Crawl::restored(OTHER_HOSTS, 2.0);
+    crawl.report_for("a", Some("www.shop.example"), 1, None);
+    let hosts = crawl.hosts();
+    let rates: Vec<_> = hosts
+        .iter()
+        .map(|it| (&*it.name, it.learned.rate))
+        .collect();
+    assert!(
+        rates.contains(&("www.shop.example", Some(2.0))),
+        "{rates:?}"
+    );
+}
+
+#[test]
+fn a_block_covers_the_domain_that_is_spelled_like_its_name() {
+    let (mut sites, name) = (Sites::default(), "menu--uk.example");
+    let key = SiteKey {
+        domain: crawl_api::site::domain_of(name).into(),
+        ..key()
+    };
+    sites.add(&key.domain, Vec::new());
+    sites.set_limits(
+        &key,
+        SiteLimits {
+            blocked: true,
+            ..SiteLimits::default()
+        },
+    );
+    for domain in [name, "men_k.example"] {
+        assert!(
+            sites
+                .limits(domain, "crawlers", "crawlers")
+                .any(|it| it.blocked),
+            "{domain}"
+        );
+    }
+}
