@@ -197,9 +197,8 @@ fn is_about_site_of(pacer: &Pacer, spec: &LeaseReportSpec) -> bool {
     })
 }
 
-async fn pause(pacer: &Pacer, grant: &Grant, spec: &LeaseReportSpec) -> LeaseReportStatus {
-    let mut refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
-    refusal.keeps_exit = spec.then == Some(AfterReport::Keep);
+async fn pause(pacer: &Pacer, grant: &Grant, mut refusal: RateRefusal) -> LeaseReportStatus {
+    refusal.may_move = !refusal.keeps_exit;
     let is_new = pacer.record_refusal(grant.turn(), refusal);
     let (mut status, ()) = tokio::join!(
         pacer.wait_for_answer(),
@@ -230,10 +229,10 @@ impl HeldLease {
             let Some(pacer) = self.pacer_of(&grant) else {
                 return Ok(grant);
             };
+            if self.keeper.inference.lock().record_turn() {
+                pacer.record_success(pacer.latest_turn());
+            }
             if let Some(turn) = pacer.wait_for_turn().await {
-                if self.keeper.inference.lock().record_turn() {
-                    pacer.record_success(turn);
-                }
                 return Ok(grant.with_turn(turn));
             }
         }
@@ -302,8 +301,8 @@ impl HeldLease {
     /// Reports the result of a request that went through `grant`. If the lease has another proxy by now, the report counts
     /// for the earlier one, and `then` does nothing. So all requests that met the same ban can report it.
     ///
-    /// If the lease keeps pace, `RateLimited` pauses the exit and returns when the pause is over. The lease gets another exit
-    /// only if the refusals outlast the pauses, and `then` is not `Keep`.
+    /// If the lease keeps pace, `RateLimited` pauses the exit and returns when the pause is over. Unless `then` is `Keep`,
+    /// the lease gets another exit if it is refused again after a pause and one is free, or if the refusals outlast the pauses.
     pub async fn report(
         &self,
         grant: &Grant,
@@ -319,7 +318,9 @@ impl HeldLease {
                 && spec.then != Some(AfterReport::Release)
                 && pacer.can_pause()
             {
-                return Ok(pause(pacer, grant, &spec).await);
+                let mut refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
+                refusal.keeps_exit = spec.then == Some(AfterReport::Keep);
+                return Ok(pause(pacer, grant, refusal).await);
             }
         }
         let status = self.keeper.send(grant, spec).await?;
@@ -327,6 +328,22 @@ impl HeldLease {
             self.keeper.give_up(grant);
         }
         Ok(status)
+    }
+
+    /// Reports a [`RateRefusal::observed`], and lets the server decide whether it is a rate limit, a ban or an outage. The
+    /// exit pauses as in [`Self::report`]. A lease that cannot pause gets another exit, without a cooldown.
+    pub async fn report_refusal(
+        &self,
+        grant: &Grant,
+        refusal: RateRefusal,
+    ) -> Result<LeaseReportStatus, Error> {
+        if let Some(pacer) = self.pacer_of(grant)
+            && self.record_results(pacer, refusal.http_status.is_some().into(), 1)
+            && pacer.can_pause()
+        {
+            return Ok(pause(pacer, grant, refusal).await);
+        }
+        self.replace(grant, ReportResult::Ok).await
     }
 
     /// Reports a result, and asks for another exit. [`Self::proxy`] waits for it. After `RateLimited`, a lease that keeps

@@ -42,12 +42,7 @@ impl Keeper {
                 },
                 Err(error) => {
                     failures += 1;
-                    pacer.retry_report_after(RETRY.delay(failures));
-                    // Only the server can end a long pause, by a cooldown, so it has to hear of the refusal.
-                    if let Some(refusal) = report.refusal.filter(|refusal| refusal.needs_cooldown())
-                    {
-                        pacer.report_again(refusal);
-                    }
+                    pacer.retry_report_after(report.refusal, RETRY.delay(failures));
                     !is_gone(error)
                 },
             };

@@ -30,6 +30,8 @@ struct Site {
     gate: Mutex<Gate>,
     gate_queue: tokio::sync::Mutex<()>,
     gate_changed: Notify,
+    /// When a request has last worked through any of them.
+    worked_at: Mutex<Duration>,
 }
 
 impl Sites {
@@ -215,7 +217,11 @@ impl Pacer {
 
     /// The request of this turn has got a response that was no refusal.
     pub fn record_success(&self, turn: Turn) {
-        self.timekeeper.lock().record_success(turn);
+        let now = self.clock.elapsed();
+        *self.site.worked_at.lock() = now;
+        if self.timekeeper.lock().record_success(turn, now) {
+            self.changed.send_replace(());
+        }
     }
 
     /// Requests go through this exit without a turn of their own, such as those in a TLS tunnel. The server then learns no
@@ -330,7 +336,8 @@ impl Pacer {
 
     pub(crate) fn begin_report(&self) -> PendingReport<'_> {
         let mut timekeeper = self.timekeeper.lock();
-        let (counts, refusal) = timekeeper.take_report(self.clock.elapsed());
+        let worked_at = *self.site.worked_at.lock();
+        let (counts, refusal) = timekeeper.take_report(self.clock.elapsed(), worked_at);
         if refusal.is_some() {
             self.answer.send_modify(|answer| answer.is_expected = true);
         }
@@ -343,13 +350,11 @@ impl Pacer {
         }
     }
 
-    pub(crate) fn retry_report_after(&self, delay: Duration) {
+    pub(crate) fn retry_report_after(&self, refusal: Option<RateRefusal>, delay: Duration) {
         let retry_at = self.clock.elapsed() + delay;
-        self.timekeeper.lock().record_failed_report(retry_at);
-    }
-
-    pub(crate) fn report_again(&self, refusal: RateRefusal) {
-        self.timekeeper.lock().report_again(refusal);
+        self.timekeeper
+            .lock()
+            .record_failed_report(refusal, retry_at);
     }
 
     fn is_closed(&self) -> bool {

@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
-use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit, pause_after};
+use crawl_api::pace::{Evidence, MAX_PAUSE, Pace, PaceReport, Rate, RateLimit, pause_after};
 
 /// Stands for the interval of a rate of 0. A later pace ends the wait.
 const ENDLESS: Duration = Duration::from_hours(365 * 24);
 /// What happened before a gap of this length says nothing about the limit that a site refuses for now.
 const IDLE_GAP: Duration = Duration::from_secs(10);
+/// After a pause, the other requests wait for the result of the first one, but at most this long.
+const PROBE_TIME: Duration = Duration::from_secs(1);
+/// A success of another exit within this time after a refusal may have been on its way before it.
+const IN_FLIGHT_TIME: Duration = Duration::from_secs(10);
 /// The limits of the API.
 const MAX_SUCCESSES: u32 = 1_000_000_000;
 const MAX_RETRY_AFTER_SECONDS: u32 = 86_400;
@@ -27,7 +31,7 @@ impl Turn {
     }
 }
 
-/// A site has refused a request for its rate.
+/// A site has refused a request, for its rate or perhaps for its address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RateRefusal {
@@ -37,33 +41,49 @@ pub struct RateRefusal {
     pub retry_after_seconds: Option<u32>,
     /// The lease keeps its exit even if the refusals outlast the pauses.
     pub(crate) keeps_exit: bool,
+    /// The lease takes a free exit if it is refused again after a pause.
+    pub(crate) may_move: bool,
+    /// It is `None` if the program has decided that the refusal is a rate limit.
+    evidence: Option<Evidence>,
 }
 
 impl RateRefusal {
-    /// A refusal with this status code and `Retry-After`, as far as they are known.
+    /// A rate limit with this status code and `Retry-After`, as far as they are known.
     pub fn new(http_status: Option<u16>, retry_after_seconds: Option<u32>) -> Self {
         Self {
             http_status: http_status.filter(|status| (100..=599).contains(status)),
             retry_after_seconds: retry_after_seconds
                 .map(|seconds| seconds.min(MAX_RETRY_AFTER_SECONDS)),
-            keeps_exit: false,
+            ..Self::default()
+        }
+    }
+
+    /// A refusal that may be a rate limit, a ban or an outage, such as a 403, a 5xx or a dropped connection. The server
+    /// finds out which by waiting. Use it only if the page is not the cause.
+    pub fn observed(http_status: Option<u16>, retry_after_seconds: Option<u32>) -> Self {
+        let mut evidence = Evidence::default();
+        evidence.unexplained = http_status != Some(429);
+        Self {
+            evidence: Some(evidence),
+            ..Self::new(http_status, retry_after_seconds)
         }
     }
 
     /// Returns a refusal if a response is one: it has the status 429, or 503 with `Retry-After`.
     pub fn of_response(http_status: u16, retry_after_seconds: Option<u32>) -> Option<Self> {
         (http_status == 429 || (http_status == 503 && retry_after_seconds.is_some()))
-            .then(|| Self::new(Some(http_status), retry_after_seconds))
+            .then(|| Self::observed(Some(http_status), retry_after_seconds))
     }
 
     /// Whether the site asks for a longer pause than an exit makes without a cooldown.
-    pub(crate) fn needs_cooldown(self) -> bool {
+    fn needs_cooldown(self) -> bool {
         self.retry_after() > Some(MAX_PAUSE)
     }
 
+    /// The server decides about a long time that was only observed, because one page may ask everybody for it.
     fn retry_after(self) -> Option<Duration> {
-        let seconds = self.retry_after_seconds?;
-        Some(Duration::from_secs(seconds.into()))
+        let asked = Duration::from_secs(self.retry_after_seconds?.into());
+        (self.evidence.is_none() || asked <= MAX_PAUSE).then_some(asked)
     }
 
     pub(crate) fn to_report(self) -> LeaseReportSpec {
@@ -102,6 +122,12 @@ pub(super) struct Timekeeper {
     paused_until: Duration,
     pauses: u32,
     refusals_in_a_row: u32,
+    /// When the first of them came.
+    refused_since: Duration,
+    /// Until then, requests wait for the result of the first one after a pause.
+    probed_until: Duration,
+    /// The successes of requests that were on their way when a pause began. They do not show that it has helped.
+    late_successes: u32,
 
     /// The beginning of the time that the next report covers, and what has happened since.
     since: Option<Duration>,
@@ -164,7 +190,7 @@ impl Timekeeper {
             .last_start
             .or_else(|| waits_at_first.then_some(self.granted_at));
         let spaced = previous.map_or(Duration::ZERO, |previous| previous + interval);
-        spaced.max(self.paused_until)
+        spaced.max(self.paused_until).max(self.probed_until)
     }
 
     pub(super) fn paused_until(&self) -> Duration {
@@ -177,7 +203,7 @@ impl Timekeeper {
 
     /// Returns `None` if nothing holds requests back.
     pub(super) fn outlook(&self, now: Duration) -> Option<Outlook> {
-        if self.pace.is_none() && self.paused_until <= now {
+        if self.pace.is_none() && self.next_start() <= now {
             return None;
         }
         let (interval, next_start) = (self.interval(), self.next_start());
@@ -214,6 +240,9 @@ impl Timekeeper {
         if self.since.is_none() || (was_idle && !reports_regularly) {
             (self.since, self.successes) = (Some(now), 0);
         }
+        if self.refusals_in_a_row > 0 && self.latest_turn != self.present_turn() {
+            self.probed_until = now + PROBE_TIME;
+        }
         (self.last_start, self.latest_turn) = (Some(now), self.present_turn());
         self.latest_turn
     }
@@ -233,11 +262,20 @@ impl Timekeeper {
         self.has_uncounted_requests = true;
     }
 
-    pub(super) fn record_success(&mut self, turn: Turn) {
-        self.successes = (self.successes + 1).min(MAX_SUCCESSES);
-        if turn == self.present_turn() {
-            self.refusals_in_a_row = 0;
+    /// Returns whether this ends the refusals of the exit.
+    pub(super) fn record_success(&mut self, turn: Turn, now: Duration) -> bool {
+        self.late_successes = (self.late_successes + 1).min(MAX_SUCCESSES);
+        if turn != self.present_turn() && self.refusals_in_a_row > 0 {
+            return false;
         }
+        self.successes =
+            (self.successes + std::mem::take(&mut self.late_successes)).min(MAX_SUCCESSES);
+        let is_cure = std::mem::take(&mut self.refusals_in_a_row) > 0;
+        if is_cure {
+            self.probed_until = Duration::ZERO;
+            self.report_by(now);
+        }
+        is_cure
     }
 
     /// Pauses the exit. Returns `false` if the request was on its way when the last pause began, and so belongs to the
@@ -252,6 +290,9 @@ impl Timekeeper {
         let needs_cooldown = refusal.needs_cooldown() && self.paused_until <= now + MAX_PAUSE;
         let is_new = turn == self.present_turn() || needs_cooldown;
         let pause = if is_new {
+            if self.refusals_in_a_row == 0 {
+                self.refused_since = now;
+            }
             self.pauses += 1;
             self.refusals_in_a_row += 1;
             self.refusal = Some(refusal);
@@ -266,11 +307,6 @@ impl Timekeeper {
         is_new
     }
 
-    /// Puts a refusal into the next report once more.
-    pub(super) fn report_again(&mut self, refusal: RateRefusal) {
-        self.refusal.get_or_insert(refusal);
-    }
-
     /// Makes a report due at this time at the latest.
     pub(super) fn report_by(&mut self, time: Duration) {
         self.report_at = Some(self.report_at.map_or(time, |due| due.min(time)));
@@ -282,9 +318,20 @@ impl Timekeeper {
     }
 
     /// Returns the counts for a report and the refusal that it is about, and begins to count anew. [`Self::adopt`] or
-    /// [`Self::record_failed_report`] must follow.
-    pub(super) fn take_report(&mut self, now: Duration) -> (PaceReport, Option<RateRefusal>) {
+    /// [`Self::record_failed_report`] must follow. `worked_at` is the last success of any exit for the site.
+    pub(super) fn take_report(
+        &mut self,
+        now: Duration,
+        worked_at: Duration,
+    ) -> (PaceReport, Option<RateRefusal>) {
         let mut report = PaceReport::default();
+        if let Some(refusal) = self.refusal {
+            report.may_move = refusal.may_move && self.refusals_in_a_row > 1;
+            report.evidence = refusal.evidence.map(|mut evidence| {
+                evidence.other_exit_worked = worked_at > self.refused_since + IN_FLIGHT_TIME;
+                evidence
+            });
+        }
         if let Some(pace) = &self.pace {
             (report.serial, report.requests_per_second) =
                 (Some(pace.serial), pace.requests_per_second);
@@ -301,8 +348,15 @@ impl Timekeeper {
         (report, self.refusal.take())
     }
 
-    /// The counts of that report are lost, and the present pace stays.
-    pub(super) fn record_failed_report(&mut self, retry_at: Duration) {
+    /// The counts of that report are lost, and the present pace stays. Its refusal is reported again while the pause lasts.
+    pub(super) fn record_failed_report(
+        &mut self,
+        refusal: Option<RateRefusal>,
+        retry_at: Duration,
+    ) {
+        if self.refusal.is_none() && retry_at < self.paused_until {
+            self.refusal = refusal;
+        }
         self.retry_at = retry_at;
         self.report_by(retry_at);
     }

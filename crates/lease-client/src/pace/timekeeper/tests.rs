@@ -1,174 +1,122 @@
+use std::collections::HashMap;
+
+use serde_json::{Value, json};
+
 use super::*;
+
+/// The Python client runs the same cases. Their times are milliseconds.
+const CASES: &str = include_str!("../../../../../testing/pace-cases.json");
 
 fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-fn pace(rate: f64) -> Pace {
+/// A timekeeper, the turns of its requests by their names, and the refusal in its last report.
+#[derive(Default)]
+struct Case {
+    keeper: Timekeeper,
+    turns: HashMap<Value, Turn>,
+    reported: Option<RateRefusal>,
+}
+
+impl Case {
+    /// Carries a step out, and returns what it can be asked for.
+    fn step(&mut self, step: &Value) -> Value {
+        let (keeper, now) = (&mut self.keeper, ms(step["at"].as_u64().unwrap()));
+        let mut found = json!({});
+        if let Some(name) = step.get("start") {
+            self.turns.insert(name.clone(), keeper.start(now));
+        } else if let Some(name) = step.get("succeed") {
+            keeper.record_success(self.turns[name], now);
+        } else if let Some(name) = step.get("refuse") {
+            let asked = serde_json::from_value(step["retryAfter"].clone()).unwrap();
+            let is_observed = step["observed"] == true;
+            let build = if is_observed {
+                RateRefusal::observed
+            } else {
+                RateRefusal::new
+            };
+            let refusal = RateRefusal {
+                may_move: true,
+                ..build(Some(429), asked)
+            };
+            found["isNew"] = keeper.record_refusal(self.turns[name], refusal, now).into();
+        } else if let Some(pace) = step.get("adopt") {
+            keeper.adopt(serde_json::from_value(pace.clone()).unwrap(), now);
+        } else if let Some(delay) = step["failFor"].as_u64() {
+            keeper.record_failed_report(self.reported, now + ms(delay));
+        } else if let Some(expected) = step["report"].as_object() {
+            let (counts, refusal) = keeper.take_report(now, Duration::ZERO);
+            let mut report = json!(counts);
+            (report["refused"], report["mayMove"]) =
+                (refusal.is_some().into(), counts.may_move.into());
+            found["report"] = expected
+                .keys()
+                .map(|key| (key, report[key].clone()))
+                .collect();
+            self.reported = refusal;
+        } else {
+            assert_eq!(step["wait"], true);
+            keeper.begin_wait(now);
+            keeper.end_wait();
+        }
+        let turn = Some(keeper.next_start().max(now)).filter(|turn| *turn < ENDLESS);
+        found["turn"] = json!(turn.map(|time| time.as_millis()));
+        found["reportDue"] = json!(keeper.report_time().map(|time| time.as_millis()));
+        found
+    }
+}
+
+#[test]
+fn time_is_kept_as_in_the_cases_of_all_clients() {
+    for case in serde_json::from_str::<Vec<Value>>(CASES).unwrap() {
+        let mut running = Case::default();
+        for step in case["steps"].as_array().unwrap() {
+            let found = running.step(step);
+            for key in ["isNew", "report", "turn", "reportDue"] {
+                let expected = step.get(key).unwrap_or_else(|| &found[key]);
+                assert_eq!(&found[key], expected, "{}: {step}", case["name"]);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_outlook_counts_waiting_requests_and_knows_a_rate_of_zero() {
+    let mut keeper = Timekeeper::new(ms(0));
+    assert_eq!(keeper.outlook(ms(0)), None);
     let mut pace = Pace::default();
-    (pace.serial, pace.requests_per_second) = (7, Some(Rate(rate)));
-    pace.report_after_milliseconds = 5000;
-    pace
-}
-
-fn keeping(pace: Pace) -> Timekeeper {
-    let mut keeper = Timekeeper::new(ms(1000));
-    keeper.adopt(Some(pace), ms(1000));
-    keeper
-}
-
-fn refusal(retry_after: Option<u32>) -> RateRefusal {
-    RateRefusal::new(Some(429), retry_after)
-}
-
-#[test]
-fn a_site_that_never_refuses_gets_no_wait_and_no_report() {
-    let mut keeper = Timekeeper::new(ms(0));
-    for now in 0..100 {
-        assert!(keeper.next_start() <= ms(now));
-        let turn = keeper.start(ms(now));
-        keeper.record_success(turn);
-    }
-    assert_eq!(
-        (keeper.report_time(), keeper.outlook(ms(100))),
-        (None, None)
-    );
-}
-
-#[test]
-fn requests_are_spaced_from_their_actual_start_by_the_present_rate() {
-    let mut keeper = keeping(pace(4.0));
-    assert_eq!(keeper.next_start(), ms(0));
-    keeper.start(ms(1000));
-    assert_eq!(keeper.next_start(), ms(1250));
-    keeper.start(ms(9000));
-    assert_eq!(keeper.next_start(), ms(9250), "lost time is not made up");
-    keeper.adopt(Some(pace(1.0)), ms(9100));
-    assert_eq!(keeper.next_start(), ms(10_000));
-    keeper.adopt(None, ms(9200));
-    assert_eq!(keeper.next_start(), ms(9000));
-}
-
-#[test]
-fn the_first_request_waits_under_a_ceiling_and_for_a_rate_of_zero() {
-    let mut shared = pace(2.0);
-    shared.under_ceiling = true;
-    assert_eq!(keeping(shared).next_start(), ms(1500));
     for rate in [0.0, 1e-300] {
-        let stopped = keeping(pace(rate));
-        assert!(stopped.next_start() > ENDLESS);
-        assert!(stopped.outlook(ms(1000)).unwrap().stopped_until > ENDLESS);
+        pace.requests_per_second = Some(Rate(rate));
+        keeper.adopt(Some(pace.clone()), ms(0));
+        assert!(keeper.outlook(ms(0)).unwrap().stopped_until >= ENDLESS);
     }
+    pace.requests_per_second = Some(Rate(1.0));
+    keeper.adopt(Some(pace), ms(0));
+    keeper.begin_wait(ms(100));
+    keeper.begin_wait(ms(300));
+    assert_eq!(keeper.outlook(ms(300)).unwrap().next_turn, ms(2300));
 }
 
 #[test]
-fn pauses_double_until_a_request_after_the_last_one_succeeds() {
-    let mut keeper = Timekeeper::new(ms(0));
-    let early = keeper.start(ms(0));
-    let mut now = ms(0);
-    for seconds in [1, 2, 4] {
-        let turn = keeper.start(now);
-        assert!(keeper.record_refusal(turn, refusal(None), now));
-        keeper.record_success(early);
-        now += Duration::from_secs(seconds);
-        assert_eq!(keeper.next_start(), now);
+fn another_exit_is_a_witness_only_if_its_request_began_after_the_refusal() {
+    for (worked_at, is_witness) in [(2000, false), (12_000, true)] {
+        let mut keeper = Timekeeper::new(ms(0));
+        keeper.record_refusal(
+            Turn::default(),
+            RateRefusal::observed(Some(403), None),
+            ms(1000),
+        );
+        let evidence = keeper
+            .take_report(ms(15_000), ms(worked_at))
+            .0
+            .evidence
+            .unwrap();
+        assert_eq!(
+            (evidence.unexplained, evidence.other_exit_worked),
+            (true, is_witness)
+        );
     }
-    let turn = keeper.start(now);
-    keeper.record_success(turn);
-    keeper.record_refusal(turn, refusal(None), now);
-    assert_eq!(keeper.next_start(), now + ms(1000));
-}
-
-#[test]
-fn requests_that_were_on_their_way_belong_to_one_refusal() {
-    let mut keeper = Timekeeper::new(ms(0));
-    let turn = keeper.start(ms(0));
-    assert!(keeper.record_refusal(turn, refusal(None), ms(100)));
-    assert_eq!(keeper.take_report(ms(100)).1, Some(refusal(None)));
-    assert!(!keeper.record_refusal(turn, refusal(None), ms(200)));
-    assert_eq!(keeper.next_start(), ms(1100));
-    assert!(!keeper.record_refusal(turn, refusal(Some(5)), ms(300)));
-    assert_eq!(
-        (keeper.next_start(), keeper.report_time()),
-        (ms(5300), None)
-    );
-    assert!(keeper.record_refusal(turn, refusal(Some(3600)), ms(400)));
-    assert!(!keeper.record_refusal(turn, refusal(Some(3600)), ms(500)));
-}
-
-#[test]
-fn the_server_only_lengthens_a_pause() {
-    let mut keeper = Timekeeper::new(ms(0));
-    keeper.record_refusal(Turn::default(), refusal(Some(10)), ms(0));
-    for (milliseconds, end) in [(2000, 10_000), (20_000, 20_000), (0, 20_000)] {
-        let mut pausing = pace(100.0);
-        pausing.pause_milliseconds = milliseconds;
-        keeper.adopt(Some(pausing), ms(0));
-        assert_eq!(keeper.next_start(), ms(end));
-    }
-}
-
-#[test]
-fn the_first_report_covers_the_requests_since_the_last_idle_gap() {
-    let mut keeper = Timekeeper::new(ms(0));
-    for now in [500, 600, 20_000, 20_100, 20_200] {
-        let turn = keeper.start(ms(now));
-        keeper.record_success(turn);
-    }
-    keeper.record_refusal(Turn::default(), refusal(None), ms(20_400));
-    assert_eq!(keeper.report_time(), Some(ms(20_400)));
-    let (first, _) = keeper.take_report(ms(20_400));
-    assert_eq!(
-        (first.serial, first.successes, first.milliseconds),
-        (None, 3, 400)
-    );
-
-    keeper.adopt(Some(pace(4.0)), ms(20_500));
-    assert_eq!(keeper.report_time(), Some(ms(25_500)));
-    let turn = keeper.start(ms(40_000));
-    keeper.record_success(turn);
-    let (next, refused) = keeper.take_report(ms(40_400));
-    assert_eq!(
-        (next.successes, next.milliseconds, refused),
-        (1, 20_000, None)
-    );
-    assert_eq!(
-        (next.serial, next.requests_per_second),
-        (Some(7), Some(Rate(4.0)))
-    );
-}
-
-#[test]
-fn only_the_beginning_of_a_wait_is_reported_at_once() {
-    let mut keeper = keeping(pace(1.0));
-    keeper.begin_wait(ms(1100));
-    assert_eq!(keeper.report_time(), Some(ms(1100)));
-    assert!(keeper.take_report(ms(1100)).0.held_back);
-    keeper.adopt(Some(pace(1.0)), ms(1200));
-    keeper.begin_wait(ms(1300));
-    assert_eq!(keeper.report_time(), Some(ms(6200)));
-    assert_eq!(keeper.outlook(ms(1300)).unwrap().next_turn, ms(3300));
-    keeper.end_wait();
-    keeper.end_wait();
-    let held_back = [6200, 11_200].map(|now| keeper.take_report(ms(now)).0.held_back);
-    assert_eq!(held_back, [true, false]);
-    keeper.begin_wait(ms(12_000));
-    assert_eq!(keeper.report_time(), Some(ms(12_000)));
-}
-
-#[test]
-fn after_a_failed_report_the_pace_stays_and_nothing_hastens_the_next_one() {
-    let mut keeper = keeping(pace(1.0));
-    let turn = keeper.start(ms(1000));
-    keeper.record_success(turn);
-    keeper.take_report(ms(1000));
-    keeper.record_failed_report(ms(3000));
-    keeper.begin_wait(ms(1100));
-    assert_eq!(
-        (keeper.next_start(), keeper.report_time()),
-        (ms(2000), Some(ms(3000)))
-    );
-    assert_eq!(keeper.take_report(ms(3000)).0.successes, 0);
 }
 
 #[test]
@@ -176,7 +124,7 @@ fn an_exit_with_uncounted_requests_reports_no_measurement() {
     let mut keeper = Timekeeper::new(ms(0));
     keeper.start(ms(0));
     keeper.record_uncounted_requests();
-    let covered = [5000, 9000].map(|now| keeper.take_report(ms(now)).0.milliseconds);
+    let covered = [5000, 9000].map(|now| keeper.take_report(ms(now), ms(0)).0.milliseconds);
     assert_eq!(covered, [0, 0]);
 }
 
@@ -188,5 +136,8 @@ fn a_503_is_a_refusal_for_rate_only_with_retry_after() {
         found.map(|found| found.is_some()),
         [true, true, false, false]
     );
-    assert_eq!(refusal(Some(u32::MAX)).retry_after_seconds, Some(86_400));
+    assert_eq!(
+        RateRefusal::new(None, Some(u32::MAX)).retry_after_seconds,
+        Some(86_400)
+    );
 }
