@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that some tests need: proxy servers, nginx, Prometheus, VictoriaMetrics, Redis with its exporter, a
-# browser, libnss-wrapper, which gives dante its users, and iproute2 for pods. Leaves none of them running:
+# Installs the Debian packages that some tests need: proxy servers, nginx, HAProxy, Prometheus, VictoriaMetrics, Redis with its
+# exporter, a browser, libnss-wrapper, which gives dante its users, and iproute2 for pods. Leaves none of them running:
 # proxy-servers.sh [--optional] [PACKAGE ...]
 #
 # With --optional outside CI, it uses no sudo, and succeeds even if it cannot install them. The tests then report what they lack.
@@ -11,8 +11,8 @@ if [ "${1:-}" = --optional ]; then
     shift
     [ "${CI:-}" = true ] || is_optional=true
 fi
-packages=(curl dante-server iproute2 jq libnss-wrapper microsocks nginx openssl prometheus prometheus-redis-exporter redis-server squid
-    tinyproxy victoria-metrics)
+packages=(curl dante-server haproxy iproute2 jq libnss-wrapper microsocks nginx openssl prometheus prometheus-redis-exporter redis-server
+    squid tinyproxy victoria-metrics)
 # Ubuntu has Chromium only as a snap.
 grep -qsx ID=ubuntu /etc/os-release || packages+=(chromium)
 [ "$#" -eq 0 ] || packages=("$@")
@@ -20,7 +20,7 @@ grep -qsx ID=ubuntu /etc/os-release || packages+=(chromium)
 # Prints those services of the packages that systemd knows.
 services() {
     [ -d /run/systemd/system ] || return 0
-    for service in danted nginx prometheus prometheus-redis-exporter redis-server squid tinyproxy victoria-metrics; do
+    for service in danted haproxy nginx prometheus prometheus-redis-exporter redis-server squid tinyproxy victoria-metrics; do
         ! systemctl cat "$service" >/dev/null 2>&1 || echo "$service"
     done
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Prints a `node_modules` folder with the packages of hack/setup/node/package-lock.json: Prism, and what the examples of the docs import.
+# Prints a `node_modules` folder with the packages of hack/setup/node/package-lock.json: Prism, a rate limiter, and what the examples
+# of the docs import.
 # Installs them into the user's cache folder if they are not there.
 set -euo pipefail
 cd "$(dirname "$0")/node"

@@ -35,7 +35,7 @@ done
 for bench in "${in_python[@]}"; do
     module=(crawling.bench "$bench" "${ROUNDS:-3}")
     if [ "$bench" = rate-limit ]; then
-        ./hack/proxy-servers.sh nginx
+        ./hack/proxy-servers.sh haproxy nginx
         module=(crawling.bench_rate_limit)
     fi
     "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "${module[@]}"

@@ -8,9 +8,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::support::crawler::Crawler;
-use crate::support::{
-    Environment, namespace, repository, start_cluster, start_lease_apiserver_with,
-};
+use crate::support::{Environment, kubectl, namespace, repository, serve_leases, start_cluster};
 
 /// Each worker of pytest-xdist has one of these namespaces. The tests mostly wait, so four workers suit two cores.
 const NAMESPACES: [&str; 4] = ["worker-0", "worker-1", "worker-2", "worker-3"];
@@ -19,8 +17,21 @@ const NAMESPACES: [&str; 4] = ["worker-0", "worker-1", "worker-2", "worker-3"];
 async fn the_python_client_and_the_recipes_for_crawlers_work() {
     // The tests restart lease-apiserver, so they share it with no others.
     let cluster = &*Box::leak(Box::new(start_cluster().await));
-    let store = format!("redb://{}", cluster.dir().join("leases.redb").display());
-    let server = start_lease_apiserver_with(cluster, "lease-apiserver", &store).await;
+    let store = format!(
+        "--store=redb://{}",
+        cluster.dir().join("leases.redb").display()
+    );
+    kubectl(
+        cluster,
+        &["apply", "-f", "config/rbac/lease-apiserver.yaml"],
+    );
+    // By default, each test of a ban would wait for two minutes.
+    let server = serve_leases(
+        cluster,
+        "lease-apiserver",
+        &[&store, "--lease-ban-after=10s"],
+    )
+    .await;
     let pids = cluster.dir().join("test-pids");
     std::fs::create_dir(&pids).unwrap();
     std::fs::write(pids.join("lease-apiserver"), server.pid().to_string()).unwrap();

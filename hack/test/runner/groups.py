@@ -35,7 +35,7 @@ GROUPS: Groups = {
         PYTHON + ".*_for_java": [debian("default-jdk-headless", program("javac"))],
         PYTHON + ".*_in_redis": [REDIS],
     },
-    # Real proxy servers with our cloud-init templates, and a real rate limiter.
+    # Real proxy servers with our cloud-init templates, and real rate limiters.
     "proxy-servers": {
         OPERATOR + "(cloud_init|proxy_servers)::squid": [debian("squid")],
         OPERATOR + "(cloud_init|proxy_servers)::tinyproxy": [debian("tinyproxy")],
@@ -46,6 +46,7 @@ GROUPS: Groups = {
         OPERATOR + "proxy_servers::microsocks": [debian("microsocks")],
         OPERATOR + "cloud_init::.*_denies_private_addresses": NETWORK_NAMESPACES,
         PYTHON + ".*nginx": [debian("nginx")],
+        PYTHON + ".*haproxy": [debian("haproxy")],
     },
     # Queries, alerts and autoscalers on real metrics servers.
     "prometheus": {

@@ -13,9 +13,9 @@ import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from yarl import URL
 
-from ._adapter import Adapter, Library, Options
-from ._exit import Exit
-from ._lease_set import Use
+from ._crawling.adapter import Adapter, Library, Options
+from ._leases.exit import Exit
+from ._leases.lease_set import Use
 from .errors import ConfigurationError
 
 #: A total timeout would include the wait for a proxy.

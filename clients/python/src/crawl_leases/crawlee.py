@@ -18,9 +18,10 @@ from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, I
 from crawlee.proxy_configuration import ProxyInfo
 from yarl import URL
 
-from ._adapter import IDEMPOTENT, Adapter, Library, Options
-from ._exit import Secret
-from ._lease_set import Use
+from ._crawling.adapter import Adapter, Library, Options
+from ._crawling.crawl import IDEMPOTENT
+from ._leases.exit import Secret
+from ._leases.lease_set import Use
 from .errors import ConfigurationError
 
 C = TypeVar("C", bound=AbstractHttpCrawler[Any, Any, Any])

@@ -12,8 +12,8 @@ from typing import Any, TypeVar, Unpack
 
 import httpx
 
-from ._adapter import Adapter, Library, Options, run_blocking
-from ._lease_set import Use
+from ._crawling.adapter import Adapter, Library, Options, run_blocking
+from ._leases.lease_set import Use
 
 T = TypeVar("T")
 

@@ -10,9 +10,9 @@ from typing import Any, Unpack
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
-from ._adapter import Adapter, Library, Options, run_blocking
-from ._exit import Exit
-from ._lease_set import Use
+from ._crawling.adapter import Adapter, Library, Options, run_blocking
+from ._leases.exit import Exit
+from ._leases.lease_set import Use
 from .errors import ConfigurationError
 
 #: Seconds for a request without a timeout. Otherwise a proxy that never responds would stop the crawl.

@@ -29,20 +29,20 @@ from scrapy.utils.misc import load_object
 from twisted.internet.defer import Deferred
 
 from . import _background, _versions
-from ._classifier import REFUSALS, Evidence, Outcome, Result
-from ._crawl import Crawl, at_least
-from ._exit import hide_password
-from ._lease import Client
-from ._lease_manager import LeaseManager
-from ._lease_set import Use
-from ._page import Page
-from ._scrapy_browser import is_navigation_error, without_actions
-from ._scrapy_download import EXIT_IP, REFRESH, Download, Downloads
-from ._scrapy_redirects import Redirects
-from ._scrapy_refused import SETTING, RefusedPages
-from ._scrapy_slots import Place, forget_exit
-from ._scrapy_targets import Targets, UnusableProxies
-from ._wanted import Wanted, session_name
+from ._crawling.crawl import IDEMPOTENT, Crawl, at_least
+from ._crawling.outcome import REFUSALS, Evidence, Outcome, Result
+from ._crawling.page import Page
+from ._leases.exit import hide_password
+from ._leases.lease import Client
+from ._leases.lease_manager import LeaseManager
+from ._leases.lease_set import Use
+from ._leases.wanted import Wanted, session_name
+from ._scrapy.browser import is_navigation_error, without_actions
+from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
+from ._scrapy.redirects import Redirects
+from ._scrapy.refused import SETTING, RefusedPages
+from ._scrapy.slots import Place, forget_exit
+from ._scrapy.targets import Targets, UnusableProxies
 from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
 log = logging.getLogger("crawl_leases")
@@ -84,8 +84,9 @@ class LeaseMiddleware:
         self._is_offline = settings.getbool("HTTPCACHE_IGNORE_MISSING")
         self._client = Client()
         self._crawl: Crawl[Request] | None = None
-        self._downloads = Downloads(crawler)
-        self._targets = Targets(self._downloads.handlers, self._ttl, pace=_switch(crawler, "CRAWL_LEASES_PACE"))
+        pace = _switch(crawler, "CRAWL_LEASES_PACE")
+        self._downloads = Downloads(crawler, pace=pace)
+        self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
         self._redirects = Redirects(crawler, self._reschedule)
         self._refused_pages = RefusedPages(crawler)
         self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
@@ -158,11 +159,8 @@ class LeaseMiddleware:
         if not download.was_sent or isinstance(exception, IgnoreRequest):
             page.abandon(download.use)
             return None
-        outcome = Outcome(Result.ERROR)
-        is_network_error = isinstance(exception, self._network_errors) or is_navigation_error(exception)
-        may_retry = is_network_error and self._may_retry(request, page, outcome)
-        evidence, _ = page.observe(download.use, request.method, outcome, may_retry=may_retry)
-        return self._decide(request, download, evidence, None)
+        evidence = download.evidence or self._observe_error(request, download.use, page, exception)[0]
+        return self._decide(request, download, evidence, download.control)
 
     async def spider_closed(self) -> None:
         if self._crawl is not None:
@@ -209,7 +207,7 @@ class LeaseMiddleware:
             return page
         # Redirects and the spider copy `meta` to other pages, which have all their retries.
         is_retry = attempts is not None or "retry_times" in request.meta
-        return Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0)
+        return Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0, by_host=True)
 
     async def _take_suitable(self, request: Request, page: Page[Request], place: Place) -> Use | None:
         while True:
@@ -270,7 +268,9 @@ class LeaseMiddleware:
 
         A control request takes time. Our own `process_response` cannot wait for it, because subclasses use its result.
         """
-        self._crawler.engine.downloader.middleware.methods["process_response"].appendleft(self._collect_evidence)
+        methods = self._crawler.engine.downloader.middleware.methods
+        methods["process_response"].appendleft(self._collect_evidence)
+        methods["process_exception"].appendleft(self._collect_evidence_of_error)
 
     async def _collect_evidence(self, request: Request, response: Response) -> Response:
         """Sends a control request if the verdict on this response needs one."""
@@ -281,6 +281,25 @@ class LeaseMiddleware:
                 with self._downloads.contexts.without_counting(download.browser, request):
                     download.control = await self._send_control(control, download)
         return response
+
+    async def _collect_evidence_of_error(self, request: Request, exception: Exception) -> None:
+        """A site may refuse an exit by dropping its connections."""
+        download = self._downloads.active.get(request)
+        if download and download.page and download.was_sent and self._is_network_error(exception):
+            download.evidence, control = self._observe_error(request, download.use, download.page, exception)
+            if control is not None:
+                with self._downloads.contexts.without_counting(download.browser, request):
+                    download.control = await self._send_control(control, download)
+
+    def _is_network_error(self, exception: Exception) -> bool:
+        return isinstance(exception, self._network_errors) or is_navigation_error(exception)
+
+    def _observe_error(
+        self, request: Request, use: Use, page: Page[Request], exception: Exception
+    ) -> tuple[Evidence, Request | None]:
+        outcome = Outcome(Result.ERROR)
+        may_retry = self._is_network_error(exception) and self._may_retry(request, page, outcome)
+        return page.observe(use, request.method, outcome, may_retry=may_retry)
 
     def _observe(
         self, request: Request, use: Use, page: Page[Request], outcome: Outcome
@@ -303,6 +322,9 @@ class LeaseMiddleware:
 
     def _may_retry(self, request: Request, page: Page[Request], outcome: Outcome) -> bool:
         is_enabled = self._retries_errors or outcome.result != Result.ERROR or outcome.status == 407
+        # RetryMiddleware decides whether the site may get a POST again.
+        may_have_effect = outcome.result == Result.ERROR and outcome.is_from_site and request.method not in IDEMPOTENT
+        is_enabled &= not may_have_effect
         return is_enabled and page.retries < self._retry_times and not request.meta.get("dont_retry")
 
     async def _send_control(self, request: Request, refused: Download) -> Outcome | None:

@@ -23,7 +23,7 @@ from crawling.system import administer, objects, pools, wait_for
 from crawling.web import WORKER, Web
 
 from crawl_leases import Client, _background
-from crawl_leases._api import Api
+from crawl_leases._kube.api import Api
 
 T = TypeVar("T")
 REPOSITORY = Path(__file__).resolve().parents[4]

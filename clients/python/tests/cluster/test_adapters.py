@@ -14,13 +14,13 @@ from crawlee import Request
 from crawlee.crawlers import BasicCrawler, HttpCrawler
 from crawlee.storage_clients import MemoryStorageClient
 from crawlee.storages import RequestQueue
-from crawling.proxy_sites import apply_site
+from crawling.proxy_sites import apply_site, site_status, wait_for_refusal
 from crawling.run import pages
-from crawling.system import cooldowns, objects, wait_for
+from crawling.system import cooldowns, kubectl, objects, wait_for
 from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 
 from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
-from crawl_leases._api import Api
+from crawl_leases._kube.api import Api
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
@@ -83,11 +83,12 @@ def shows_password(error, log=""):
 
 
 @each_library
-def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch):
+@pytest.mark.parametrize("pace", [True, False])
+def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch, pace):
     monkeypatch.setenv("NO_PROXY", f"*,{shop.host}")
     shop.break_first(502)
     shop.ban_first(1, CAPTCHA)
-    with client(library, "six") as fetch:
+    with client(library, "six", pace=pace) as fetch:
         assert fetch(f"{shop.https}/form?item=a%20b c#top", b"order") == 200
         assert [visit.body for visit in shop.visits] == [b"order"] * 2
         assert [fetch(url) for url in pages(shop.http, 3)] == [200] * 3
@@ -97,7 +98,8 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
         shop.proxy_error = lambda exit: None
         assert fetch(f"{shop.http}/crash", b"payment") == 500
     assert sum(visit.body == b"payment" for visit in shop.visits) == 1
-    assert cooldowns(shop) == set(shop.addresses()[:1])
+    assert cooldowns(shop) <= set(shop.addresses()[:1])
+    wait_for_refusal(shop) if pace else wait_for("the cooldown", lambda: cooldowns(shop))
     assert DIRECT not in shop.addresses()
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
 
@@ -130,7 +132,7 @@ def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
 
 def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
     """The last request waits for longer than `wait`."""
-    monkeypatch.setattr("crawl_leases._adapter.MIN_REPLACE_SECONDS", 2)
+    monkeypatch.setattr("crawl_leases._crawling.adapter.MIN_REPLACE_SECONDS", 2)
     apply_site(shop, maxRequestsPerSecond=4)
     with ThreadPoolExecutor(16) as threads, LeaseSession("six", wait=0) as session:
         assert session.get(shop.http).ok
@@ -168,8 +170,18 @@ def test_a_plain_lease_gives_aiohttp_the_login_apart(shop):
     assert not shows_password(failure.value)
 
 
-def test_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
+def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait(shop):
     with LeaseSession("one", wait=0) as session:
+        assert session.get(shop.http).ok
+        shop.ban_first()
+        assert session.get(f"{shop.http}/next").status_code == 403
+    wait_for("the status", lambda: site_status(shop).get("hosts", [{}])[0].get("refusesAllExitsSince"))
+    assert f"{shop.host} refuses every exit" in kubectl("px", "why", "--pool=one", f"--site={shop.host}")
+    assert cooldowns(shop) == set()
+
+
+def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
+    with LeaseSession("one", wait=0, pace=False) as session:
         paths = ["/forbidden/1", "/", "/forbidden/2"]
         assert [session.get(shop.http + path).status_code for path in paths] == [403, 200, 403]
         assert cooldowns(shop) == set()
@@ -193,13 +205,24 @@ def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
         assert not any(page.done() for page in waiting)
 
 
-def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop):
-    shop.ban_first()
+def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses_run_out(shop):
     with LeaseSession("six", session=shop.host) as session:
+        greeting = session.get(shop.http).text
+        shop.policy = lambda visit: (503, {}, "Later") if len(shop.visits) < 6 else None
+        assert session.get(f"{shop.http}/busy").text == greeting
+        shop.ban_first()
+        response = session.get(f"{shop.http}/next")
+        assert response.ok and response.text != greeting
+
+
+@pytest.mark.parametrize("pace", [True, False])
+def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop, pace):
+    shop.ban_first()
+    with LeaseSession("six", session=shop.host, pace=pace) as session:
         greeting = session.get(shop.http).text
         assert session.get(f"{shop.http}/forbidden").status_code == 403
         assert session.get(shop.http).text == greeting
-    assert cooldowns(shop) == set(shop.addresses()[:1])
+    assert cooldowns(shop) == (set() if pace else set(shop.addresses()[:1]))
 
 
 def test_a_broken_proxy_is_left_even_without_retries(shop):
@@ -266,7 +289,8 @@ def test_a_crawler_of_crawlee_gets_all_pages(shop):
 
     asyncio.run(main())
     assert sorted(handled) == urls
-    assert cooldowns(shop) == set(shop.addresses()[:1])
+    wait_for_refusal(shop)
+    assert cooldowns(shop) <= set(shop.addresses()[:1])
     assert DIRECT not in shop.addresses()
 
 

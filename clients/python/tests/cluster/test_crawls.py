@@ -14,26 +14,28 @@ from crawl_leases import lease
 
 
 @pytest.mark.alone
-def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path):
+@pytest.mark.parametrize("pace", [True, False])
+def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     bans = shop.make_hostile(allowance=25)
     shop.delay = 0.02
     good = pages(shop.http, 100) + pages(shop.https, 100)
     bad = pages(shop.http, 10, "forbidden") + pages(shop.https, 2, "captcha")
     urls = random.Random(1).sample(good + bad, len(good + bad))
-    settings = {"HTTPCACHE_ENABLED": True, "JOBDIR": "job", "ROBOTSTXT_OBEY": True}
+    settings = {"HTTPCACHE_ENABLED": True, "JOBDIR": "job", "ROBOTSTXT_OBEY": True, "CRAWL_LEASES_PACE": pace}
     with Run(tmp_path, urls, **settings) as run:
         wait_for("a crawl at full speed", lambda: len(shop.addresses()) == 5)
         shop.delay = 0.3
         with killed("lease-apiserver"):
-            wait_for("a ban", lambda: "banned exit: " in run.log)
+            wait_for("a ban", lambda: ("paused exit: " if pace else "banned exit: ") in run.log)
         shop.delay = 0.02
     assert run.parsed == set(good)
     assert all("Hello" in run.results[url]["text"] for url in good)
     assert all("error" in run.results[url] for url in bad)
-    assert "bad page: 403" in run.log and "broken proxy: 502" in run.log
-    limited = {address for address, ban in bans.items() if ban()[0] == 429}
-    assert len(bans) == 3 and cooldowns(shop) - limited == set(bans) - limited
-    assert "paused exit: 429" in run.log, "its cooldown begins after two minutes"
+    assert "bad page: 403" in run.log and len(bans) == 3
+    if pace:
+        assert cooldowns(shop) <= {*bans, EXITS[0]}
+    else:
+        assert cooldowns(shop) == set(bans) and "broken proxy: 502" in run.log
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
     cached = [file.read_text() for file in tmp_path.rglob("response_body")]

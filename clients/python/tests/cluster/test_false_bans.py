@@ -4,11 +4,12 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from crawling.proxy_sites import wait_for_refusal
 from crawling.run import Run, crawl, pages
 from crawling.system import cooldowns, wait_for
 from crawling.web import EXITS, FORBIDDEN
 
-from crawl_leases import _rate_refusals
+from crawl_leases._crawling import refusals
 from crawl_leases.requests import LeaseSession
 
 LIMITED = (429, {}, "Slow down")
@@ -43,7 +44,7 @@ def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
     ("kind", "status", "pace"), [("forbidden", 403, True), ("limited", 429, True), ("limited", 429, False)]
 )
 def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace):
-    monkeypatch.setattr(_rate_refusals, "MAX_TRIES", 3)
+    monkeypatch.setattr(refusals, "RATE_LIMITED_TRIES", 3)
     with ThreadPoolExecutor(20) as threads, LeaseSession("six", pace=pace, retries=2, wait=20) as session:
         responses = threads.map(session.get, pages(shop.http, 20, kind) + pages(shop.http, 20))
         assert [response.status_code for response in responses] == [status] * 20 + [200] * 20
@@ -51,17 +52,28 @@ def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace)
 
 
 @pytest.mark.parametrize(("most", "banned"), [(1, 1), (16, 3)])
-def test_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
+def test_without_pacing_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
     def policy(visit):
         return FORBIDDEN if len(shop.visits) > 20 and visit.address in shop.addresses()[:banned] else None
 
     shop.policy, shop.delay, urls = policy, 0.02, pages(shop.http, 80)
-    assert crawl(tmp_path, urls, CRAWL_LEASES_MAX=most).parsed == set(urls)
+    assert crawl(tmp_path, urls, CRAWL_LEASES_MAX=most, CRAWL_LEASES_PACE=False).parsed == set(urls)
     assert cooldowns(shop) == set(shop.addresses()[:banned])
 
 
-def test_a_crawler_whose_exits_are_all_banned_finds_others(shop):
-    with ThreadPoolExecutor(4) as threads, LeaseSession("six", max_leases=3) as session:
+def test_a_later_crawl_confirms_the_ban_that_a_crawl_with_one_lease_has_left_behind(shop):
+    shop.ban_first()
+
+    def crawl_again():
+        with LeaseSession("six", max_leases=1) as session:
+            assert all(session.get(url).ok for url in pages(shop.http, 3))
+        return cooldowns(shop)
+
+    assert wait_for("the cooldown", crawl_again) == set(shop.addresses()[:1])
+
+
+def test_without_pacing_a_crawler_whose_exits_are_all_banned_finds_others(shop):
+    with ThreadPoolExecutor(4) as threads, LeaseSession("six", max_leases=3, pace=False) as session:
 
         def fetch_more():
             return all(list(threads.map(session.get, pages(shop.http, 8))))
@@ -73,15 +85,15 @@ def test_a_crawler_whose_exits_are_all_banned_finds_others(shop):
 
 
 @pytest.mark.parametrize(("scheme", "refusal"), [("http", LIMITED), ("https", (503, {"Retry-After": "1"}, "Later"))])
-def test_a_refusal_for_rate_costs_no_retry_no_control_request_and_no_exit(shop, tmp_path, scheme, refusal):
+def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, refusal):
     def policy(visit):
         is_unlucky = visit.path == "/page/5" and sum(other.path == visit.path for other in shop.visits) <= 3
         return refusal if is_unlucky else None
 
     shop.policy, urls = policy, pages(getattr(shop, scheme), 20)
     run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1, RETRY_TIMES=0)
-    assert run.parsed == set(urls) and len(shop.visits) == len(urls) + 3
-    assert "'crawl_leases/verdict/paused_exit': 1," in run.log
+    assert run.parsed == set(urls) and len(shop.visits) <= len(urls) + 4
+    wait_for_refusal(shop)
     assert cooldowns(shop) == set()
 
 
@@ -93,8 +105,8 @@ def test_without_pacing_a_429_rests_the_exit(shop, tmp_path):
 
 
 def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
-    shop.policy = lambda visit: (503, {}, "No") if visit.address == EXITS[0] else None
+    shop.policy = lambda visit: (451, {}, "No") if visit.address == EXITS[0] else None
     shop.delay = 0.05
     run = crawl(tmp_path, pages(shop.https, 100))
     (warning,) = [line for line in run.log.splitlines() if "keeps getting" in line]
-    assert EXITS[0] in warning and "add 503 to CRAWL_LEASES_BANNED_STATUS" in warning
+    assert EXITS[0] in warning and "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning

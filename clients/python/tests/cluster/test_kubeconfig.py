@@ -15,8 +15,8 @@ import yaml
 from identity_server import identity_server, write_certificates
 
 from crawl_leases import ConfigurationError
-from crawl_leases._cluster import find
-from crawl_leases._http import Http
+from crawl_leases._kube.cluster import find
+from crawl_leases._kube.http import Http
 
 Fields = dict[str, Any]
 SECRET = "hunter2"

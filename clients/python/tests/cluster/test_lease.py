@@ -17,7 +17,7 @@ from crawling.system import cooldowns
 from crawling.web import Site
 
 from crawl_leases import ApiError, LeaseError, NoProxyAvailable, Proxy, _background, alease, lease
-from crawl_leases._api import Api
+from crawl_leases._kube.api import Api
 
 SHOP = "shop.example.com"
 

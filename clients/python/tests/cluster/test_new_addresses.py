@@ -2,11 +2,11 @@
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-from crawling.run import crawl, pages
-from crawling.system import kubectl, objects, wait_for
+from crawling.endless import Crawler
+from crawling.run import MIDDLEWARE
+from crawling.system import cooldowns, kubectl, objects, wait_for
 from crawling.web import FORBIDDEN, Site, Visit
 
 POOL = "renewing"
@@ -30,7 +30,7 @@ def pool() -> Iterator[None]:
         kubectl("delete", "proxies", "--selector", f"crawl.example.com/pool={POOL}")
 
 
-def test_a_member_that_is_banned_after_some_pages_is_replaced(pool: None, shop: Site, tmp_path: Path) -> None:
+def test_a_member_that_is_banned_after_some_pages_is_replaced(pool: None, shop: Site) -> None:
     def has_reported_success(address: str) -> bool:
         statuses = (item["status"] for item in objects("proxyendpoints"))
         return any(status.get("exitIP") == address and "lastSuccessReportTime" in status for status in statuses)
@@ -45,8 +45,10 @@ def test_a_member_that_is_banned_after_some_pages_is_replaced(pool: None, shop: 
             wait_for("the report of a success", lambda: has_reported_success(visit.address))
         return FORBIDDEN if count > 10 else None
 
-    shop.policy, shop.delay, urls = policy, 0.02, pages(shop.http, 120)
-    assert crawl(tmp_path, urls, CRAWL_LEASES_POOL=POOL).parsed == set(urls)
+    shop.policy, shop.delay = policy, 0.5
+    with Crawler("scrapy", shop.http, DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL=POOL) as crawler:
+        wait_for("the cooldown", lambda: cooldowns(shop))
+        assert crawler.lost == []
     banned = shop.addresses()[0]
     (cooldown,) = (item for item in objects("proxycooldowns") if item["spec"].get("target") == shop.host)
     assert not cooldown["status"]["ownerBan"].get("refusedAtOnce")

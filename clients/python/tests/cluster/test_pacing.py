@@ -4,11 +4,14 @@ import itertools
 from contextlib import ExitStack
 
 import pytest
+import requests
 from crawling.endless import Crawler
-from crawling.limits import NGINX, Bucket, Limit, Nginx, most_within
+from crawling.limiters import HAPROXY, NGINX, Haproxy, Nginx
+from crawling.limits import Bucket, Limit, most_within
 from crawling.proxy_sites import apply_site, site_status
 from crawling.run import MIDDLEWARE, Run, crawl, pages
-from crawling.system import cooldowns, killed, kubectl, objects, pools, wait_for
+from crawling.system import administer, cooldowns, killed, kubectl, objects, pools, wait_for
+from crawling.web import EXITS, FORBIDDEN, WORKER
 
 from crawl_leases import ApiError, lease
 from crawl_leases.requests import LeaseSession
@@ -34,24 +37,71 @@ def wait_for_pages(limit, count, start="/"):
     wait_for(f"{count} more pages under {start}", lambda: served() >= wanted)
 
 
-@pytest.mark.skipif(not NGINX, reason="nginx is not installed")
-def test_an_unchanged_spider_crawls_a_site_behind_nginx_and_kubectl_shows_its_rate(shop, two_exits, tmp_path):
+NEEDS_NGINX = pytest.mark.skipif(not NGINX, reason="nginx is not installed")
+NEEDS_HAPROXY = pytest.mark.skipif(not HAPROXY, reason="HAProxy is not installed")
+
+
+@pytest.mark.parametrize(
+    ("limiter", "most_refused"),
+    [
+        pytest.param(Nginx(2, 2, status=429), 20, id="nginx-429", marks=NEEDS_NGINX),
+        pytest.param(Nginx(2, 2), 80, id="nginx-503", marks=NEEDS_NGINX),
+        pytest.param(Haproxy(4, 2), 80, id="haproxy-deny", marks=NEEDS_HAPROXY),
+        pytest.param(Haproxy(4, 2, "reject"), 80, id="haproxy-reject", marks=NEEDS_HAPROXY),
+    ],
+)
+def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_its_rate(
+    shop, two_exits, tmp_path, limiter, most_refused
+):
     def shown_rate():
         lines = kubectl("get", "proxysites").splitlines()
         row = next((line for line in lines if line.startswith(f"{shop.host} ")), None)
         return row and float(row[lines[0].index("LEARNED") :].split()[0])
 
-    nginx = Nginx(rate=2, burst=2)
-    with nginx.guarding(shop) as url:
+    with limiter.guarding(shop) as url:
         urls = pages(url, 80)
         defaults = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": False}
         run = crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits, **defaults)
-        refused = sum(hit.was_refused for hit in nginx.hits)
+        refused = sum(hit.was_refused for hit in limiter.hits)
     assert run.parsed == set(urls)
     assert cooldowns(shop) == set()
-    # Pauses without a learned rate would get about 25 refusals.
-    assert 0 < refused <= 15
+    # Pauses without a learned rate would get about 25 refusals after 429. Without pauses, a crawl gets more than 200.
+    assert 0 < refused <= most_refused
     wait_for("a learned rate of about 2", lambda: 1 <= (shown_rate() or 0) <= 3, timeout=30)
+
+
+def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work(shop):
+    shop.policy = lambda visit: FORBIDDEN if len(shop.visits) > 20 and visit.address in EXITS[:2] else None
+    shop.delay = 0.5
+    with Crawler("requests", shop.https, pool="six") as crawler:
+        wait_for("the cooldowns", lambda: cooldowns(shop) == set(EXITS[:2]))
+        assert crawler.lost == []
+    bans = [item for item in objects("proxycooldowns") if item["spec"].get("target") == shop.host]
+    assert all("ownerBan" in ban["status"] for ban in bans)
+
+
+def test_a_slow_host_does_not_hold_back_another_host_of_its_domain(web, shop, two_exits, tmp_path):
+    slow, fast = f"api.hosts-{WORKER}.example", f"www.hosts-{WORKER}.example"
+    web.name(shop, [slow, fast])
+
+    def policy(visit):
+        """The slow host answers only after the fast one has given all its pages."""
+        is_done = sum(other.headers["host"] == fast for other in shop.visits) >= 40
+        return (429, {"Retry-After": "1"}, "Wait") if visit.headers["host"] == slow and not is_done else None
+
+    shop.policy, urls = policy, [*pages(f"http://{slow}", 2), *pages(f"http://{fast}", 40)]
+    assert crawl(tmp_path, urls, CRAWL_LEASES_POOL=two_exits).parsed == set(urls)
+    status = wait_for("the site", lambda: administer("GET", f"proxysites/hosts-{WORKER}.example").get("status"))
+    assert [host["name"] for host in status["hosts"]] == [slow]
+
+
+def test_the_recipe_for_bans_takes_a_free_exit_when_its_own_has_no_quota_left(shop):
+    shop.ban_first(response=(429, {}, "No quota is left"))
+    with lease("six", target=shop.host) as proxy:
+        while (answer := requests.get(shop.http, proxies=proxy.requests)).status_code == 429:
+            proxy.rate_limited(answer.headers.get("Retry-After"), status=429)
+    assert [visit.was_refused for visit in shop.visits] == [True, True, False]
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.alone

@@ -16,18 +16,21 @@ from subprocess import CalledProcessError
 
 from .bench import RESULTS
 from .endless import Crawler
-from .limits import BanningBucket, Bucket, Hit, Limit, Lottery, Nginx, Window, most_within
+from .limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
+from .limits import BanningBucket, Bucket, Hit, Limit, Lottery, Window, most_within
 from .proxy_sites import apply_site, site_status
 from .run import MIDDLEWARE
 from .system import cooldowns, killed, pools, wait_for
 from .web import Site, Web
 
 EXITS = [f"127.0.1.{number}" for number in range(101, 111)]
-POOL = "ten"
-PAGE_SECONDS = 0.1
+#: By their number of exits.
+POOLS = {1: "one", 4: "four", 10: "ten"}
+#: A page takes so long, and so long behind the real limiters.
+PAGE_SECONDS, SLOW_PAGE_SECONDS = 0.1, 0.5
 CEILING = 20
-#: Without a selection, the peers crawl only three sites, so that the run takes less than ten minutes.
-DEFAULT_CASES = r"/(scrapy|requests|mixed)$|^(bans|nginx)/|^unlimited/peer$"
+#: Without a selection, the peers crawl only three sites, and only Scrapy crawls the real limiters.
+DEFAULT_CASES = r"^(?!real-).*/(scrapy|requests|mixed)$|^(bans|nginx)/|^unlimited/peer$|^real-.*-(4|10)/scrapy$"
 
 
 @dataclass(frozen=True)
@@ -44,16 +47,20 @@ class Kind:
     later_rate: float | None = None
     #: The goals: the least share of the allowed pages, and the greatest share of refused requests.
     goals: tuple[float, float] = (0.9, 0.02)
+    exits: int = len(EXITS)
+    #: The part of the crawl that is not measured.
+    warm_up: float = 0
+    page_seconds: float = PAGE_SECONDS
 
     @property
     def allowed(self) -> float | None:
-        return self.rate and len(EXITS) * (self.rate + (self.later_rate or self.rate)) / 2
+        return self.rate and self.exits * (self.rate + (self.later_rate or self.rate)) / 2
 
 
 HARD = (0.7, 0.05)
 KINDS = {
     "bans": Kind("5 a second, bans those who go on", partial(BanningBucket, 5, 5), 5),
-    "nginx": Kind("nginx, 3 a second", partial(Nginx, 3, 5), 3),
+    "nginx": Kind("nginx, 3 a second", partial(Nginx, 3, 5, status=429), 3),
     "burst": Kind("1 a second, burst of 20", partial(Bucket, 1, 20), 1, 3),
     "silent": Kind("2 a second, no `Retry-After`", partial(Bucket, 2, 2, retry_after=None), 2, 1.5),
     "window": Kind("60 in any minute", partial(Window, 60, 60), 1, 3),
@@ -64,6 +71,24 @@ KINDS = {
     "total": Kind("*hard:* 20 a second for all exits", partial(Bucket, 20, 20, shared=True), 2, 1.5, goals=HARD),
     "random": Kind("*hard:* 429 at random, 1 %", partial(Lottery, 0.01), None, 0.5, goals=HARD),
     "unlimited": Kind("no limit", Limit, None, 0.25),
+}
+#: Each with its default answer, and with the pages a second that it allows. They are measured in the second half.
+LIMITERS = {
+    "nginx": ("nginx `limit_req`, 1 a second, 503", partial(Nginx, 1, 5), 1),
+    "nginx-no-burst": ("the same without a burst", partial(Nginx, 1), 1),
+    "nginx-conn": ("nginx `limit_conn 1`, 503", partial(Nginx, connections=1), 1 / SLOW_PAGE_SECONDS),
+    "haproxy-deny": ("HAProxy, 10 in 10 s, `deny`", partial(Haproxy, 10, 10), 1),
+    "haproxy-tarpit": ("the same with `tarpit`", partial(Haproxy, 10, 10, "tarpit"), 1),
+    "haproxy-reject": ("the same with `reject`", partial(Haproxy, 10, 10, "reject"), 1),
+    "flask": ("Flask-Limiter, 60 a minute", partial(FlaskLimiter, "60/minute"), 1),
+    "express": ("express-rate-limit, 60 a minute", partial(ExpressRateLimit, 60), 1),
+}
+KINDS |= {
+    f"real-{name}-{exits}": Kind(
+        f"{title} ({POOLS[exits]})", limit, rate, 5, exits=exits, warm_up=0.5, page_seconds=SLOW_PAGE_SECONDS
+    )
+    for name, (title, limit, rate) in LIMITERS.items()
+    for exits in POOLS
 }
 OURS = {"scrapy": "our Scrapy middleware", "requests": "our requests adapter"}
 PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal": "peer, ideal delay"}
@@ -118,6 +143,7 @@ class Bench(Web):
     def __enter__(self) -> "Bench":
         super().__enter__()
         self.proxies = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]
+        self.pools = {name: (self.proxies[:exits], {"maxLeases": 100}) for exits, name in POOLS.items()}
         return self
 
     def one_crawl(self, case: Case) -> Result:
@@ -157,25 +183,26 @@ class Bench(Web):
     @contextmanager
     def _site(self, kind: Kind) -> Iterator[tuple[Site, Limit, str]]:
         site, limit = self.site(), kind.limit()
-        site.delay = PAGE_SECONDS
+        site.delay = kind.page_seconds
         with limit.guarding(site) as url:
             yield site, limit, url
 
     def _crawler(self, client: str, kind: Kind, url: str) -> Crawler:
         if client == "requests":
-            return Crawler("requests", url, pool=POOL)
+            return Crawler("requests", url, pool=POOLS[kind.exits])
         if client == "scrapy":
-            return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL=POOL)
+            return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL=POOLS[kind.exits])
         middlewares = {
             "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
             "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
         }
         settings: dict[str, object] = {"AUTOTHROTTLE_ENABLED": client == "peer-autothrottle"}
+        settings["ROTATING_PROXY_LIST"] = self.proxies[: kind.exits]
         if client == "peer-ideal" and kind.rate:
             # The peer chooses exits at random, so it needs many requests in their queues to keep all of them busy.
             delay = 1 / min(kind.rate, kind.later_rate or kind.rate)
             settings |= {"DOWNLOAD_DELAY": delay, "DOWNLOAD_DELAY_JITTER": 0, "CONCURRENT_REQUESTS": 100}
-        return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=middlewares, ROTATING_PROXY_LIST=self.proxies, **settings)
+        return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=middlewares, **settings)
 
     def _watch(self, kind: Kind, limit: Limit, crawlers: list[Crawler]) -> Result:
         """Measures from the next request that the site sees."""
@@ -194,8 +221,10 @@ class Bench(Web):
         time.sleep(max(0, start + seconds - time.time()))
         used, lost = processor_seconds() - used, sum(len(crawler.lost) for crawler in crawlers)
         # nginx logs a request when it has answered it.
-        time.sleep(2 * PAGE_SECONDS)
-        return Result([hit for hit in limit.hits if start <= hit.at < start + seconds], seconds, lost, used)
+        time.sleep(2 * kind.page_seconds)
+        hits = [hit for hit in limit.hits if kind.warm_up <= (hit.at - start) / seconds < 1]
+        part = 1 - kind.warm_up
+        return Result(hits, seconds * part, lost, used * part)
 
 
 def _with_status(result: Result, site: Site) -> Result:
@@ -277,7 +306,7 @@ class Report:
             (OURS | PEERS).get(case.client, "four processes"),
             f"{result.rate:.1f}",
             f"{100 * result.rate / allowed:.0f} %" if allowed and case.site != "unlimited" else "",
-            f"{100 * result.refused / len(result.hits):.1f} %",
+            f"{100 * result.refused / max(1, len(result.hits)):.1f} %",
             f"{result.lost:,}",
             "" if result.cooldowns is None else str(result.cooldowns),
             f"{result.learned:.2f}{' for all' * result.learned_for_all}" if result.learned else "",
@@ -326,7 +355,7 @@ def main() -> None:
     # The proxies and sites share one thread, so more cores would not help.
     cores = _positive("RATE_LIMIT_BENCH_CORES", min(2, 0.7 * (os.cpu_count() or 1)))
     report, has_failed = Report(cases), False
-    with Bench(seconds) as bench, pools(bench, {POOL: (bench.proxies, {"maxLeases": 100})}):
+    with Bench(seconds) as bench, pools(bench, bench.pools):
         print(Report.HEADER, flush=True)
         for case, future in side_by_side(bench, cases, cores):
             if error := future.exception():

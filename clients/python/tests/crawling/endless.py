@@ -105,7 +105,7 @@ def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
     def work() -> None:
         while not stopped.is_set():
             try:
-                session.get(f"{url}/{next(numbers)}").raise_for_status()
+                session.get(f"{url}/{next(numbers)}", verify=False).raise_for_status()
             except Exception as error:
                 sys.stdout.write(f"{error!r}\n")
 

@@ -2,19 +2,13 @@
 
 import math
 import random
-import shutil
-import socket
-import subprocess
-import tempfile
 import time
 from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 from typing import NamedTuple
 
-from .system import reserve_port, wait_for
 from .web import FORBIDDEN, Site, Visit
 
 Response = tuple[int, dict[str, str], str]
@@ -124,68 +118,3 @@ class Lottery(Limit):
 
     def refusal(self, address: str, now: float) -> Response | None:
         return _too_many(None) if self._random.random() < self._share else None
-
-
-NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
-_NGINX_CONFIG = """
-daemon off;
-master_process off;
-pid nginx.pid;
-error_log stderr crit;
-events {{}}
-http {{
-    client_body_temp_path temp;
-    proxy_temp_path temp;
-    fastcgi_temp_path temp;
-    uwsgi_temp_path temp;
-    scgi_temp_path temp;
-    log_format hits '$msec $request_time $uri $status';
-    access_log access.log hits;
-    limit_req_zone $binary_remote_addr zone=exits:1m rate={rate}r/s;
-    server {{
-        listen {host}:{port};
-        location / {{
-            limit_req zone=exits burst={burst} nodelay;
-            limit_req_status 429;
-            proxy_pass {site};
-        }}
-    }}
-}}
-"""
-
-
-class Nginx(Limit):
-    """Starts nginx with `limit_req` in front of the site. It sends no Retry-After."""
-
-    def __init__(self, rate: int, burst: int) -> None:
-        super().__init__()
-        self._settings = {"rate": rate, "burst": burst}
-
-    @property
-    def hits(self) -> list[Hit]:
-        for line in self._log:
-            end, duration, path, status = line.split()
-            self._hits.append(Hit(float(end) - float(duration), path, status == "429"))
-        return sorted(self._hits)
-
-    @contextmanager
-    def guarding(self, site: Site) -> Iterator[str]:
-        assert NGINX, "nginx is not installed (see hack/proxy-servers.sh)"
-        port = reserve_port(site.host)
-
-        def listens() -> bool:
-            assert process.poll() is None, "nginx has ended"
-            with suppress(OSError), socket.create_connection((site.host, port)):
-                return True
-            return False
-
-        with tempfile.TemporaryDirectory() as folder:
-            config, log = Path(folder, "nginx.conf"), Path(folder, "access.log")
-            config.write_text(_NGINX_CONFIG.format(host=site.host, port=port, site=site.http, **self._settings))
-            log.touch()
-            with log.open() as self._log, subprocess.Popen([NGINX, "-p", folder, "-c", config]) as process:
-                try:
-                    wait_for("the start of nginx", listens)
-                    yield f"http://{site.host}:{port}"
-                finally:
-                    process.kill()

@@ -3,9 +3,9 @@
 import json
 from typing import Any
 
-from crawl_leases._api import GROUP_VERSION
+from crawl_leases._kube.api import GROUP_VERSION
 
-from .system import administer, kubectl
+from .system import administer, kubectl, wait_for
 from .web import Site
 
 
@@ -17,3 +17,8 @@ def apply_site(site: Site, **spec: object) -> None:
 def site_status(site: Site) -> dict[str, Any]:
     """It is empty if the site has no object."""
     return administer("GET", f"proxysites/{site.host}").get("status", {})
+
+
+def wait_for_refusal(site):
+    """Waits until the server knows that the site has refused an exit. A short crawl ends before its cooldown begins."""
+    wait_for("the report of a refusal", lambda: site_status(site).get("refusals"))

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from crawl_leases import Client, _background
-from crawl_leases._api import GROUP_VERSION
+from crawl_leases._kube.api import GROUP_VERSION
 
 TIMEOUT = 90
 #: Whether other tests may be using the servers now.

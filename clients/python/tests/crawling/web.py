@@ -107,7 +107,7 @@ class Web:
         self._hosts = (str(ip_address(f"127.{10 + WORKER}.0.1") + number) for number in itertools.count())
         self._names = {}
         #: The certificate of all sites, in PEM. It is valid for shop.example.com.
-        self._tls, self.certificate = _self_signed()
+        self._tls, self.certificate, _ = self_signed()
         addresses = (str(ip_address(f"127.{2 + WORKER}.0.1") + number) for number in itertools.count())
         sessions = defaultdict(lambda: next(addresses))
         #: URLs of proxies.
@@ -233,15 +233,16 @@ async def _copy(reader, writer):
     writer.close()
 
 
-def _self_signed():
+def self_signed():
+    """Returns a context for servers, its certificate, and both the key and the certificate in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     name, now = x509.Name.from_rfc4514_string("CN=site"), datetime.now()
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(2))
     builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("shop.example.com")]), critical=False)
     certificate = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    both = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + certificate
     with tempfile.NamedTemporaryFile(buffering=0) as file:
-        file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-        file.write(certificate)
+        file.write(both)
         context.load_cert_chain(file.name)
-    return context, certificate
+    return context, certificate, both

@@ -2,7 +2,8 @@
 
 import pytest
 
-from crawl_leases._classifier import Evidence, StatusCodes, classify, needs_control
+from crawl_leases._crawling.outcome import Evidence, StatusCodes
+from crawl_leases._crawling.unpaced import classify, needs_control
 
 CODES = StatusCodes([403], [429])
 AGAIN = {"attempt": 2, "page_was_refused": True}
@@ -47,14 +48,13 @@ def test_what_a_response_looks_like(scheme, status, ruling, result):
         (502, {"attempt": 6, "is_last_attempt": True}, None, "bad page"),
     ],
 )
-def test_verdicts(status, facts, control, verdict):
+def test_verdicts_without_pacing(status, facts, control, verdict):
     """`control` is what a control request would get."""
     evidence = Evidence(CODES.read("http://shop.example.com/", status, None), **facts)
     assert classify(evidence, control if needs_control(evidence) else None)[0] == verdict
 
 
-@pytest.mark.parametrize("scheme", ["http", "https"])
-def test_a_503_with_retry_after_pauses_the_exit_without_a_control_request(scheme):
-    evidence = Evidence(CODES.read(f"{scheme}://shop.example.com/", 503, "5"), keeps_pace=True, exit_was_refused=True)
-    assert evidence.pauses_exit and evidence.outcome.retry_after == 5
-    assert not needs_control(evidence)
+@pytest.mark.parametrize(("status", "retry_after", "result"), [(503, "5", "RateLimited"), (503, None, "Error")])
+def test_with_pacing_a_503_is_a_refusal_that_does_not_name_the_rate(status, retry_after, result):
+    outcome = StatusCodes([403], [429], paces=True).read("https://shop.example.com/", status, retry_after)
+    assert outcome.result == result and not outcome.is_rate_limit

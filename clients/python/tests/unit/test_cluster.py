@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crawl_leases import ConfigurationError
-from crawl_leases._cluster import find, from_pod
+from crawl_leases._kube.cluster import find, from_pod
 
 
 def write(path: Path, **lists: list[dict[str, Any]] | str) -> str:
@@ -57,7 +57,7 @@ def test_a_pod_needs_only_its_service_account(tmp_path: Path, monkeypatch: pytes
     (tmp_path / "token").write_text("t")
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "fd00::1")
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "6443")
-    monkeypatch.setattr("crawl_leases._cluster.tls_context", lambda ca: None)
+    monkeypatch.setattr("crawl_leases._kube.cluster.tls_context", lambda ca: None)
     (tmp_path / "ca.crt").write_text("")
     cluster = from_pod(tmp_path)
     assert (cluster.server, cluster.namespace) == ("https://[fd00::1]:6443", "crawlers")
@@ -66,8 +66,8 @@ def test_a_pod_needs_only_its_service_account(tmp_path: Path, monkeypatch: pytes
 def test_the_pod_fills_in_what_the_kubeconfig_leaves_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("namespace", "token", "ca.crt"):
         (tmp_path / name).write_text("crawlers")
-    monkeypatch.setattr("crawl_leases._cluster.ACCOUNT_FOLDER", tmp_path)
-    monkeypatch.setattr("crawl_leases._cluster.tls_context", lambda ca: None)
+    monkeypatch.setattr("crawl_leases._kube.cluster.ACCOUNT_FOLDER", tmp_path)
+    monkeypatch.setattr("crawl_leases._kube.cluster.tls_context", lambda ca: None)
     monkeypatch.delenv("POD_NAMESPACE", raising=False)
     contexts = [{"name": "x", "context": {"cluster": "x"}}]
     clusters = [{"name": "x", "cluster": {"server": "http://api.example"}}]

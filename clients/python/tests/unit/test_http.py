@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from crawl_leases._cluster import Cluster, Credentials
-from crawl_leases._http import Http, Response
+from crawl_leases._kube.cluster import Cluster, Credentials
+from crawl_leases._kube.http import Http, Response
 
 
 async def receive(response: bytes) -> Response:

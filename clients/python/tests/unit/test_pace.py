@@ -1,12 +1,18 @@
 """The turns and the reports of one lease, in simulated time."""
 
 import bisect
+import json
 import math
 import random
+from pathlib import Path
 
 import pytest
 
-from crawl_leases._pace import Gate, Pace, Timekeeper, pause_after
+from crawl_leases._leases.pace import Gate, Pace, Refusal, Timekeeper
+from crawl_leases._leases.turns import MAX_HOSTS, Turns
+
+#: The Rust client runs the same cases. Their times are milliseconds.
+CASES = json.loads((Path(__file__).resolve().parents[4] / "testing/pace-cases.json").read_text())
 
 
 def keeper_with(pace, gate=None):
@@ -15,106 +21,93 @@ def keeper_with(pace, gate=None):
     return keeper
 
 
-def test_a_site_without_a_limit_costs_no_wait_and_no_report():
-    keeper = keeper_with(None)
-    keeper.start(1)
-    keeper.succeed(1, 2)
-    assert (keeper.turn, keeper.report_due, keeper.has_last_report) == (-math.inf, math.inf, False)
+def carry_out(step, keeper, starts):
+    """Returns what the step can be asked for."""
+    now, found = step["at"] / 1000, {}
+    if "start" in step:
+        starts[step["start"]] = now
+        keeper.start(now)
+    elif "succeed" in step:
+        keeper.succeed(starts[step["succeed"]], now)
+    elif "refuse" in step:
+        is_unexplained = False if step.get("observed") else None
+        refusal = Refusal(starts[step["refuse"]], now, 429, step.get("retryAfter"), is_unexplained)
+        found["isNew"] = keeper.refuse(refusal, now)
+    elif "adopt" in step:
+        keeper.adopt(Pace.of({"pace": step["adopt"]}), now)
+    elif "failFor" in step:
+        keeper.report_failed(now)
+    elif "report" in step:
+        spec = keeper.report(now)
+        report = {"mayMove": False, **spec["pace"], "refused": spec["result"] != "OK"}
+        found["report"] = {key: report.get(key) for key in step["report"]}
+    else:
+        assert step["wait"]
+        keeper.hold_back(now)
+    times = {"turn": max(keeper.turn, now), "reportDue": keeper.report_due}
+    return found | {key: round(1000 * time) if time < math.inf else None for key, time in times.items()}
 
 
-def test_the_next_turn_follows_the_real_start_and_the_present_rate():
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
+def test_time_is_kept_as_in_the_cases_of_all_clients(case):
+    keeper, starts = Timekeeper(Gate(), granted=0), {}
+    for step in case["steps"]:
+        found = carry_out(step, keeper, starts)
+        expected = {key: step[key] for key in ("isNew", "report", "turn", "reportDue") if key in step}
+        assert {key: found[key] for key in expected} == expected, step
+
+
+def test_the_next_turn_follows_the_moment_at_which_a_request_really_left():
     keeper = keeper_with(Pace(1, 4))
-    assert keeper.turn < 0
     keeper.start(10)
-    assert keeper.turn == 10.25
     keeper.last_sent = 10.01
     assert keeper.turn == 10.25
     keeper.last_sent = 10.2
     assert keeper.turn == pytest.approx(10.425)
-    keeper.adopt(Pace(2, 1), 10.2)
-    assert keeper.turn == pytest.approx(11.1)
-    keeper.adopt(Pace(3, 0), 10.3)
-    assert keeper.turn == math.inf
-    keeper.adopt(None, 10.4)
-    assert keeper.turn < 10.4
 
 
-def test_a_pause_doubles_unless_the_site_asks_for_more():
-    assert [pause_after(in_a_row, None) for in_a_row in (1, 2, 3, 7, 9999)] == [1, 2, 4, 64, 64]
-    assert (pause_after(1, 30), pause_after(3, 0)) == (30, 4)
-
-
-def test_requests_that_were_on_their_way_belong_to_the_same_refusal():
-    keeper = keeper_with(None)
-    assert keeper.refuse(0, 1, 429, None)
-    assert not keeper.refuse(0.5, 1.5, 429, None)
-    assert keeper.turn == 2
-    assert not keeper.refuse(0.5, 2.5, 429, 3)
-    assert keeper.turn == 5.5
-    keeper.succeed(0.5, 5)
-    assert keeper.refuse(6, 7, 429, None)
-    assert keeper.turn == 9, "an earlier request's success does not end the row"
-    keeper.succeed(9, 10)
-    assert keeper.refuse(10, 11, 429, None)
-    assert keeper.turn == 12
-
-
-def test_a_wait_that_needs_a_cooldown_is_reported_also_in_a_pause():
-    keeper = keeper_with(None)
-    assert [keeper.refuse(0, 1, 429, seconds) for seconds in (1, 3600, 3600)] == [True, True, False]
-
-
-def test_the_server_only_lengthens_a_pause():
-    keeper = keeper_with(None)
-    keeper.refuse(0, 1, 429, 10)
-    keeper.adopt(Pace(1, pause=2), 1)
-    assert keeper.turn == 11
-    keeper.adopt(Pace(2, pause=20), 1)
-    assert keeper.turn == 21
-
-
-def test_the_first_report_covers_the_time_since_the_last_idle_gap():
-    keeper = keeper_with(None)
-    for started in (0, 1, 50, 51, 52):
-        keeper.succeed(started, started + 0.5)
-    keeper.refuse(53, 54, 429, 2)
-    counts = {"successes": 3, "milliseconds": 4000, "heldBack": False}
-    assert keeper.report_due == 54
-    assert keeper.report(54) == {"result": "RateLimited", "httpStatus": 429, "retryAfterSeconds": 2, "pace": counts}
-    keeper.adopt(Pace(7, 0.5, report_after=30), 54)
-    keeper.succeed(80, 81)
-    assert keeper.report_due == 84
-    counts = {"serial": 7, "requestsPerSecond": 0.5, "successes": 1, "milliseconds": 30_000, "heldBack": False}
-    assert keeper.report(84) == {"result": "OK", "pace": counts}
-
-
-def test_the_server_learns_at_once_that_requests_begin_to_wait():
-    keeper = keeper_with(Pace(1, 1, report_after=10))
-    keeper.report(10)
-    keeper.adopt(Pace(1, 1, report_after=10), 10)
-    keeper.hold_back(11)
-    assert keeper.report_due == 11
-    assert keeper.report(11)["pace"]["heldBack"]
-    keeper.adopt(Pace(1, 1, report_after=10), 11)
-    keeper.hold_back(12)
-    assert keeper.report_due == 21
-
-
-def test_failed_reports_back_off_and_repeat_a_refusal_only_while_its_pause_lasts():
-    keeper = keeper_with(Pace(1, 2))
-    keeper.refuse(0, 0, 429, 5)
-    sent = []
+def test_failed_reports_back_off():
+    keeper, sent = keeper_with(Pace(1, 2, report_after=1)), []
     for _ in range(7):
-        spec = keeper.report(now := keeper.report_due)
-        sent.append((now, spec["result"] != "OK"))
-        keeper.report_failed(spec, now)
-        keeper.hold_back(now)
-    assert sent == [(0, True), (1, True), (3, True), (7, False), (15, False), (31, False), (47, False)]
-    assert keeper.pace == Pace(1, 2)
+        keeper.report(now := keeper.report_due)
+        sent.append(now)
+        keeper.report_failed(now)
+    assert sent == [1, 2, 4, 8, 16, 32, 48]
 
 
-def test_under_a_ceiling_the_first_request_waits_one_interval():
-    assert keeper_with(Pace(1, 2, under_ceiling=True)).turn == 0.5
+def test_a_refusal_after_which_the_exit_has_worked_counts_without_a_pause():
+    keeper = keeper_with(None)
+    keeper.succeed(2, 3)
+    assert not keeper.refuse(Refusal(0, 1, 403, is_unexplained=True), 4)
+    assert keeper.turn < 4 and keeper.report(4)["pace"]["evidence"]["hasPassed"]
+
+
+@pytest.mark.parametrize(("worked_from", "is_witness"), [(0.5, False), (1.5, True)])
+def test_only_a_request_that_began_after_the_refusal_shows_that_another_exit_works(worked_from, is_witness):
+    keeper = keeper_with(None)
+    keeper.refuse(Refusal(0, 1, 403, is_unexplained=True, worked_from=worked_from), 2)
+    assert keeper.report(2)["pace"]["evidence"]["otherExitWorked"] is is_witness
+
+
+def test_each_host_keeps_its_own_rate_and_pause_within_the_pace_of_the_lease():
+    turns = Turns(keeper_with(Pace(1, 10, hosts={"api": Pace(1, 0.2)})))
+    turns.start("api", 0)
+    assert (turns.turn("api"), turns.turn("www")) == (5, 0.1)
+    turns.succeed("api", 0, 1)
+    turns.of("www").refuse(Refusal(1, 2, 503, 30, is_unexplained=True), 2)
+    assert (turns.turn("api"), turns.turn("www")) == (5, 32)
+    spec = turns.report(2)
+    hosts = [(host["name"], host["successes"], host["refused"]) for host in spec["pace"]["hosts"]]
+    assert hosts == [("api", 1, False), ("www", 0, True)]
+    assert (spec["httpStatus"], spec["pace"]["successes"], spec["pace"]["evidence"]["unexplained"]) == (503, 1, True)
+
+
+def test_hosts_that_the_server_does_not_list_share_one_rate():
+    turns = Turns(keeper_with(Pace(1, hosts={"*": Pace(1, 1), "www": Pace(1)})))
+    for number in range(2 * MAX_HOSTS):
+        turns.start(f"host-{number}", 0)
+    assert turns.turn("host-0") == turns.turn("new") == 1
+    assert len(turns.report(1)["pace"]["hosts"]) == MAX_HOSTS + 1
 
 
 @pytest.mark.parametrize("rates", [[0.1] * 10, [0.35] * 16, [5, 5, 0.5], [20] * 10, [50]])

@@ -10,11 +10,13 @@ from time import monotonic, sleep
 import pytest
 from crawling.system import wait_for
 
-from crawl_leases import ApiError, ConfigurationError, NoProxyAvailable, _background, _lease, _lease_set, alease, lease
-from crawl_leases._api import Lease
-from crawl_leases._lease_manager import LeaseManager
-from crawl_leases._pace import Timekeeper
-from crawl_leases._wanted import Wanted
+from crawl_leases import ApiError, ConfigurationError, NoProxyAvailable, _background, alease, lease
+from crawl_leases._kube.api import Lease
+from crawl_leases._leases import lease as _lease
+from crawl_leases._leases import lease_set as _lease_set
+from crawl_leases._leases.lease_manager import LeaseManager
+from crawl_leases._leases.pace import Refusal, Timekeeper
+from crawl_leases._leases.wanted import Wanted
 
 _numbers = itertools.count()
 
@@ -85,7 +87,7 @@ class Server:
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("crawl_leases._pace.pause_after", lambda in_a_row, asked: max(0.1, asked or 0))
+    monkeypatch.setattr("crawl_leases._leases.pace.pause_after", lambda in_a_row, asked: max(0.1, asked or 0))
 
 
 @pytest.fixture
@@ -317,7 +319,7 @@ def test_one_refusal_gives_all_leases_of_the_site_a_pace():
     with crawler_of(server, max_leases=3) as crawler:
         uses = crawler.take_all()
         server.pace = pace(5)
-        crawler.leases.pause_soon(uses[0], 429, None, counts=True)
+        crawler.leases.pause_soon(uses[0], Refusal(uses[0].started, monotonic(), 429))
         wait_for("all paces", lambda: all(use.member.rate == 5 for use in uses))
         server.pace = None
         wait_for("the end of the limit", lambda: all(use.member.pace is None for use in uses))

@@ -11,9 +11,9 @@ from scrapy.http.request import NO_CALLBACK
 from scrapy.utils.test import get_crawler
 
 from crawl_leases import ConfigurationError, errors
-from crawl_leases._classifier import Outcome
-from crawl_leases._exit import Exit
-from crawl_leases._scrapy_refused import RefusedPages
+from crawl_leases._crawling.outcome import Outcome
+from crawl_leases._leases.exit import Exit
+from crawl_leases._scrapy.refused import RefusedPages
 from crawl_leases.scrapy import LeaseMiddleware
 
 URL = "https://shop.example.com/"

@@ -1,4 +1,4 @@
-"""Long crawls of simulated sites, in simulated time. The verdicts are real, and the leases are a model."""
+"""Long crawls of simulated sites, in simulated time. The verdicts are real; leases and server are a model."""
 
 import heapq
 import itertools
@@ -8,15 +8,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases import _crawl, _page
-from crawl_leases._classifier import StatusCodes
-from crawl_leases._crawl import Crawl, wanted_for
-from crawl_leases._exit import Exit
-from crawl_leases._lease_set import ExitHistory, Use
-from crawl_leases._pace import MAX_PAUSE, SHORT_PAUSE, pause_after
-from crawl_leases._page import Page
+from crawl_leases._crawling import crawl, page, refusals, unpaced
+from crawl_leases._crawling.crawl import Crawl, wanted_for
+from crawl_leases._crawling.outcome import StatusCodes
+from crawl_leases._crawling.page import Page
+from crawl_leases._leases.exit import Exit
+from crawl_leases._leases.lease_set import ExitHistory, Use
+from crawl_leases._leases.pace import MAX_PAUSE, Gate, Timekeeper
+from crawl_leases._leases.turns import Turns
 
-CODES = StatusCodes([403], [429])
 SITE = "https://shop.example.com"
 LATENCY = 0.1
 
@@ -26,16 +26,22 @@ class Simulation:
 
     def __init__(self, monkeypatch, site, exits=10, *, pace=True):
         """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After."""
-        for module in (_crawl, _page):
+        for module in (crawl, page, refusals, unpaced):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
         self.now, self._site, self._pace = 0.0, site, pace
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
         self._crawl = Crawl(self)
-        self._members = [
-            SimpleNamespace(number=number, history=ExitHistory(), free_at=0, in_a_row=0, paused=0, is_busy=False)
-            for number in range(exits)
-        ]
+        self._members = [self._member(number) for number in range(exits)]
+        self._codes = StatusCodes([403], [429], pace)
         self.requests, self.resting, self.lost, self.reported_paths = Counter(), set(), set(), []
+
+    def _member(self, number):
+        keeper = Timekeeper(Gate(), 0)
+        pacer = SimpleNamespace(
+            can_pause=self._pace, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
+        )
+        facts = {"history": ExitHistory(), "free_at": 0, "is_busy": False, "began": None, "witnessed": False}
+        return SimpleNamespace(number=number, keeper=keeper, pacer=pacer, **facts)
 
     def run(self, paths, workers=16):
         paths, order = iter(paths), itertools.count()
@@ -69,7 +75,7 @@ class Simulation:
         status, retry_after = response if isinstance(response, tuple) else (response, None)
         self.requests[path] += 1
         yield LATENCY * random.uniform(0.5, 1.5)
-        return CODES.read(SITE + path, status, retry_after)
+        return self._codes.read(SITE + path, status, retry_after)
 
     def _take(self, tried):
         members = [member for member in self._members if member.number not in self.resting]
@@ -81,23 +87,24 @@ class Simulation:
             return None
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
-        exit, pacer = Exit("", str(member.number), "", 0), SimpleNamespace(can_pause=self._pace)
-        return Use(SimpleNamespace(wanted=self._wanted), member, exit, member.history, pacer, self.now)
+        exit = Exit("", str(member.number), "", 0)
+        return Use(SimpleNamespace(wanted=self._wanted), member, exit, member.history, member.pacer, self.now)
 
     def put_back_soon(self, use, result, **_):
         use.member.is_busy, use.member.free_at = False, max(use.member.free_at, self.now)
         if result == "OK":
-            use.member.in_a_row = use.member.paused = 0
+            use.member.keeper.succeed(use.started, self.now)
+            use.member.began, use.member.witnessed = None, False
 
-    def pause_soon(self, use, status, retry_after, *, counts):
-        member, seconds = use.member, SHORT_PAUSE
-        if counts:
+    def pause_soon(self, use, refusal):
+        """The server bans an exit whose pauses run out, if another one has worked since its refusals began."""
+        member = use.member
+        if member.keeper.refuse(refusal, self.now):
             self.reported_paths.append(self._path)
-            member.in_a_row += 1
-            member.paused += (seconds := pause_after(member.in_a_row, retry_after))
-        member.free_at = self.now + seconds
-        if member.paused > MAX_PAUSE:
-            self.resting.add(member.number)
+            member.began, member.free_at = member.began or self.now, member.keeper.paused_until
+            if member.witnessed and self.now >= member.began + MAX_PAUSE:
+                self.resting.add(member.number)
+            member.witnessed |= member.keeper.report(self.now)["pace"]["evidence"]["otherExitWorked"]
 
     def replace_soon(self, use, report):
         if report["result"] in ("Banned", "RateLimited"):
@@ -114,19 +121,27 @@ def pages(count, kind="page"):
     return [f"/{kind}/{number}" for number in range(count)]
 
 
+WITH_AND_WITHOUT_PACING = pytest.mark.parametrize("pace", [True, False])
+
+
+@WITH_AND_WITHOUT_PACING
 @pytest.mark.parametrize(("share", "workers"), [(0.02, 10), (0.05, 1), (0.1, 10)])
-def test_random_refusals_rest_no_exit(simulate, share, workers):
-    crawl = simulate(lambda *_: 403 if random.random() < share else 200).run(pages(5000), workers)
+def test_random_refusals_rest_no_exit(simulate, share, workers, pace):
+    crawl = simulate(lambda *_: 403 if random.random() < share else 200, pace=pace).run(pages(5000), workers)
     assert (crawl.resting, crawl.lost) == (set(), set())
 
 
-def test_bans_are_found_among_random_refusals(simulate):
-    crawl = simulate(lambda crawl, exit, _: 403 if random.random() < 0.1 or (exit < 3 and crawl.now > 5) else 200)
-    assert crawl.run(pages(1500)).resting == {0, 1, 2}
+@pytest.mark.parametrize(("pace", "count"), [(True, 8000), (False, 1500)])
+def test_bans_are_found_among_random_refusals(simulate, pace, count):
+    def site(crawl, exit, _):
+        return 403 if random.random() < 0.1 or (exit < 3 and crawl.now > 5) else 200
+
+    assert simulate(site, pace=pace).run(pages(count)).resting == {0, 1, 2}
 
 
 @pytest.mark.parametrize(
-    ("refusal", "pace"), [(403, True), (429, True), (429, False), ((429, "3600"), True), ((503, "2"), False)]
+    ("refusal", "pace"),
+    [(403, True), (403, False), (503, True), (429, True), (429, False), ((429, "3600"), True), ((503, "2"), False)],
 )
 def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, refusal, pace):
     crawl = simulate(lambda crawl, exit, _: refusal if exit < 3 and crawl.now > 1 else 200, pace=pace)
@@ -134,31 +149,46 @@ def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, r
     assert (crawl.resting, crawl.lost) == ({0, 1, 2}, set())
 
 
-def test_a_ban_from_one_section_is_found(simulate):
+def test_a_banned_exit_gets_few_requests(simulate):
+    visits = Counter()
+
+    def site(crawl, exit, _):
+        visits[exit] += exit == 0 and crawl.now > 1
+        return 403 if exit == 0 and crawl.now > 1 else 200
+
+    crawl = simulate(site, 4).run(pages(5000))
+    assert crawl.resting == {0} and visits[0] <= 16
+
+
+@WITH_AND_WITHOUT_PACING
+def test_a_ban_from_one_section_loses_no_page_and_is_a_ban_only_without_pacing(simulate, pace):
     paths = random.sample(pages(1000) + pages(1000, "search"), 2000)
-    crawl = simulate(lambda _, exit, path: 403 if exit == 0 and "search" in path else 200).run(paths)
-    assert (crawl.resting, crawl.lost) == ({0}, set())
+    crawl = simulate(lambda _, exit, path: 403 if exit == 0 and "search" in path else 200, pace=pace).run(paths)
+    assert (crawl.resting, crawl.lost) == (set() if pace else {0}, set())
 
 
-def test_a_site_that_bans_one_exit_after_the_other_loses_no_page(simulate):
+def test_without_pacing_a_site_that_bans_one_exit_after_the_other_loses_no_page(simulate):
     visits = Counter()
 
     def site(_, exit, path):
         visits[exit] += 1
         return 403 if visits[exit] > 60 else 200
 
-    crawl = simulate(site).run(pages(1000))
+    crawl = simulate(site, pace=False).run(pages(1000))
     assert (len(crawl.resting), crawl.lost) == (10, set())
 
 
-def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog):
-    crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200).run(pages(500))
+@WITH_AND_WITHOUT_PACING
+def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog, pace):
+    crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200, pace=pace).run(pages(500))
     assert crawl.resting == set()
-    assert crawl.requests.total() < 200 + crawl.now
+    assert crawl.requests.total() < 200 + (1.5 if pace else 1) * crawl.now
     assert "The cause is probably not the address" in caplog.text
 
 
-@pytest.mark.parametrize(("refusal", "pace"), [(403, True), (429, True), ((503, "5"), True), ((503, "5"), False)])
+@pytest.mark.parametrize(
+    ("refusal", "pace"), [(403, True), (403, False), (503, True), (429, True), ((503, "5"), True), ((503, "5"), False)]
+)
 @pytest.mark.parametrize(
     ("seconds", "workers", "count"), [(0.3, 1, 300), (20, 1, 300), (0.3, 10, 1000), (20, 10, 1000)]
 )
@@ -167,8 +197,7 @@ def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds,
         return refusal if any(0 < crawl.now - start < seconds for start in (2, 5 + seconds, 9 + 2 * seconds)) else 200
 
     crawl = simulate(site, pace=pace).run(pages(count), workers)
-    # The pauses of an exit may add up to a cooldown, if each of them ends in the next outage.
-    assert len(crawl.resting) <= (refusal == 429) and crawl.lost == set()
+    assert (crawl.resting, crawl.lost) == (set(), set())
 
 
 @pytest.mark.parametrize("refusal", [429, (429, "1"), (503, "30"), (503, "3600")])
@@ -198,6 +227,31 @@ def test_a_page_that_asks_everybody_to_slow_down_is_reported_once_and_given_up(s
     assert (crawl.resting, crawl.lost) == (set(), {"/page/50"})
 
 
+def test_a_page_that_always_answers_500_is_given_up_and_pauses_no_exit(simulate):
+    crawl = simulate(lambda _, exit, path: 500 if path.endswith("99") else 200).run(pages(1000))
+    assert crawl.reported_paths == [] and crawl.requests["/page/499"] == 3
+    assert crawl.lost == {path for path in pages(1000) if path.endswith("99")}
+
+
+def test_a_long_row_of_forbidden_pages_does_not_get_a_paused_exit_banned(simulate):
+    def site(crawl, exit, path):
+        return 403 if "bad" in path or (exit == 0 and 1 < crawl.now < 3) else 200
+
+    crawl = simulate(site, 4).run(pages(70) + pages(1500, "bad"), workers=4)
+    assert crawl.now > MAX_PAUSE and crawl.resting == set()
+
+
+def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
+    crawl = simulate(lambda *_: 200, 1)
+    page = Page(crawl._crawl, crawl._wanted, f"{SITE}/late")
+    crawl.run(pages(20), workers=1)
+    for now in (10.0, 1000.0):
+        crawl.now, crawl._path = now, "/late"
+        use, refused = crawl._take(None), crawl._codes.read(SITE, 403, None)
+        evidence, _ = page.observe(use, "GET", refused, may_retry=True)
+        assert page.decide(use, evidence, refused)
+
+
 def test_an_unlucky_page_keeps_its_retries(simulate):
     def site(crawl, _, path):
         return 429 if path == "/page/50" and crawl.requests[path] < 10 else 200
@@ -207,8 +261,8 @@ def test_an_unlucky_page_keeps_its_retries(simulate):
 
 def test_an_exit_that_keeps_getting_an_unknown_status_causes_one_warning(simulate, caplog):
     def site(_, exit, path):
-        return 503 if exit == 4 else 404 if random.random() < 0.3 else 200
+        return 451 if exit == 4 else 404 if random.random() < 0.3 else 200
 
     simulate(site).run(pages(500))
     (warning,) = caplog.messages
-    assert warning.startswith("4 keeps getting status 503") and warning.endswith("add 503 to banned_status")
+    assert warning.startswith("4 keeps getting status 451") and warning.endswith("add 451 to banned_status")

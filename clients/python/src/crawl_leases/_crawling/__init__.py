@@ -1,0 +1,1 @@
+"""Fetches pages through leases, and judges their refusals. Begin with page.py."""

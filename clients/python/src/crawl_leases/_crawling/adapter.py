@@ -1,0 +1,310 @@
+"""The retry loop of the adapters for requests, httpx, aiohttp and Crawlee."""
+
+import asyncio
+import inspect
+import math
+import os
+import threading
+import weakref
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, ClassVar, Generic, TypedDict, TypeVar
+from urllib.parse import urlsplit
+
+from .. import _background, _versions
+from .._leases.exit import hide_password
+from .._leases.holding import MIN_REPLACE_SECONDS
+from .._leases.lease import Client
+from .._leases.lease_manager import LeaseManager
+from .._leases.lease_set import Use
+from .._leases.wanted import session_name, switch, whole_seconds
+from ..errors import NoProxyAvailable, PageRefused
+from .crawl import IDEMPOTENT, Crawl, at_least, wanted_for
+from .outcome import REFUSALS, Outcome, Result, StatusCodes
+from .page import Page
+
+T = TypeVar("T")
+Request = TypeVar("Request")
+Response = TypeVar("Response")
+Transport = TypeVar("Transport")
+
+#: The connections of so many exits stay open.
+MAX_ROUTES = 32
+#: A longer Content-Length is not believed. The server would refuse a renewal with an absurd number of bytes.
+MAX_LENGTH_DIGITS = 11
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of all adapters. docs/crawlers.md describes them."""
+
+    session: str | int | None
+    rule: Callable[[Any], Any] | None
+    banned_status: Collection[int]
+    rate_limited_status: Collection[int]
+    retries: int
+    max_leases: int
+    requests_per_proxy: int | None
+    pace: bool
+    wait: float | None
+    ttl: float
+    client: Client | None
+
+
+class Library(ABC, Generic[Request, Response, Transport]):
+    """What the loop needs of an HTTP library. A transport has the connections through one exit."""
+
+    #: The name of the library's extra in pyproject.toml.
+    extra: ClassVar[str]
+    #: Whether the methods block instead of suspending.
+    blocks: ClassVar[bool] = False
+    #: No response came.
+    network_errors: ClassVar[tuple[type[Exception], ...]]
+
+    @abstractmethod
+    def open(self, use: Use) -> Transport: ...
+
+    @abstractmethod
+    async def close(self, transport: Transport) -> None: ...
+
+    @abstractmethod
+    async def send(self, transport: Transport, request: Request) -> Response: ...
+
+    @abstractmethod
+    def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
+        """Returns the status code and the headers, whose names ignore case."""
+
+    @abstractmethod
+    async def discard(self, response: Response) -> None: ...
+
+    @abstractmethod
+    def was_not_sent(self, error: Exception) -> bool:
+        """Whether the site cannot have got the request."""
+
+    def length_of_body(self, response: Response) -> int:
+        """Returns 0 unless the body has been read."""
+        return 0
+
+    def was_redirected(self, response: Response, url: str) -> bool:
+        """Whether `send` has followed a redirect from this URL."""
+        return False
+
+    def is_streaming(self, response: Response) -> bool:
+        """Whether to close the transport would cut the body off."""
+        return False
+
+
+@dataclass
+class Route(Generic[Response, Transport]):
+    transport: Transport
+    requests: int = 0
+    responses: "weakref.WeakSet[Response]" = field(default_factory=weakref.WeakSet)
+
+
+class Adapter(Generic[Request, Response, Transport]):
+    def __init__(
+        self,
+        library: Library[Request, Response, Transport],
+        pool: str | None,
+        *,
+        session: str | int | None = None,
+        rule: Callable[[Response], Any] | None = None,
+        banned_status: Collection[int] = (403,),
+        rate_limited_status: Collection[int] = (429,),
+        retries: int = 5,
+        max_leases: int = 16,
+        requests_per_proxy: int | None = None,
+        pace: bool = True,
+        wait: float | None = None,
+        ttl: float = 300,
+        client: Client | None = None,
+    ) -> None:
+        _versions.require(library.extra)
+        self._library = library
+        self._pool = pool
+        self._session = session_name(session)
+        self._rule = rule
+        self._codes = StatusCodes(
+            {at_least(100, "each banned_status", code) for code in banned_status},
+            {at_least(100, "each rate_limited_status", code) for code in rate_limited_status},
+            switch("pace", pace),
+        )
+        self._retries = at_least(0, "retries", retries)
+        if requests_per_proxy is not None:
+            at_least(1, "requests_per_proxy", requests_per_proxy)
+        self._limits = at_least(1, "max_leases", max_leases), requests_per_proxy
+        self._pace = pace
+        self._wait = math.inf if wait is None else whole_seconds("wait", wait)
+        self._ttl = whole_seconds("ttl", ttl)
+        self._client = client or Client()
+        self._lock = threading.Lock()
+        #: By process ID: leases and connections do not survive a fork.
+        self._crawls: dict[int, Crawl[Request]] = {}
+        self._routes: OrderedDict[str, Route[Response, Transport]] = OrderedDict()
+
+    async def fetch(
+        self,
+        request: Request,
+        method: str,
+        url: str,
+        *,
+        can_resend: bool = True,
+        is_stream: bool = False,
+        on_give_up: Callable[[], None] = lambda: None,
+    ) -> Response:
+        """`can_resend`: the body of the request is in memory. `is_stream`: no rule can read that of the response."""
+        crawl = self._crawl()
+        wanted = wanted_for(self._pool, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
+        page = Page(crawl, wanted, url)
+        # A free proxy takes a moment, too.
+        page.patience = max(self._wait, MIN_REPLACE_SECONDS)
+        while True:
+            use = await self._take(crawl, page)
+            response: Response | Exception | None = None
+            try:
+                response, outcome = await self._send(use, request, url, has_body=not is_stream)
+                size = 0 if method == "HEAD" else self._size(response)
+                if can_resend and not is_stream:
+                    page.remember(method, outcome, lambda: request)
+                is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
+                may_retry = page.retries < self._retries and is_safe and can_resend
+                evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry)
+                control = None
+                if control_request is not None and await self._result(_background.submit(crawl.leases.wait_turn(use))):
+                    control_response, control = await self._send(use, control_request, url)
+                    size += self._size(control_response)
+                    await self._discard(control_response)
+            except BaseException:
+                page.abandon(use)
+                await self._discard(response)
+                raise
+            if page.decide(use, evidence, control, size):
+                await self._discard(response)
+                continue
+            if outcome.result != Result.OK:
+                on_give_up()
+            if isinstance(response, Exception):
+                raise response
+            if outcome.result != Result.OK and outcome.looks_like_success:
+                await self._discard(response)
+                raise PageRefused(page.url, outcome.status or 0)
+            return response
+
+    async def close(self) -> None:
+        """Releases all leases. The next request starts anew."""
+        crawl = self._crawls.pop(os.getpid(), None)
+        releasing = _background.submit(crawl.leases.close()) if crawl else None
+        while self._routes:
+            await self._library.close(self._routes.popitem()[1].transport)
+        if releasing and self._library.blocks:
+            releasing.result()
+        elif releasing:
+            await asyncio.shield(asyncio.wrap_future(releasing))
+
+    def _was_not_processed(self, url: str, response: Response | Exception, outcome: Outcome) -> bool:
+        if isinstance(response, Exception):
+            return self._library.was_not_sent(response)
+        was_refused = outcome.result in REFUSALS or outcome.status == 407
+        return was_refused and not self._library.was_redirected(response, url)
+
+    def _crawl(self) -> Crawl[Request]:
+        with self._lock:
+            if os.getpid() not in self._crawls:
+                self._routes.clear()
+                self._crawls[os.getpid()] = Crawl(LeaseManager(self._client.api(), *self._limits))
+            return self._crawls[os.getpid()]
+
+    async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:
+        patience = page.patience
+        deadline = monotonic() + patience
+
+        def gives_up() -> bool:
+            nonlocal deadline
+            # A request that waits for the pace has a proxy.
+            if patience < math.inf and (page.is_held_back or crawl.leases.is_held_back(page.wanted)):
+                deadline = monotonic() + patience
+            return monotonic() > deadline
+
+        taken = page.take(gives_up)
+        try:
+            use = await self._result(taken)
+        except BaseException:
+            page.cancel(taken)
+            raise
+        if use is None:
+            message = f"no proxy for {page.wanted.target} became free in time"
+            raise crawl.leases.obstacle(page.wanted) or NoProxyAvailable(message, {}, retry_after=1)
+        return use
+
+    async def _result(self, future: "Future[T]") -> T:
+        """If the wait is interrupted, the future is cancelled."""
+        return _background.wait(future) if self._library.blocks or future.done() else await asyncio.wrap_future(future)
+
+    def _size(self, response: Response | Exception) -> int:
+        """The bytes of the body, as far as they are known without reading it."""
+        if isinstance(response, Exception):
+            return 0
+        status, headers = self._library.head(response)
+        length = headers.get("content-length") or ""
+        if status != 304 and length.isascii() and length.isdigit() and len(length) <= MAX_LENGTH_DIGITS:
+            return int(length)
+        return self._library.length_of_body(response)
+
+    async def _send(
+        self, use: Use, request: Request, url: str, *, has_body: bool = True
+    ) -> tuple[Response | Exception, Outcome]:
+        route, unused = self._enter_route(use)
+        try:
+            for transport in unused:
+                await self._library.close(transport)
+            use.mark_sent()
+            response = await self._library.send(route.transport, request)
+            with self._lock:
+                route.responses.add(response)
+        except Exception as error:
+            hide_password(error, use.exit)
+            if isinstance(error, self._library.network_errors):
+                return error, Outcome(Result.ERROR)
+            raise
+        finally:
+            with self._lock:
+                route.requests -= 1
+        try:
+            ruling = self._rule(response) if self._rule and has_body else None
+            if inspect.isawaitable(ruling) and not self._library.blocks:
+                ruling = await ruling
+            status, headers = self._library.head(response)
+            return response, self._codes.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
+        except BaseException:
+            await self._discard(response)
+            raise
+
+    def _enter_route(self, use: Use) -> tuple[Route[Response, Transport], list[Transport]]:
+        """Also returns the transports that are no longer kept."""
+        with self._lock:
+            name = use.route
+            route = self._routes[name] = self._routes.get(name) or Route(self._library.open(use))
+            self._routes.move_to_end(name)
+            route.requests += 1
+            unused = []
+            for name, old in list(self._routes.items())[: -max(MAX_ROUTES, self._limits[0])]:
+                if not old.requests and not any(map(self._library.is_streaming, old.responses)):
+                    unused.append(self._routes.pop(name).transport)
+            return route, unused
+
+    async def _discard(self, response: Response | Exception | None) -> None:
+        if response is not None and not isinstance(response, Exception):
+            await self._library.discard(response)
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a method of an adapter whose library blocks. It never suspends, so it needs no event loop."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("a blocking adapter has suspended")

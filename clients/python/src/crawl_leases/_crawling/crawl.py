@@ -1,0 +1,153 @@
+"""What the pages of a crawler share: its leases, and what is known about each site.
+
+It runs in the threads of the crawler. `R` is the type of a request in the adapter's library.
+"""
+
+import logging
+import math
+import threading
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import lru_cache
+from os.path import commonprefix
+from time import monotonic
+from typing import Generic, TypeVar
+
+from .._leases.lease_manager import LeaseManager
+from .._leases.lease_set import Use
+from .._leases.wanted import Wanted
+from ..errors import ConfigurationError
+from .odd_status import OddStatuses
+from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict
+from .site_record import SiteRecord, Streak
+
+log = logging.getLogger("crawl_leases")
+
+R = TypeVar("R")
+
+#: So many pages that worked are remembered for each of so many hosts.
+GOOD_PAGES, HOSTS = 16, 1000
+#: So many refused pages are remembered, in case a redirect leads to one.
+REFUSED_PAGES = 10_000
+SAFE_METHODS = ("GET", "HEAD")
+#: These may be sent again although the site may have processed them (RFC 9110, section 9.2.2).
+IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
+#: A site that refuses every exit causes a warning after so many seconds, and a repeated warning waits so many.
+WARN_AFTER, WARN_AGAIN_AFTER = 3.0, 60.0
+
+
+@lru_cache(HOSTS)
+def wanted_for(pool: str | None, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
+    return Wanted(pool, f"[{site}]" if ":" in site else site, None, ("http", "https"), ttl, 60, None, session, pace)
+
+
+def at_least(minimum: int, name: str, value: int) -> int:
+    if not isinstance(value, int) or value < minimum:
+        raise ConfigurationError(f"{name} must be an integer of at least {minimum}, not {value!r}")
+    return value
+
+
+@dataclass(eq=False)
+class GoodPage(Generic[R]):
+    url: str
+    #: Makes the control request.
+    request: Callable[[], R]
+
+
+@dataclass(eq=False)
+class FailedAttempt:
+    """An attempt whose cause is not known yet."""
+
+    use: Use
+    evidence: Evidence
+    control: Result | None
+    at: float
+    #: Only for a refusal that may be a ban.
+    streaks: tuple[Streak, Streak] | None = None
+    #: Whether the lease has got another exit because of it, so that no later page can test this one.
+    was_left: bool = False
+
+
+@dataclass(eq=False)
+class Site:
+    """What a crawler knows about one host."""
+
+    #: The latest start of a request that has worked, and since when all requests are refused.
+    worked_from: float = -math.inf
+    refused_since: float = math.inf
+    #: When an exit was last found at fault, or a page last came after a refusal.
+    refused_good_page_at: float = -math.inf
+    #: Only for exits that cannot pause.
+    record: SiteRecord = field(default_factory=SiteRecord)
+    statuses: OddStatuses = field(default_factory=OddStatuses)
+    #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
+    left: FailedAttempt | None = None
+    #: When each kind of warning was last logged.
+    warned_at: dict[str, float] = field(default_factory=dict)
+
+    def warn(self, message: str, *arguments: object) -> None:
+        if message not in self.warned_at or monotonic() > self.warned_at[message] + WARN_AGAIN_AFTER:
+            self.warned_at[message] = monotonic()
+            log.warning(message, *arguments)
+
+
+class Crawl(Generic[R]):
+    """The leases of a crawler, what it knows about its sites, and the pages that control requests can use.
+
+    Its methods need `lock`.
+    """
+
+    def __init__(
+        self,
+        leases: LeaseManager,
+        on_verdict: Callable[[Verdict], None] = lambda _: None,
+        banned_status_option: str = "banned_status",
+    ) -> None:
+        self.leases = leases
+        self.on_verdict = on_verdict
+        #: The name by which the user sets the status codes of bans.
+        self.banned_status_option = banned_status_option
+        self.lock = threading.RLock()
+        self._sites: OrderedDict[object, Site] = OrderedDict()
+        self._good: OrderedDict[object, deque[GoodPage[R]]] = OrderedDict()
+        self._refused: OrderedDict[str, None] = OrderedDict()
+
+    def site(self, wanted: Wanted, host: str | None) -> Site:
+        key = wanted.pool, host if wanted.pace else wanted.target
+        if (site := self._sites.get(key)) is None:
+            site = self._sites[key] = Site()
+            if len(self._sites) > HOSTS:
+                self._sites.popitem(last=False)
+        self._sites.move_to_end(key)
+        return site
+
+    def remember_result(self, host_and_path: str, result: Result, *, can_pause: bool) -> None:
+        if result == Result.ERROR or (result == Result.RATE_LIMITED and can_pause):
+            return
+        self._refused.pop(host_and_path, None)
+        if result in REFUSALS:
+            self._refused[host_and_path] = None
+            if len(self._refused) > REFUSED_PAGES:
+                self._refused.popitem(last=False)
+
+    def redirects_to_refusal(self, outcome: Outcome) -> bool:
+        return outcome.result == Result.OK and outcome.redirect in self._refused
+
+    def remember(self, host: object, page: GoodPage[R]) -> None:
+        if (pages := self._good.get(host)) is None:
+            pages = self._good[host] = deque(maxlen=GOOD_PAGES)
+            if len(self._good) > HOSTS:
+                self._good.popitem(last=False)
+        pages.appendleft(page)
+        self._good.move_to_end(host)
+
+    def most_similar(self, host: object, url: str) -> GoodPage[R] | None:
+        """A site may ban an exit from its search, but not from its images."""
+        pages = self._good.get(host, ())
+        return max(pages, key=lambda page: (page.url != url, len(commonprefix([page.url, url]))), default=None)
+
+    def distrust(self, host: object, page: GoodPage[R]) -> None:
+        """The page itself may have become forbidden, so the next exit is judged by another one."""
+        if page in (pages := self._good.get(host, deque())) and len(pages) > 1:
+            pages.remove(page)

@@ -1,0 +1,160 @@
+"""What one response looks like, and what is known after an attempt to fetch a page. No I/O and no state."""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from enum import StrEnum
+from urllib.parse import urljoin, urlsplit
+
+from ..errors import ConfigurationError
+
+MAX_RETRY_AFTER = 86_400
+REDIRECTS = (301, 302, 303, 307, 308)
+
+
+class Result(StrEnum):
+    """What one response looks like. The values are those of a report."""
+
+    OK = "OK"
+    BANNED = "Banned"
+    RATE_LIMITED = "RateLimited"
+    ERROR = "Error"
+
+
+REFUSALS = (Result.BANNED, Result.RATE_LIMITED)
+
+
+class Verdict(StrEnum):
+    OK = "ok"
+    BAD_PAGE = "bad page"
+    BANNED_EXIT = "banned exit"
+    PAUSED_EXIT = "paused exit"
+    BROKEN_PROXY = "broken proxy"
+    UNDECIDED = "undecided"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    result: Result
+    #: None if no response came.
+    status: int | None = None
+    retry_after: int | None = None
+    #: The host and path that a redirect leads to.
+    redirect: str | None = None
+    #: Whether only its `Retry-After` makes a 503 a refusal for rate. It may be an outage, too.
+    may_be_outage: bool = False
+    #: Whether an error page has come inside TLS, so that it cannot be one of the proxy.
+    is_from_site: bool = False
+
+    @property
+    def is_rate_limit(self) -> bool:
+        return self.result == Result.RATE_LIMITED and not self.may_be_outage
+
+    @property
+    def is_proxy_failure(self) -> bool:
+        """Whether it is certain that nothing came from the site."""
+        return self.result == Result.ERROR and self.status in (None, 407)
+
+    @property
+    def looks_like_success(self) -> bool:
+        return self.status is not None and self.status < 400
+
+
+@dataclass(frozen=True)
+class StatusCodes:
+    banned: Collection[int]
+    rate_limited: Collection[int]
+    #: Whether a 5xx over HTTPS may be a refusal. Only pauses can show that.
+    paces: bool = False
+
+    def read(
+        self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
+    ) -> Outcome:
+        """`ruling` is what the user's rule has returned."""
+        if ruling and ruling not in list(Result):
+            raise ConfigurationError(
+                f'a rule must return "Banned", "RateLimited", "Error", "OK" or None, but it returned {ruling!r}'
+            )
+        seconds, may_be_outage = retry_after_seconds(retry_after), False
+        has_tls = not url.startswith("http:")
+        if status == 407:
+            result = Result.ERROR
+        elif ruling:
+            result = Result(str(ruling))
+        elif status in self.rate_limited:
+            result = Result.RATE_LIMITED
+        elif status in self.banned:
+            result = Result.BANNED
+        elif status == 503 and seconds is not None:
+            result, may_be_outage = Result.RATE_LIMITED, True
+        elif not has_tls and (status == 402 or 500 <= status < 600):
+            # Without TLS, a proxy can respond in place of the site.
+            result = Result.ERROR
+        elif self.paces and 500 <= status < 600:
+            result = Result.ERROR
+        else:
+            result = Result.OK
+        redirect = host_and_path(url, location) if location and status in REDIRECTS else None
+        is_from_site = result == Result.ERROR and has_tls and status != 407 and not ruling
+        return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site)
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """What is known after an attempt to fetch a page."""
+
+    outcome: Outcome
+    #: 1 for the first one.
+    attempt: int = 1
+    is_last_attempt: bool = False
+    is_robots_txt: bool = False
+    #: Whether this page was refused before, and no ban explains it.
+    page_was_refused: bool = False
+    #: Whether that was through this exit.
+    is_same_exit: bool = False
+    #: Whether the page has now been refused so often that it is no accident.
+    page_is_refused_often: bool = False
+    #: Whether a control request has worked after an earlier refusal of this page.
+    control_has_worked: bool = False
+    #: Whether the site refuses every exit, and whether a control request has shown that for this one.
+    site_refuses_all: bool = False
+    exit_is_suspect: bool = False
+    #: Whether the site has refused the previous request of this exit, too.
+    exit_was_refused: bool = False
+    #: False if the next request may come from another address, as with a gateway.
+    has_fixed_address: bool = True
+    #: Whether the response looks OK, but redirects to a page that was refused before. That may be the ban page.
+    redirects_to_refusal: bool = False
+    #: Whether the site may have processed a request that must not be repeated without limit.
+    may_have_effect: bool = False
+
+
+def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
+    """Whether a page that worked before leads to the same refused page."""
+    return evidence.redirects_to_refusal and control is not None and control.redirect == evidence.outcome.redirect
+
+
+def host_and_path(url: str, location: str) -> str | None:
+    """Names a ban page. Its query often has the page that was asked for."""
+    try:
+        parts = urlsplit(urljoin(url, location))
+    except ValueError:
+        return None
+    return f"{parts.hostname}{parts.path or '/'}"
+
+
+def retry_after_seconds(retry_after: float | str | None, now: datetime | None = None) -> int | None:
+    """`Retry-After` is a number of seconds or a date. Anything else is ignored."""
+    if retry_after is None:
+        return None
+    try:
+        value = float(retry_after)
+    except (ValueError, OverflowError):
+        try:
+            date = parsedate_to_datetime(str(retry_after))
+            value = (date.replace(tzinfo=date.tzinfo or UTC) - (now or datetime.now(UTC))).total_seconds()
+        except (ValueError, TypeError, OverflowError):
+            return None
+    return min(max(0, round(value)), MAX_RETRY_AFTER) if math.isfinite(value) else None

@@ -1,0 +1,197 @@
+"""What a crawler whose exits cannot pause has learned about one site. No I/O and no clock: the time is an argument.
+
+A single page cannot show a ban. The site may refuse some requests at random, or it may refuse every exit, because it is
+down or has banned a cookie. The caller holds a lock.
+"""
+
+import math
+from collections import OrderedDict, deque
+from dataclasses import dataclass
+from enum import Enum, auto
+
+#: So many refusals in a row are no accident, unless the site is known to refuse at random.
+MIN_REFUSALS = 3
+#: So many pages must have come through other exits, one after the other: for a ban, and for a ban from a section.
+MIN_WITNESSES, MIN_WITNESSES_FOR_SECTION = 2, 5
+#: The accepted chance of a wrong verdict while the number of requests to a site that refuses at random triples.
+ACCEPTED_CHANCE = 1e-4
+#: While a site refuses every exit, pages keep their retries for so many seconds.
+PATIENCE = 30.0
+#: Seconds between two requests to a site that refuses every exit.
+PROBE_SECONDS = 1.0
+#: After so many seconds without a request, it is no longer known that the site refuses every exit.
+MEMORY_SECONDS = 120.0
+#: If so many exits that never worked are refused, too, no more are leased to find one that works.
+MAX_FRESH_EXITS = 5
+#: If the last sign of a ban is at most so many successes ago, the site is banning one exit after the other.
+BAN_WAVE = 50
+MAX_STREAKS = 1000
+
+
+class Blackout(Enum):
+    """Whether the site refuses every exit, also for pages that have worked before."""
+
+    NONE = auto()
+    #: It may be a short outage.
+    RECENT = auto()
+    LASTING = auto()
+    #: It lasts, and began while the site was banning one exit after the other.
+    OF_BANS = auto()
+
+
+@dataclass(eq=False)
+class Streak:
+    """The refusals of one exit since its last success, on the whole site or in one section."""
+
+    min_witnesses: int = MIN_WITNESSES
+    #: With those of control requests.
+    refusals: int = 0
+    #: The pages that then came through another exit, their refusals with those of their control requests, and when the
+    #: last one came.
+    witnesses: int = 0
+    proven_refusals: int = 0
+    witnessed_at: float = -math.inf
+    #: Whether a success has ended it.
+    has_passed: bool = False
+
+
+class SiteRecord:
+    def __init__(self) -> None:
+        self.successes = 0
+        #: By exit and section. None stands for the whole site.
+        self._streaks: OrderedDict[tuple[str, str | None], Streak] = OrderedDict()
+        #: The value of `successes` at the last refusals that turned out to be accidents. The latest comes first.
+        self._accidents: deque[int] = deque(maxlen=8)
+        self._successes_at_witness = -math.inf
+        #: The exit that was reported without proof.
+        self._doubtful_exit: str | None = None
+        #: The exits whose control request was refused since the site's last success, and whether they had ever worked.
+        self.suspects: dict[str, bool] = {}
+        self._blackout_since: float | None = None
+        self._refused_at = -math.inf
+        #: Seconds between two requests until the next success, or 0, and the time of the next one.
+        self._interval, self._next_probe = 0.0, 0.0
+
+    def succeed(self, exit: str, section: str) -> bool:
+        """Returns whether the exit was suspected of a ban until now."""
+        self.successes += 1
+        self._forget_refusals()
+        if not self._streaks:
+            return False
+        if of_section := self._streaks.pop((exit, section), None):
+            of_section.has_passed = True
+        if streak := self._streaks.pop((exit, None), None):
+            streak.has_passed = True
+            if streak.witnesses:
+                self._accidents.appendleft(self.successes)
+        return streak is not None and streak.witnesses > 0
+
+    # --- Bans ----------------------------------------------------------------------------------
+
+    def refuse(self, exit: str, section: str, now: float, *, with_control: bool) -> tuple[Streak, Streak]:
+        """Returns the exit's streaks for the site and for the section. `with_control`: that was refused, too."""
+        self._note_refusal(now)
+        streaks = (
+            self._streaks.setdefault((exit, None), Streak()),
+            self._streaks.setdefault((exit, section), Streak(MIN_WITNESSES_FOR_SECTION)),
+        )
+        self._streaks.move_to_end((exit, None))
+        while len(self._streaks) > MAX_STREAKS:
+            self._streaks.popitem(last=False)
+        for streak in streaks:
+            streak.refusals += 1 + with_control
+        return streaks
+
+    def suspect(self, exit: str, now: float, *, has_worked: bool) -> None:
+        """The site has refused a control request through this exit."""
+        self.suspects.setdefault(exit, has_worked)
+        if len(self.suspects) > 1 and self._blackout_since is None:
+            self._blackout_since = now
+            self.slow_down(PROBE_SECONDS)
+
+    def witness(self, streaks: tuple[Streak, Streak], refused_at: float, refusals: int, now: float) -> bool:
+        """A refused page has come after all. Returns whether that proves a ban of the exit that had these streaks.
+
+        The end of an outage is a witness against every exit. So only a refusal after the last witness counts.
+        """
+        if streaks[0].has_passed:
+            self._accidents.appendleft(self.successes)
+        else:
+            self._successes_at_witness = self.successes
+        for streak in streaks:
+            if not streak.has_passed and refused_at > streak.witnessed_at:
+                streak.witnesses += 1
+                streak.proven_refusals += refusals
+                streak.witnessed_at = now
+                if streak.witnesses >= streak.min_witnesses and streak.proven_refusals >= self.refusals_needed:
+                    return True
+        return False
+
+    @property
+    def refusals_needed(self) -> int:
+        """So many refusals in a row are no accident. The number grows with the crawl, so that errors do not add up."""
+        shares = ((count + 1) / (self.successes - at + 5) for count, at in enumerate(self._accidents))
+        if not (share := min(0.5, max(shares, default=0))):
+            return MIN_REFUSALS
+        return max(MIN_REFUSALS, math.ceil(math.log(ACCEPTED_CHANCE / (self.successes + 1), share)))
+
+    @property
+    def has_open_case(self) -> bool:
+        """Whether an exit needs more requests, so that it is either cleared or reported."""
+        is_recent = self.successes - self._successes_at_witness <= BAN_WAVE
+        return is_recent and any(streak.witnesses for (_, section), streak in self._streaks.items() if section is None)
+
+    def may_report_without_proof(self, exit: str) -> bool:
+        """One exit may be reported although no other exit can confirm the ban. This one is then that exit."""
+        self._doubtful_exit = self._doubtful_exit or exit
+        return self._doubtful_exit == exit
+
+    def close_case(self, exit: str) -> None:
+        """The exit is reported. Refusals that were on their way prove nothing more."""
+        self.suspects.pop(exit, None)
+        for key in [key for key in self._streaks if key[0] == exit]:
+            self._streaks.pop(key).witnessed_at = math.inf
+
+    # --- A site that refuses every exit --------------------------------------------------------
+
+    def blackout(self, now: float) -> Blackout:
+        if self._blackout_since is None or now > self._refused_at + MEMORY_SECONDS:
+            return Blackout.NONE
+        if now < self._blackout_since + PATIENCE:
+            return Blackout.RECENT
+        is_wave = self.successes - self._successes_at_witness <= BAN_WAVE and self.refusals_needed == MIN_REFUSALS
+        return Blackout.OF_BANS if is_wave else Blackout.LASTING
+
+    def blackout_seconds(self, now: float) -> float:
+        return 0 if self._blackout_since is None else now - self._blackout_since
+
+    @property
+    def wants_fresh_exit(self) -> bool:
+        """Whether the site may have banned only the exits that this crawler has used."""
+        return list(self.suspects.values()).count(False) < MAX_FRESH_EXITS
+
+    def slow_down(self, interval: float) -> None:
+        """Spaces the requests of all exits together, until one succeeds."""
+        self._interval = interval
+
+    @property
+    def is_slowed_down(self) -> bool:
+        return self._interval > 0
+
+    def take_turn(self, now: float) -> float:
+        """Returns 0 if a request may start now, and otherwise the seconds until it should ask again."""
+        if not self._interval:
+            return 0
+        if now < self._next_probe:
+            return self._next_probe - now
+        self._next_probe = now + self._interval
+        return 0
+
+    def _note_refusal(self, now: float) -> None:
+        if now > self._refused_at + MEMORY_SECONDS:
+            self._forget_refusals()
+        self._refused_at = now
+
+    def _forget_refusals(self) -> None:
+        self.suspects.clear()
+        self._blackout_since, self._interval, self._next_probe = None, 0, 0

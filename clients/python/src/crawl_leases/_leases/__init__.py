@@ -1,0 +1,1 @@
+"""Holds leases, shares them among requests, and keeps their pace."""

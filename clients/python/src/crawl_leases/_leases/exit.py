@@ -1,0 +1,105 @@
+"""The proxy of a lease, in the forms that HTTP libraries want."""
+
+import re
+from base64 import b64encode
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
+
+from .._kube.api import Lease
+
+
+class Secret(str):
+    """A string that the `repr` of a header, a dictionary or an exception does not show."""
+
+    def __repr__(self) -> str:
+        return "'***'"
+
+
+@dataclass(frozen=True)
+class Exit:
+    """The proxy that a lease has at the moment."""
+
+    #: With user and password, if the proxy needs them.
+    url: str = field(repr=False, compare=False)
+    #: The address that sites see, if it is known.
+    exit_ip: str | None
+    proxy_uid: str
+    token: int
+    #: A late report must go to the lease that had this exit.
+    lease_name: str = field(default="", repr=False, compare=False)
+    #: The patterns of the proxy for the hosts that it may and may not be used for, as of the grant.
+    allowed_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    denied_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
+
+    @classmethod
+    def of(cls, lease: Lease, url: str) -> "Exit":
+        status = lease.status
+        token = int(status.get("lastToken", 0))
+        allowed, denied = (tuple(status.get(name) or ()) for name in ("allowedTargets", "deniedTargets"))
+        return cls(url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied)
+
+    @property
+    def binding(self) -> dict[str, Any]:
+        """Names this exit in a report."""
+        return {"proxyUID": self.proxy_uid, "token": self.token}
+
+    @property
+    def requests(self) -> dict[str, str]:
+        """For the argument `proxies` of requests."""
+        # With socks5h, the proxy resolves host names.
+        url = self.url.replace("socks5://", "socks5h://", 1)
+        return {"http": url, "https": url}
+
+    @property
+    def playwright(self) -> dict[str, str]:
+        """For the argument `proxy` of Playwright. Browsers ignore a password in the URL."""
+        parts = urlsplit(self.url)
+        settings = {"server": self.server}
+        if parts.username is not None:
+            settings |= {"username": unquote(parts.username), "password": unquote(parts.password or "")}
+        return settings
+
+    @property
+    def aiohttp(self) -> dict[str, Any]:
+        """Keyword arguments for a request of aiohttp, whose exceptions would show a password in the URL."""
+        # aiohttp renames this header to Proxy-Authorization. It would send that one for https sites only.
+        headers = {"Authorization": self.authorization} if self.authorization else {}
+        return {"proxy": self.server, "proxy_headers": headers}
+
+    @property
+    def server(self) -> str:
+        """The URL without user and password."""
+        parts = urlsplit(self.url)
+        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+
+    @property
+    def authorization(self) -> str | None:
+        """The value of the header Proxy-Authorization, if the proxy needs one."""
+        parts = urlsplit(self.url)
+        if parts.username is None:
+            return None
+        login = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
+        return Secret(f"Basic {b64encode(login).decode()}")
+
+    @property
+    def name(self) -> str:
+        """Tells exits apart. At a gateway, each grant is another exit."""
+        return self.exit_ip or f"{self.server} ({self.proxy_uid[:8]}/{self.token})"
+
+
+def hide_password(error: BaseException, exit: Exit) -> None:
+    """Removes the login from the exception of a library that was given `exit.url`, and drops causes that show it."""
+    if exit.authorization is None:
+        return
+    # Libraries encode the login in their own way, so it is found by its place.
+    login = re.compile(rf"(?<=://)[^/@\s]+@|{re.escape(exit.authorization)}")
+    error.args = tuple(login.sub("", part) if isinstance(part, str) else part for part in error.args)
+    cause: BaseException | None = error
+    seen = set()
+    while cause is not None and id(cause) not in seen:
+        seen.add(id(cause))
+        if login.search(f"{cause} {cause!r}"):
+            error.__cause__ = error.__context__ = None
+            return
+        cause = cause.__cause__ or cause.__context__

@@ -1,0 +1,347 @@
+"""All leases of one crawler: moves slots between its sites, and says why requests wait.
+
+It runs in the background loop. But while no request waits and a site has no limit, the threads of the crawler take
+and return leases themselves, because each change of threads costs processor time.
+"""
+
+import asyncio
+import atexit
+import logging
+import math
+import os
+import threading
+from collections import deque
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from time import monotonic
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from .. import _background
+from .._kube.api import Api, exceeds_quota
+from ..errors import LeaseError
+from .holding import wait_for_releases
+from .lease_set import EXPLAIN_AFTER, MAX_PACED, LeaseSet, Tried, Use, Waiter
+from .pace import Refusal
+from .wanted import Wanted
+
+log = logging.getLogger("crawl_leases")
+
+#: Leases without requests are released after so many seconds.
+IDLE_SECONDS = 30.0
+#: The same if another site would be faster with the slot. If it has no lease at all, it gets the slot at once.
+WANTED_IDLE_SECONDS = 1.0
+#: After an error, the next request waits at most so many seconds for a new password or another exit.
+ERROR_PAUSE_SECONDS = 2.0
+TICK_SECONDS = 0.25
+#: For so many seconds, a pool that had no free slot is assumed to have none but those of this crawler.
+FULL_SECONDS = 5.0
+#: Seconds between two messages about waiting requests.
+LOG_SECONDS = 30.0
+
+#: The managers that were not closed, with the ID of their process.
+_open: "WeakKeyDictionary[LeaseManager, int]" = WeakKeyDictionary()
+
+
+class LeaseManager:
+    def __init__(
+        self,
+        api: Api,
+        max_leases: int,
+        requests_per_lease: int | None,
+        library_limit: Callable[[Wanted], int] = lambda _: MAX_PACED,
+    ) -> None:
+        """Without `requests_per_lease`, the sets choose it. `library_limit` says how many requests the HTTP library
+        sends through one exit at a time; more would wait there, and miss their turns."""
+        self.api = api
+        self.working_pools: set[str | None] = set()
+        self._max_leases = max_leases
+        self._requests_per_lease = requests_per_lease
+        self._library_limit = library_limit
+        self._sets: dict[Wanted, LeaseSet] = {}
+        #: Releases and reports that the server has not confirmed yet.
+        self._unsent: set[asyncio.Task[Any]] = set()
+        #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
+        self._full: dict[str | None, tuple[float, int]] = {}
+        self._released = asyncio.Event()
+        self._ticker: asyncio.Task[Any] | None = None
+        self._update: asyncio.Handle | None = None
+        self._logged_at = -math.inf
+        #: It is held to change how many requests use a lease, and to act on that number.
+        self._lock = threading.RLock()
+        self._has_waiters = False
+        #: The successes that threads have put back themselves, with their end and their size.
+        self._uncounted: deque[tuple[Use, float, int]] = deque()
+        #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
+        self._worked_at: dict[tuple[str | None, str], float] = {}
+        _open[self] = os.getpid()
+
+    async def wait_turn(self, use: Use, gives_up: Callable[[], bool] = lambda: False) -> bool:
+        """Waits until a lease that is in use may start one more request. Returns False if its exit pauses instead."""
+        if use.pacer is None:
+            return True
+        waiting = asyncio.ensure_future(use.pacer.wait_turn(use.host, outwaits_pause=False))
+        try:
+            while not (await asyncio.wait([waiting], timeout=TICK_SECONDS))[0]:
+                if gives_up():
+                    return False
+            return waiting.result()
+        finally:
+            waiting.cancel()
+
+    async def close(self) -> None:
+        _open.pop(self, None)
+        with self._lock:
+            self._count_successes()
+            while self._sets:
+                self._sets.popitem()[1].close()
+        await wait_for_releases(self._unsent)
+
+    def obstacle(self, wanted: Wanted) -> LeaseError | None:
+        """Why there are no more leases, if that is known."""
+        leases = self._sets.get(wanted)
+        return self.api.outage or (leases.denial if leases else None)
+
+    def is_held_back(self, wanted: Wanted) -> bool:
+        """Whether requests wait for the pace, and not for a proxy."""
+        leases = self._sets.get(wanted)
+        return leases is not None and leases.is_held_back
+
+    # --- For the threads of the crawler --------------------------------------------------------
+
+    def take_soon(
+        self, wanted: Wanted, tried: Tried | None, gives_up: Callable[[], bool], host: str | None = None
+    ) -> "Future[Use | None]":
+        """Waits for a lease that has room and whose turn has come, or until `gives_up`.
+
+        Unless the future is cancelled in time, `put_back_soon` must follow. `host` is for a lease that serves several.
+        """
+        waiter = Waiter(tried, gives_up, host)
+        with self._lock:
+            leases = None if tried or self._has_waiters else self._sets.get(wanted)
+            use = leases.take_at_once(host) if leases else None
+        if use is None:
+            _background.call(self._enqueue, wanted, waiter)
+        else:
+            waiter.future.set_result(use)
+        return waiter.future
+
+    def put_back_soon(self, use: Use, result: str | None = None, *, ends_retries: bool = False, bytes: int = 0) -> None:
+        """The request has ended. `result` says whether a response came through the proxy, if that is known."""
+        with self._lock:
+            if result == "OK" and not ends_retries and not self._has_waiters and use.member.is_plain:
+                use.member.requests -= 1
+                use.member.last_used = monotonic()
+                self._uncounted.append((use, use.member.last_used, bytes))
+                return
+        _background.call(self._put_back, use, result, ends_retries, bytes)
+
+    def pause_soon(self, use: Use, refusal: Refusal) -> None:
+        _background.call(self._pause, use, refusal)
+
+    def replace_soon(self, use: Use, report: Mapping[str, Any]) -> None:
+        """Reports on the exit, and gets another one."""
+        _background.call(self._replace, use, report)
+
+    # --- Requests ------------------------------------------------------------------------------
+
+    def _enqueue(self, wanted: Wanted, waiter: Waiter) -> None:
+        if self not in _open:
+            if waiter.claim():
+                waiter.future.set_exception(LeaseError("the leases were released"))
+            return
+        if (leases := self._sets.get(wanted)) is None:
+            leases = self._sets[wanted] = self._new_set(wanted)
+        self._has_waiters = True
+        leases.waiters.insert(0 if waiter.tried else len(leases.waiters), waiter)
+        if self._ticker is None or self._ticker.done():
+            self._ticker = _background.keep_running(self._tick())
+        self.update_soon()
+
+    def _new_set(self, wanted: Wanted) -> LeaseSet:
+        if wanted.session:
+            # The requests of an account use one exit, and by default one after the other.
+            return LeaseSet(self, wanted, 1, self._requests_per_lease or 1, is_fixed=True)
+        most = self._requests_per_lease or min(self._library_limit(wanted), MAX_PACED)
+        return LeaseSet(self, wanted, self._max_leases, most, is_fixed=self._requests_per_lease is not None)
+
+    def _put_back(self, use: Use, result: str | None, ends_retries: bool, size: int) -> None:
+        def free_place(_: object = None) -> None:
+            with self._lock:
+                use.member.requests -= 1
+                use.member.last_used = monotonic()
+                if ends_retries:
+                    use.leases.drop_surplus()
+            self.update_soon()
+
+        self._count_successes()
+        reporting = self._count(use, result, monotonic(), size)
+        if reporting is not None and result == "Error":
+            waiting = _background.keep_running(asyncio.wait([reporting], timeout=ERROR_PAUSE_SECONDS))
+            waiting.add_done_callback(free_place)
+        else:
+            free_place()
+
+    def _count_successes(self) -> None:
+        while self._uncounted:
+            use, ended, size = self._uncounted.popleft()
+            self._count(use, "OK", ended, size)
+
+    def _count(self, use: Use, result: str | None, ended: float, size: int) -> asyncio.Task[Any] | None:
+        if result == "OK":
+            self._worked_at[use.leases.wanted.pool, use.exit.name] = ended
+        return use.member.holding.count(result, use.exit, use.started, ended, size, use.host)
+
+    def _pause(self, use: Use, refusal: Refusal) -> None:
+        self._count_successes()
+        if use.pacer is not None:
+            use.pacer.refuse(use.host, refusal)
+
+    def _replace(self, use: Use, report: Mapping[str, Any]) -> None:
+        self._count_successes()
+        if reporting := use.member.holding.start_replace(use.exit, report):
+            reporting.add_done_callback(lambda _: use.leases.expire_explanation())
+            self.track(reporting)
+
+    # --- For the sets --------------------------------------------------------------------------
+
+    def update_now(self) -> None:
+        if self._update is not None:
+            self._update.cancel()
+            self._update = None
+        with self._lock:
+            self._count_successes()
+            waiting = [leases for leases in self._sets.values() if leases.waiters]
+            for leases in waiting:
+                leases.update()
+            if needy := [(leases, leases.is_blocked) for leases in waiting if leases.needs_slot]:
+                self._release_idle(needy)
+            self._has_waiters = any(leases.waiters for leases in waiting)
+
+    def update_soon(self) -> None:
+        if self._update is None:
+            self._update = asyncio.get_running_loop().call_soon(self.update_now)
+
+    def track(self, task: asyncio.Task[Any] | None) -> None:
+        def confirm(task: asyncio.Task[Any]) -> None:
+            self._unsent.discard(task)
+            self._released.set()
+            self._released.clear()
+            self.update_soon()
+
+        if task is not None:
+            self._unsent.add(task)
+            task.add_done_callback(confirm)
+
+    def may_create(self, leases: LeaseSet) -> bool:
+        """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
+        now, pool = monotonic(), leases.wanted.pool
+        if leases.members or now > leases.last_progress + FULL_SECONDS:
+            return True
+        others = [other for other in self._sets.values() if other.wanted.pool == pool]
+        until, slots = self._full.get(pool, (0.0, 1))
+        if now > until:
+            if not any(other.size and not other.members and other.needs_slot for other in others):
+                return True
+            until = now + FULL_SECONDS
+        slots = max(slots, sum(len(other.ready) for other in others))
+        self._full[pool] = until, slots
+        # A lease that waits for the end of a cooldown takes no slot.
+        taken = sum(other.size if other.denial is None else len(other.ready) for other in others)
+        return taken + len(self._unsent) < slots
+
+    def has_other_proxy(self, leases: LeaseSet) -> bool:
+        """Whether another site has a proxy that this one has not, or is about to get or to release one."""
+        own = {member.exit.proxy_uid for member in leases.members}
+        others = (other for other in self._sets.values() if other is not leases and _compete(leases, other))
+        return any(other.waiters or {member.exit.proxy_uid for member in other.ready} - own for other in others)
+
+    def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool:
+        return any(its_pool == pool and exit not in besides for its_pool, exit in self._worked_at)
+
+    async def wait_for_release(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._released.wait()
+
+    # --- Updates -------------------------------------------------------------------------------
+
+    def _release_idle(self, needy: list[tuple[LeaseSet, bool]]) -> None:
+        """`needy` has the sets that need a slot, and whether they are blocked."""
+        now = monotonic()
+        for leases in self._sets.values():
+            for member in [member for member in leases.members if not member.requests]:
+                if now < member.history.keep_until:
+                    continue
+                if leases.waiters and (member.holding.is_changing or member.turn > now):
+                    continue
+                rivals = [blocked for other, blocked in needy if other is not leases and _compete(other, leases)]
+                if leases.waiters:
+                    # Only retries wait, for another exit. They get their turn first.
+                    limit = 2 * EXPLAIN_AFTER if any(rivals) else math.inf
+                else:
+                    limit = 0 if any(rivals) else WANTED_IDLE_SECONDS if rivals else IDLE_SECONDS
+                if now >= member.last_used + limit:
+                    leases.drop(member)
+
+    async def _tick(self) -> None:
+        while self._sets:
+            await asyncio.sleep(TICK_SECONDS)
+            with self._lock:
+                self._count_successes()
+                for wanted, leases in list(self._sets.items()):
+                    leases.update()
+                    if leases.is_unused:
+                        del self._sets[wanted]
+                self._release_idle([])
+            self._worked_at = {key: at for key, at in self._worked_at.items() if monotonic() < at + IDLE_SECONDS}
+            for leases in self._sets.values():
+                self._log_wait(leases)
+                for waiter in leases.waiters:
+                    if not waiter.future.done() and waiter.gives_up() and waiter.claim():
+                        waiter.future.set_result(None)
+                leases.waiters = deque(waiter for waiter in leases.waiters if not waiter.future.done())
+            self.update_soon()
+
+    def _log_wait(self, leases: LeaseSet) -> None:
+        now = monotonic()
+        is_due = now > max(self._logged_at + LOG_SECONDS, leases.last_progress + EXPLAIN_AFTER)
+        if is_due and leases.is_held_back:
+            self._log_pace(leases, now)
+            return
+        if not is_due or not leases.is_blocked:
+            return
+        obstacle = self.obstacle(leases.wanted)
+        if obstacle is None and now < leases.last_progress + 3 * EXPLAIN_AFTER:
+            return
+        self._logged_at = now
+        reason = f"the lease API is not available: {obstacle}" if self.api.outage else obstacle
+        count, target = len(leases.waiters), leases.wanted.target
+        log.warning(
+            "waiting for a proxy for %s (requests: %d): %s", target, count, reason or "no lease was granted yet"
+        )
+
+    def _log_pace(self, leases: LeaseSet, now: float) -> None:
+        """A turn or a pause ends by itself, but a ceiling may leave nothing for this crawler."""
+        if now > leases.last_progress + LOG_SECONDS and not any(member.rate for member in leases.ready):
+            self._logged_at = now
+            log.warning(
+                "waiting for a share of the rate limit of %s (requests: %d). `kubectl get proxysites` shows the limit",
+                leases.wanted.target,
+                len(leases.waiters),
+            )
+
+
+@atexit.register
+def _close_all() -> None:
+    """For programs that do not close their adapter, and for a spider that was interrupted twice."""
+    managers = [manager for manager, process in list(_open.items()) if process == os.getpid()]
+    for closing in [_background.submit(manager.close()) for manager in managers]:
+        closing.result()
+
+
+def _compete(needy: LeaseSet, other: LeaseSet) -> bool:
+    """Whether a release by `other` may give `needy` a lease."""
+    pools = {pool.rpartition("/")[2] for pool in (needy.wanted.pool, other.wanted.pool) if pool}
+    return len(pools) < 2 or exceeds_quota(needy.denial)

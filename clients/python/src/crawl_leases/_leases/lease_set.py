@@ -1,0 +1,553 @@
+"""Leases for one site that many requests share. Everything but `take_at_once` runs in the background loop."""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable, Collection
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, Protocol, TypeGuard
+
+from .. import _background
+from .._kube.api import Api, exceeds_quota, is_outage
+from .._kube.reasons import ENDED_BY, EndedBy
+from ..errors import ApiError, LeaseError, NoProxyAvailable
+from .exit import Exit
+from .holding import Bound, Holding, Lost
+from .pace import Pace
+from .pacer import Pacer
+from .wanted import Wanted
+
+#: Seconds between two leases that got no proxy.
+PAUSE_SECONDS = 1.0
+#: When requests have waited so many seconds, the server is asked why.
+EXPLAIN_AFTER = 2.0
+#: Seconds for which its explanation is used.
+EXPLANATION_SECONDS = 5.0
+#: Seconds that a retry waits for an exit that this crawler uses for another site.
+HANDOVER_SECONDS = 2.0
+#: The same if its own exits may be broken, and the other one is known to work. A busy server needs some seconds.
+SLOW_HANDOVER_SECONDS = 15.0
+#: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
+OUTAGE_SECONDS = 3600.0
+#: Unless the user sets a number, a lease takes so many requests at a time if no more leases can be had.
+MAX_SHARED = 4
+#: After a pause, it takes only one for so many seconds, because the server may be about to learn a rate.
+RECOVERY_SECONDS = 1.0
+#: The most for a lease with a rate. A slow response must not make it miss its turns.
+MAX_PACED = 8
+#: When a limit for all exits together has held requests back for so many seconds, unneeded leases are released.
+SURPLUS_SECONDS = 5.0
+
+
+@dataclass(eq=False)
+class ExitHistory:
+    """How the site has treated the present exit of a lease. The threads of the crawler write it."""
+
+    has_worked: bool = False
+    #: About the last request.
+    has_failed: bool = False
+    was_refused: bool = False
+    #: Pages that failed here and then came through another exit, since the last success.
+    strikes: int = 0
+    #: Changes when open connections must not be used again.
+    generation: int = 0
+    #: Until then the lease is kept, so that the server gives a retry another exit.
+    keep_until: float = 0.0
+
+
+@dataclass(eq=False)
+class Member:
+    holding: Holding
+    #: The last exit of the holding.
+    exit: Exit
+    history: ExitHistory = field(default_factory=ExitHistory)
+    #: Requests that use it now.
+    requests: int = 0
+    last_used: float = field(default_factory=monotonic)
+    #: The pacer of `exit`.
+    pacer: Pacer | None = None
+
+    @property
+    def turn(self) -> float:
+        """When its next request to any host may start."""
+        if self.pacer is None:
+            return -math.inf
+        return math.inf if self.pacer.waiting else max(keeper.turn for keeper in self.pacer.turns.all)
+
+    def turn_for(self, host: str | None) -> float:
+        """Extra requests of those that use it now come first."""
+        if self.pacer is None:
+            return -math.inf
+        return math.inf if self.pacer.waiting else self.pacer.turns.turn(host)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether its exit works, and has neither a pace nor a pause."""
+        state = self.holding.state
+        works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
+        keepers = self.pacer.turns.all if self.pacer else ()
+        is_held = any(keeper.pace or keeper.is_doubtful for keeper in keepers)
+        return works and not self.history.has_failed and not is_held
+
+    @property
+    def pace(self) -> Pace | None:
+        return self.pacer.turns.slowest_pace(monotonic()) if self.pacer else None
+
+    @property
+    def rate(self) -> float:
+        return math.inf if (pace := self.pace) is None or pace.rate is None else pace.rate
+
+
+@dataclass(frozen=True)
+class Use:
+    """One request's use of a lease."""
+
+    leases: "LeaseSet"
+    member: Member
+    exit: Exit
+    history: ExitHistory
+    pacer: Pacer | None = None
+    #: When the request got its turn.
+    started: float = 0.0
+    #: The host of the request, if the lease serves several.
+    host: str | None = None
+
+    @property
+    def keeps_pace(self) -> bool:
+        """Whether a refusal pauses this exit, and the server decides what it means."""
+        return self.pacer is not None and self.pacer.can_pause
+
+    @property
+    def is_pausing(self) -> bool:
+        return self.pacer is not None and self.pacer.is_pausing(self.host)
+
+    @property
+    def pauses_in_a_row(self) -> int:
+        """How often the exit has paused since it last worked."""
+        keeper = self.pacer.turns.of(self.host) if self.pacer else None
+        return max(keeper.refusals_in_a_row, keeper.is_doubtful) if keeper else 0
+
+    def mark_sent(self) -> None:
+        """The request leaves now, and the next turn is counted from here. Any thread may call it."""
+        if self.pacer is not None:
+            self.pacer.keeper.last_sent = self.pacer.turns.of(self.host).last_sent = monotonic()
+
+    @property
+    def route(self) -> str:
+        """Requests with the same route may share connections. The hash of a string is salted."""
+        route = (self.exit.url, self.leases.wanted.session or self.exit.name, self.history.generation)
+        return f"{abs(hash(route)):x}"
+
+
+@dataclass(frozen=True)
+class Tried:
+    """The exits through which a page has failed, by name."""
+
+    exits: Collection[str]
+    #: Those of them that may be broken.
+    with_error: Collection[str]
+    #: When the last attempt ended.
+    at: float
+    #: None of them is tried again before this time.
+    not_before: float
+
+
+@dataclass(eq=False)
+class Waiter:
+    tried: Tried | None
+    gives_up: Callable[[], bool]
+    host: str | None = None
+    #: Any thread may cancel it.
+    future: "Future[Use | None]" = field(default_factory=Future)
+
+    def claim(self) -> bool:
+        """Returns whether the request still waits. If so, it can no longer be cancelled, and must get a result."""
+        return not self.future.done() and self.future.set_running_or_notify_cancel()
+
+
+class Owner(Protocol):
+    """What a set needs from the crawler's other sets."""
+
+    api: Api
+    #: The pools that have granted a lease.
+    working_pools: set[str | None]
+
+    def update_now(self) -> None: ...
+    def update_soon(self) -> None: ...
+    def track(self, task: asyncio.Task[Any] | None) -> None: ...
+    def may_create(self, leases: "LeaseSet") -> bool: ...
+    def has_other_proxy(self, leases: "LeaseSet") -> bool: ...
+    def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool: ...
+    async def wait_for_release(self, seconds: float) -> None: ...
+
+
+class LeaseSet:
+    """Grows while requests wait, as far as proxies can be leased. So the number of requests at a time follows the
+    number of free proxies."""
+
+    def __init__(
+        self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int, *, is_fixed: bool
+    ) -> None:
+        """Without `is_fixed`, `requests_per_lease` is only the most, and a lease takes one request where it can."""
+        self._owner = owner
+        self.wanted = wanted
+        self._max_leases = max_leases
+        self._requests_per_lease = requests_per_lease
+        self._is_fixed = is_fixed
+        self.members: list[Member] = []
+        #: Retries come first.
+        self.waiters: deque[Waiter] = deque()
+        #: When a request last got a lease, or none waited.
+        self.last_progress = monotonic()
+        self._last_demand = monotonic()
+        #: Why there are no more leases.
+        self.denial: LeaseError | None = None
+        self._denied_at = -math.inf
+        #: The lease that is being created, and its task. One at most waits for a proxy.
+        self._growing: tuple[Holding, asyncio.Task[Any]] | None = None
+        self._explaining: asyncio.Task[Any] | None = None
+        #: Fires at the next turn for which a request waits.
+        self._timer: asyncio.TimerHandle | None = None
+        #: When a request last waited for a limit that holds for all exits together.
+        self._capped_at = -math.inf
+        #: Since when more leases would not have helped, and the most requests at a time since then.
+        self._surplus_since, self._peak = math.inf, 0
+        #: The limit for each exit, if the server has ever named it.
+        self._rate_per_exit = math.inf
+
+    @property
+    def ready(self) -> list[Member]:
+        return [member for member in self.members if isinstance(member.holding.state, Bound)]
+
+    @property
+    def is_unused(self) -> bool:
+        return not (self.members or self.waiters or self._growing)
+
+    @property
+    def size(self) -> int:
+        """With the lease that is being created."""
+        return len(self.members) + (self._growing is not None)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether a request cannot continue with the present leases, however long it waits for its turn."""
+        return bool(self.waiters) and (not self.ready or bool(self._retries_without_exit()))
+
+    @property
+    def is_held_back(self) -> bool:
+        """Whether requests wait for a turn, for the end of a pause, or for a share of a ceiling."""
+        now = monotonic()
+        return bool(self.waiters) and any(member.turn > now for member in self.ready)
+
+    @property
+    def needs_slot(self) -> bool:
+        """Whether the release of another lease may help."""
+        ends = self._denial_ends()
+        is_in_use = EndedBy.RELEASE_IN_POOL in ends or EndedBy.RELEASE_FOR_TARGET in ends
+        may_be_full = self._is_pending() and (not ends or is_in_use)
+        return bool(self.waiters) and (may_be_full or self.size == 0 or exceeds_quota(self.denial))
+
+    def update(self) -> None:
+        """Gives free places to requests, and leases another proxy if some are left."""
+        ready = self._refresh_members()
+        if self.waiters and _is_site_blocked(self.denial):
+            self._fail(self.denial)
+        self._serve(ready)
+        now = monotonic()
+        if not self.waiters:
+            self.last_progress = now
+        retries = self._retries_without_exit()
+        is_capped = self._is_capped(ready, now)
+        is_short = not is_capped and (self.waiters or any(member.requests > 1 for member in self.members))
+        self._release_unneeded(ready, is_capped, now)
+        if (is_short and len(self.members) < self._max_leases) or any(map(self._may_grow_for, retries)):
+            self._last_demand = now
+            if self._growing is None and self._owner.may_create(self):
+                holding = Holding(self._owner.api, self.wanted, self._owner.update_soon, OUTAGE_SECONDS)
+                self._growing = holding, _background.keep_running(self._add_member(holding))
+        elif now > self._last_demand + PAUSE_SECONDS:
+            self._stop_growing()
+        wants_reason = self._is_pending() and (retries or now > self.last_progress + EXPLAIN_AFTER)
+        if wants_reason and self._explaining is None and now > self._denied_at + EXPLANATION_SECONDS:
+            self._explaining = _background.keep_running(self._explain())
+
+    def drop(self, member: Member) -> asyncio.Task[Any] | None:
+        self.members.remove(member)
+        releasing = member.holding.start_release()
+        self._owner.track(releasing)
+        return releasing
+
+    def drop_surplus(self) -> None:
+        """Retries may have leased more than the maximum."""
+        idle = [member for member in reversed(self.members) if not member.requests]
+        idle.sort(key=lambda member: (not member.holding.is_changing, not member.history.has_failed))
+        if not self._retries():
+            for member in idle[: max(0, len(self.members) - self._max_leases)]:
+                self.drop(member)
+
+    def expire_explanation(self) -> None:
+        """After a report, the server may have another reason than the one that it gave before."""
+        if self._explaining is not None:
+            self._explaining.cancel()
+        self._explaining, self._denied_at = None, -math.inf
+
+    def close(self) -> None:
+        self._fail(LeaseError("the leases were released while this request waited for one"))
+        self._wake_at(math.inf)
+        self._stop_growing()
+        self.expire_explanation()
+        for member in list(self.members):
+            self.drop(member)
+
+    # --- Which lease a request gets ------------------------------------------------------------
+
+    def take_at_once(self, host: str | None) -> Use | None:
+        """Serves a first attempt in the crawler's thread, if the lease that is next needs no timer and no attention."""
+        best = min(self._with_room(self._suitable(None, host, self.ready)), key=_load, default=None)
+        return self._start_request(best, host, monotonic()) if best is not None and best.is_plain else None
+
+    def _refresh_members(self) -> list[Member]:
+        """Follows the changes of the holdings, and returns the members that have an exit."""
+        ready = []
+        for member in list(self.members):
+            state = member.holding.state
+            if isinstance(state, Bound):
+                if state.exit is not member.exit and state.exit != member.exit:
+                    member.history = ExitHistory()
+                member.exit, member.pacer = state.exit, state.pacer
+                ready.append(member)
+            elif isinstance(state, Lost):
+                self.drop(member)
+                if _is_site_blocked(state.failure):
+                    self._record_denial(state.failure)
+                    return []
+        return ready
+
+    def _serve(self, ready: list[Member]) -> None:
+        position, next_turn = 0, math.inf
+        waiting_hosts: set[str | None] = set()
+        while position < len(self.waiters):
+            waiter, now = self.waiters[position], monotonic()
+            if waiter.future.done():
+                del self.waiters[position]
+                continue
+            if waiter.host in waiting_hosts:
+                position += 1
+                continue
+            with_room = self._with_room(self._suitable(waiter.tried, waiter.host, ready))
+            if free := [member for member in with_room if member.turn_for(waiter.host) <= now]:
+                if waiter.claim():
+                    waiter.future.set_result(self._start_request(min(free, key=_load), waiter.host, now))
+                del self.waiters[position]
+                continue
+            for member in with_room:
+                next_turn = min(next_turn, member.turn_for(waiter.host))
+                if member.pacer is not None:
+                    member.pacer.hold_back(waiter.host)
+            if waiter.tried is None:
+                if waiter.host is None or not with_room:
+                    break
+                waiting_hosts.add(waiter.host)
+            position += 1
+        self._wake_at(next_turn)
+
+    def _start_request(self, member: Member, host: str | None, now: float) -> Use:
+        member.requests += 1
+        self.last_progress = now
+        if member.pacer is not None:
+            member.pacer.turns.start(host, now)
+        return Use(self, member, member.exit, member.history, member.pacer, now, host)
+
+    def _with_room(self, members: list[Member]) -> list[Member]:
+        most = self._requests_per_lease
+        if self._is_fixed:
+            return [member for member in members if member.requests < most]
+        # The site gets no more requests at a time than it would get from a pool with enough proxies.
+        is_pool_used_up = self.denial is not None or self._is_pending()
+        may_share = is_pool_used_up and sum(member.requests for member in self.members) < self._max_leases
+        shared, now = min(most, MAX_SHARED) if may_share else 1, monotonic()
+
+        def places(member: Member) -> int:
+            # Without a pacer, one request too many would cost the exit a cooldown.
+            if member.pacer is None or not member.history.has_worked or member.history.has_failed:
+                return 1
+            if member.rate < math.inf:
+                return most
+            has_paused = any(now < keeper.paused_until + RECOVERY_SECONDS for keeper in member.pacer.turns.all)
+            return 1 if has_paused else shared
+
+        return [member for member in members if not member.requests or member.requests < places(member)]
+
+    def _wake_at(self, turn: float) -> None:
+        def wake() -> None:
+            self._timer = None
+            self._owner.update_now()
+
+        if self._timer is not None and self._timer.when() != turn:
+            self._timer.cancel()
+            self._timer = None
+        if self._timer is None and turn < math.inf:
+            self._timer = asyncio.get_running_loop().call_at(turn, wake)
+
+    def _suitable(self, tried: Tried | None, host: str | None, ready: list[Member]) -> list[Member]:
+        if tried is None:
+            return ready[: self._max_leases]
+        members = [member for member in ready if member.exit.name not in tried.exits]
+        if not members and self._must_repeat_exit(tried):
+            members = ready
+            if self._expects_better_exit(tried):
+                # Until it comes, a broken one must not use up the retries.
+                members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
+        members = [member for member in members if not (member.pacer and member.pacer.is_pausing(host))] or members
+        proven = [member for member in members if member.history.has_worked]
+        return [member for member in proven if not member.history.has_failed] or proven or members
+
+    def _must_repeat_exit(self, tried: Tried) -> bool:
+        if monotonic() < tried.not_before:
+            return False
+        if not self._may_grow_for(tried):
+            return True
+        expects_handover = monotonic() < tried.at + HANDOVER_SECONDS and self._owner.has_other_proxy(self)
+        return self.denial is not None and self._owner.api.outage is None and not expects_handover
+
+    def _expects_better_exit(self, tried: Tried) -> bool:
+        if EndedBy.TIME in self._denial_ends():
+            return True
+        may_wait = self._may_grow_for(tried) and monotonic() < tried.at + SLOW_HANDOVER_SECONDS
+        return may_wait and self._owner.knows_working_exit(self.wanted.pool, besides=tried.exits)
+
+    def _may_grow_for(self, tried: Tried) -> bool:
+        return self.wanted.session is None and len(self.ready) < self._max_leases + len(tried.exits)
+
+    def _retries(self) -> list[Tried]:
+        retries = []
+        for waiter in self.waiters:
+            if waiter.tried is None:
+                break
+            retries.append(waiter.tried)
+        return retries
+
+    def _retries_without_exit(self) -> list[Tried]:
+        return [tried for tried in self._retries() if all(member.exit.name in tried.exits for member in self.ready)]
+
+    # --- A limit for all exits together --------------------------------------------------------
+
+    def _is_capped(self, ready: list[Member], now: float) -> bool:
+        """Whether the requests wait only for such a limit, so that more leases would not help."""
+        misses_turn = False
+        for member in ready if self.waiters else ():
+            if (pace := member.pace) is None or pace.rate is None:
+                continue
+            if not pace.is_share_of_total:
+                self._rate_per_exit = pace.rate or self._rate_per_exit
+            elif member.turn > now:
+                self._capped_at = now
+            elif member.requests >= self._requests_per_lease:
+                misses_turn = True
+        return bool(ready) and not misses_turn and now < self._capped_at + PAUSE_SECONDS
+
+    def _release_unneeded(self, ready: list[Member], is_capped: bool, now: float) -> None:
+        """Other processes may wait for an exit, while fewer leases could send the same requests."""
+        if not is_capped:
+            self._surplus_since, self._peak = math.inf, 0
+            return
+        self._surplus_since = min(self._surplus_since, now)
+        self._peak = max(self._peak, sum(member.requests for member in ready))
+        if now < self._surplus_since + SURPLUS_SECONDS or self._retries():
+            return
+        total = sum(member.rate for member in ready if member.rate < math.inf)
+        # Without a margin, the limit for each exit would take over, and the set would grow again.
+        needed = int(1.1 * total / self._rate_per_exit) + 1
+        needed = max(needed, math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED)))
+        idle = [member for member in ready if not member.requests and now >= member.history.keep_until]
+        idle.sort(key=lambda member: (member.history.has_worked and not member.history.has_failed, member.rate))
+        surplus = max(0, len(ready) - needed)
+        for member in idle[:surplus]:
+            if releasing := self.drop(member):
+                releasing.add_done_callback(self._ask_for_shares)
+        if len(idle) >= surplus:
+            self._surplus_since, self._peak = now, 0
+
+    def _ask_for_shares(self, _: object) -> None:
+        for member in self.members:
+            if pacer := member.holding.pacer:
+                pacer.report_soon()
+
+    # --- More leases ---------------------------------------------------------------------------
+
+    async def _add_member(self, holding: Holding) -> None:
+        try:
+            await holding.acquire()
+        except LeaseError as error:
+            self._record_denial(error)
+            await self._owner.wait_for_release(PAUSE_SECONDS)
+        else:
+            self._owner.working_pools.add(self.wanted.pool)
+            self.members.append(Member(holding, holding.exit))
+            self.denial, self._denied_at = None, -math.inf
+        self._growing = None
+        self._owner.update_soon()
+
+    def _stop_growing(self) -> None:
+        if self._growing is not None:
+            holding, task = self._growing
+            task.cancel()
+            self._owner.track(holding.start_release())
+            self._growing = None
+        if not self._is_pending():
+            self.denial, self._denied_at = None, -math.inf
+
+    async def _explain(self) -> None:
+        denial: LeaseError | None
+        try:
+            denial = await self._owner.api.denial(self.wanted.spec())
+        except LeaseError as error:
+            denial = error
+        self._explaining = None
+        if self._is_pending():
+            self._record_denial(denial)
+
+    def _record_denial(self, denial: LeaseError | None) -> None:
+        self.denial, self._denied_at = None if denial and is_outage(denial) else denial, monotonic()
+        if _is_site_blocked(self.denial):
+            for member in list(self.members):
+                self.drop(member)
+        if self.denial is not None and not self.members and self._is_permanent(self.denial):
+            self._fail(self.denial)
+        self._owner.update_soon()
+
+    def _is_permanent(self, denial: LeaseError) -> bool:
+        if isinstance(denial, NoProxyAvailable):
+            return _ends_of(denial) == {EndedBy.NOTHING}
+        if isinstance(denial, ApiError) and denial.status in (400, 422):
+            return True
+        # Before the first lease, the configuration is wrong. Later, somebody may mend the cluster.
+        has_ended = isinstance(denial, ApiError) and denial.reason.startswith("Lease")
+        return not exceeds_quota(denial) and not has_ended and self.wanted.pool not in self._owner.working_pools
+
+    def _fail(self, error: LeaseError) -> None:
+        while self.waiters:
+            if (waiter := self.waiters.popleft()).claim():
+                waiter.future.set_exception(error)
+
+    def _is_pending(self) -> bool:
+        is_growing = self._growing is not None and self._growing[0].is_pending
+        return is_growing or any(member.holding.is_pending for member in self.members)
+
+    def _denial_ends(self) -> set[EndedBy | None]:
+        return _ends_of(self.denial) if isinstance(self.denial, NoProxyAvailable) else set()
+
+
+def _load(member: Member) -> tuple[int, float]:
+    return member.requests, member.last_used
+
+
+def _is_site_blocked(denial: LeaseError | None) -> TypeGuard[NoProxyAvailable]:
+    return isinstance(denial, NoProxyAvailable) and denial.causes.keys() == {"SiteBlocked"}
+
+
+def _ends_of(denial: NoProxyAvailable) -> set[EndedBy | None]:
+    """What would end the reasons of a denial. None stands for a reason that only a newer server knows."""
+    return {ENDED_BY.get(reason) for reason in denial.causes}

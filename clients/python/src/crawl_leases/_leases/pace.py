@@ -1,0 +1,286 @@
+"""Keeps the time of one lease, and counts for its reports. No I/O and no clock: the time is an argument.
+
+The server sets the rate. docs/pacing.md describes what a client has to do, and testing/pace-cases.json has the cases
+that this client and the one in Rust must pass.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+#: No pause lasts longer than so many seconds. If a site asks for more, only a cooldown can follow.
+MAX_PAUSE = 120
+#: The pauses double up to so many seconds.
+LONGEST_DOUBLED_PAUSE = 16
+#: After a pause, the other requests wait for the result of the first one, but at most so many seconds.
+PROBE_SECONDS = 1.0
+#: The first report does not cover the time before a gap of so many seconds without requests.
+IDLE_GAP = 10.0
+#: A timer or a request that is late by at most this part of an interval does not delay the next turn.
+CATCH_UP = 0.1
+#: Seconds between two reports: the least, and the most while they fail.
+MIN_REPORT_AFTER, MAX_BACKOFF = 0.05, 16.0
+
+
+def pause_after(in_a_row: int, retry_after: float | None) -> float:
+    """The pause begins at one second and doubles with each refusal, unless the site asks for more."""
+    return max(min(2.0 ** min(in_a_row - 1, 10), LONGEST_DOUBLED_PAUSE), retry_after or 0)
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """The site has refused a request, and the page is not the cause."""
+
+    #: When the request started, and when it was refused.
+    started: float
+    at: float
+    status: int | None = None
+    retry_after: int | None = None
+    #: Whether the site has given no reason. It is None if the program has decided that this is a rate limit.
+    is_unexplained: bool | None = None
+    #: The latest start of a request of the same crawler that has worked, through any exit.
+    worked_from: float = -math.inf
+    on_cooldown: Callable[[], None] = lambda: None
+
+    @property
+    def asked(self) -> int:
+        """The server decides about a long time that was only observed, because one page may ask everybody for it."""
+        seconds = self.retry_after or 0
+        return seconds if seconds <= MAX_PAUSE or self.is_unexplained is None else 0
+
+
+@dataclass(frozen=True)
+class Pace:
+    """How fast a lease may send requests. Times are in seconds."""
+
+    serial: int
+    #: Requests a second, or None if the site has no known limit yet.
+    rate: float | None = None
+    limited_by: str | None = None
+    under_ceiling: bool = False
+    pause: float = 0.0
+    report_after: float = 1.0
+    hosts: Mapping[str, "Pace"] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, status: Mapping[str, Any]) -> "Pace | None":
+        """Reads the status of a lease, a renewal or a report."""
+        return cls._read(pace, pace) if (pace := status.get("pace")) else None
+
+    @classmethod
+    def _read(cls, fields: Mapping[str, Any], of_lease: Mapping[str, Any]) -> "Pace":
+        return cls(
+            of_lease["serial"],
+            fields.get("requestsPerSecond"),
+            fields.get("limitedBy"),
+            fields.get("underCeiling", False),
+            fields.get("pauseMilliseconds", 0) / 1000,
+            of_lease["reportAfterMilliseconds"] / 1000,
+            {host["name"]: cls._read(host, of_lease) for host in fields.get("hosts", ())},
+        )
+
+    @property
+    def is_share_of_total(self) -> bool:
+        """Whether the limit is one for all exits together, so that more exits do not help."""
+        return self.limited_by in ("Ceiling", "SiteTotal")
+
+
+class Gate:
+    """Spaces the requests of all leases that a process has for a site with a ceiling."""
+
+    def __init__(self) -> None:
+        self._rates: dict[object, float] = {}
+        self._interval = 0.0
+        self._last_start = -math.inf
+
+    def set_rate(self, lease: object, rate: float) -> None:
+        if rate:
+            self._rates[lease] = rate
+        else:
+            self._rates.pop(lease, None)
+        self._interval = 1 / sum(self._rates.values()) if self._rates else 0.0
+
+    @property
+    def turn(self) -> float:
+        return self._last_start + self._interval
+
+    def start(self, now: float) -> None:
+        self._last_start = max(self.turn, now - CATCH_UP * self._interval)
+
+
+class Timekeeper:
+    """The turns and the counts of one lease or of one of its hosts, for as long as the lease has the same exit."""
+
+    def __init__(self, gate: Gate, granted: float, last_start: float = -math.inf) -> None:
+        self.pace: Pace | None = None
+        self.adopted_at = granted
+        self.paused_until = -math.inf
+        #: When the last request really left, which is a moment after its turn. The threads of the crawler write it.
+        self.last_sent = -math.inf
+        #: When the next report should be sent.
+        self.report_due = math.inf
+        self._gate = gate
+        self._granted = granted
+        self._last_turn = last_start
+        #: The beginning and the end of the last pause that the site has asked for.
+        self._refused_from = self._refused_until = -math.inf
+        self.refusals_in_a_row = 0
+        #: When the first refusal since the last success came, and the latest start of a request that has worked.
+        self._refused_since, self._worked_from = math.inf, -math.inf
+        #: Whether the exit has paused, and has not worked since.
+        self.is_doubtful = False
+        #: Until then, requests wait for the result of the first one after a pause.
+        self._probed_until = -math.inf
+        #: The refusal that the server does not know yet, and the one in the last report.
+        self.refusal: Refusal | None = None
+        self.reported: Refusal | None = None
+        #: Late successes were on their way when a pause began, so they do not show that it has helped.
+        self._successes = self._late_successes = 0
+        self._counted_since: float | None = None
+        self._last_response = -math.inf
+        self._held_back = False
+        #: `heldBack` of the last report. It is None before the first one.
+        self._reported_held_back: bool | None = None
+        self._failed_reports = 0
+
+    # --- Turns ---------------------------------------------------------------------------------
+
+    @property
+    def last_start(self) -> float:
+        return max(self._last_turn, self.last_sent)
+
+    @property
+    def turn(self) -> float:
+        """When the next request may start. It is infinite while the lease has no share of a ceiling."""
+        pace, free_at = self.pace, max(self.paused_until, self._probed_until)
+        if pace is None or pace.rate is None:
+            return free_at
+        if pace.rate <= 0:
+            return math.inf
+        interval = 1 / pace.rate
+        # Each request needs a moment to leave. If that moment counted, every interval would be too long.
+        turn = max(self._last_turn + interval, self.last_sent + (1 - CATCH_UP) * interval, free_at)
+        return max(turn, self._granted + interval, self._gate.turn) if pace.under_ceiling else turn
+
+    def start(self, now: float) -> None:
+        """A request takes its turn."""
+        if self.is_doubtful and self._last_turn < self._refused_until:
+            self._probed_until = now + PROBE_SECONDS
+        self._last_turn = now
+        if self.pace is not None and self.pace.under_ceiling:
+            self._gate.start(now)
+
+    def hold_back(self, now: float) -> None:
+        """A request waits for its turn."""
+        self._held_back = True
+        if self._reported_held_back is False and self.pace is not None:
+            self.report_soon(now)
+
+    def adopt(self, pace: Pace | None, now: float) -> None:
+        """Keeps this pace from now on. None means that the site has no limit."""
+        self.pace, self.adopted_at, self._failed_reports = pace, now, 0
+        self._gate.set_rate(self, (pace.rate or 0) if pace and pace.under_ceiling else 0)
+        if pace and pace.pause:
+            self._pause_for_site(pace.pause, now)
+        if pace:
+            self.report_due = min(self.report_due, now + max(pace.report_after, MIN_REPORT_AFTER))
+
+    def leave_gate(self) -> None:
+        self._gate.set_rate(self, 0)
+
+    # --- Responses -----------------------------------------------------------------------------
+
+    def succeed(self, started: float, now: float) -> None:
+        """The request that began at `started` got a response that is no refusal."""
+        self._count_response(started, now)
+        self._late_successes += 1
+        if self.is_doubtful and self._belongs_to_last_refusal(started, now):
+            return
+        self._successes, self._late_successes = self._successes + self._late_successes, 0
+        if self.is_doubtful:
+            self.report_soon(now)
+        self.refusals_in_a_row, self.is_doubtful, self._probed_until = 0, False, -math.inf
+        self._refused_since, self._worked_from = math.inf, max(self._worked_from, started)
+
+    def refuse(self, refusal: Refusal, now: float) -> bool:
+        """Returns whether the exit begins a pause. A refusal after which it has worked only counts for the rate."""
+        self._count_response(refusal.started, now)
+        if self._has_passed(refusal):
+            self.refusal = self.refusal or refusal
+            self.report_soon(now)
+            return False
+        self._refused_since = min(self._refused_since, refusal.at)
+        asks_for_cooldown = refusal.asked > MAX_PAUSE > self._refused_until - now
+        if self._belongs_to_last_refusal(refusal.started, now) and not asks_for_cooldown:
+            self.paused_until = max(self.paused_until, refusal.at + refusal.asked)
+            return False
+        self.refusals_in_a_row += 1
+        self._pause_for_site(pause_after(self.refusals_in_a_row, refusal.asked), now)
+        self.refusal, self.report_due = refusal, now
+        return True
+
+    def _has_passed(self, refusal: Refusal) -> bool:
+        return refusal.is_unexplained is not None and refusal.at <= self._worked_from
+
+    def _belongs_to_last_refusal(self, started: float, now: float) -> bool:
+        return started <= self._refused_from or now < self._refused_until
+
+    def _pause_for_site(self, seconds: float, now: float) -> None:
+        if now >= self._refused_until:
+            self._refused_from = now
+        self._refused_until = max(self._refused_until, now + seconds)
+        self.paused_until, self.is_doubtful = max(self.paused_until, self._refused_until), True
+
+    def _count_response(self, started: float, now: float) -> None:
+        if self._reported_held_back is None and started > self._last_response + IDLE_GAP:
+            self._counted_since, self._successes, self._late_successes = started, 0, 0
+        self._last_response = now
+
+    # --- Reports -------------------------------------------------------------------------------
+
+    def report_soon(self, now: float) -> None:
+        if not self._failed_reports:
+            self.report_due = min(self.report_due, now)
+
+    def report(self, now: float, *, with_refusal: bool = True) -> dict[str, Any]:
+        """Returns the spec of the next report, and begins to count for the one after it."""
+        since = now if self._counted_since is None else self._counted_since
+        counts: dict[str, Any] = {
+            "successes": self._successes,
+            "milliseconds": max(1, round(1000 * (now - since))),
+            "heldBack": self._held_back,
+        }
+        if self.pace is not None:
+            counts["serial"] = self.pace.serial
+            if self.pace.rate is not None:
+                counts["requestsPerSecond"] = self.pace.rate
+        self._reported_held_back, self._held_back = self._held_back, False
+        self._counted_since, self._successes = now, 0
+        self.reported, self.refusal = (self.refusal, None) if with_refusal else (None, self.refusal)
+        self.report_due = math.inf if self.refusal is None else now
+        return self._describe(self.reported, counts) if self.reported else {"result": "OK", "pace": counts}
+
+    def _describe(self, refusal: Refusal, counts: dict[str, Any]) -> dict[str, Any]:
+        if refusal.is_unexplained is not None:
+            counts["evidence"] = {
+                "unexplained": refusal.is_unexplained,
+                "otherExitWorked": refusal.worked_from >= self._refused_since,
+                "hasPassed": self._has_passed(refusal),
+            }
+        # A program that holds one lease keeps its exit for one pause.
+        counts["mayMove"] = refusal.is_unexplained is not None or self.refusals_in_a_row > 1
+        fields = {"result": "RateLimited", "httpStatus": refusal.status, "retryAfterSeconds": refusal.retry_after}
+        return {name: value for name, value in fields.items() if value is not None} | {"pace": counts}
+
+    def report_failed(self, now: float) -> None:
+        """The counts are dropped. A refusal is reported again, unless its pause is over by then."""
+        self.report_due = now + min(2.0 ** min(self._failed_reports, 10), MAX_BACKOFF)
+        self._failed_reports += 1
+        if self.refusal is None and self.report_due < self._refused_until:
+            self.refusal = self.reported
+
+    @property
+    def has_last_report(self) -> bool:
+        """Whether the server needs one more report before the release."""
+        return self.pace is not None or self.refusal is not None

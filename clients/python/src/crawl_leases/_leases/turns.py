@@ -1,0 +1,90 @@
+"""The timekeepers of one lease: its own, and one for each host if the lease serves several. No I/O and no clock."""
+
+import math
+import re
+from typing import Any
+
+from .pace import IDLE_GAP, Gate, Pace, Refusal, Timekeeper
+
+#: So many hosts have a timekeeper of their own. Further ones share that of UNNAMED_HOSTS.
+MAX_HOSTS = 16
+UNNAMED_HOSTS = "*.*"
+#: In a pace, it stands for all hosts that the server does not list.
+OTHER_HOSTS = "*"
+_HOST_NAME = re.compile(r"[a-z0-9._:-]{1,253}")
+
+
+class Turns:
+    """A request without a host keeps only the pace of the lease, which is then that of the host in its target."""
+
+    def __init__(self, own: Timekeeper) -> None:
+        self.own = own
+        #: It is replaced and never changed, because the threads of the crawler read it.
+        self._hosts: dict[str, Timekeeper] = {}
+
+    @property
+    def all(self) -> list[Timekeeper]:
+        return [self.own, *self._hosts.values()]
+
+    def of(self, host: str | None) -> Timekeeper:
+        """The one that has the pauses of this host."""
+        if host is None:
+            return self.own
+        if (keeper := self._hosts.get(host)) is not None:
+            return keeper
+        if host not in (OTHER_HOSTS, UNNAMED_HOSTS) and (
+            len(self._hosts) >= MAX_HOSTS or not _HOST_NAME.fullmatch(host)
+        ):
+            return self.of(UNNAMED_HOSTS)
+        keeper = Timekeeper(Gate(), -math.inf)
+        keeper.adopt(self.own.pace and self.own.pace.hosts.get(host), self.own.adopted_at)
+        self._hosts = self._hosts | {host: keeper}
+        return keeper
+
+    def binding(self, host: str | None) -> set[Timekeeper]:
+        """Those in which a request to this host needs a turn."""
+        listed = self.own.pace.hosts if self.own.pace else {}
+        is_other = OTHER_HOSTS in listed and host is not None and self.of(host).pace is None
+        return {self.own, self.of(host), self.of(OTHER_HOSTS if is_other else None)}
+
+    def turn(self, host: str | None) -> float:
+        return max(keeper.turn for keeper in self.binding(host))
+
+    def start(self, host: str | None, now: float) -> None:
+        for keeper in self.binding(host):
+            keeper.start(now)
+
+    def hold_back(self, host: str | None, now: float) -> None:
+        for keeper in {self.own, self.of(host)}:
+            keeper.hold_back(now)
+
+    def succeed(self, host: str | None, started: float, now: float) -> None:
+        for keeper in {self.own, self.of(host)}:
+            keeper.succeed(started, now)
+
+    def slowest_pace(self, now: float) -> Pace | None:
+        """Among those of the lease and of the hosts that it sends to."""
+        used = [keeper for keeper in self._hosts.values() if now < keeper.last_start + IDLE_GAP]
+        paces = [keeper.pace for keeper in [self.own, *used] if keeper.pace]
+        return min(paces, key=lambda pace: math.inf if pace.rate is None else pace.rate, default=None)
+
+    def adopt(self, pace: Pace | None, now: float) -> None:
+        self.own.adopt(pace, now)
+        for name, keeper in self._hosts.items():
+            keeper.adopt(pace and pace.hosts.get(name), now)
+
+    def report(self, now: float) -> dict[str, Any]:
+        """Returns the spec of the next report. It has room for one refusal."""
+        spec = self.own.report(now)
+        for name, keeper in self._hosts.items():
+            part = keeper.report(now, with_refusal=spec["result"] == "OK")
+            counts = {key: part["pace"].pop(key) for key in ("successes", "milliseconds", "heldBack")}
+            spec["pace"].setdefault("hosts", []).append(counts | {"name": name, "refused": bool(keeper.reported)})
+            if keeper.reported:
+                evidence = {key: value for key, value in part["pace"].items() if key in ("evidence", "mayMove")}
+                spec = part | {"pace": spec["pace"] | evidence}
+        return spec
+
+    @property
+    def reported(self) -> Refusal | None:
+        return next((keeper.reported for keeper in self.all if keeper.reported), None)

@@ -1,0 +1,67 @@
+"""What the caller asks of a lease."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+from ..errors import ConfigurationError
+
+
+@dataclass(frozen=True)
+class Wanted:
+    """What the caller asked for."""
+
+    pool: str | None
+    target: str | None
+    selector: Mapping[str, str] | None
+    schemes: tuple[str, ...]
+    ttl: int
+    wait: int
+    name: str | None
+    session: str | None = None
+    #: Whether requests wait for their turn, so that the server may set their rate.
+    pace: bool = False
+
+    def spec(self) -> dict[str, Any]:
+        spec: dict[str, Any] = {
+            "ttlSeconds": self.ttl,
+            "waitSeconds": self.wait,
+            "schemes": list(self.schemes),
+        }
+        if self.pool:
+            namespace, _, name = self.pool.rpartition("/")
+            spec["poolRef"] = {"name": name, **({"namespace": namespace} if namespace else {})}
+        if self.selector:
+            spec["selector"] = {"matchLabels": dict(self.selector)}
+        if self.target:
+            spec["target"] = self.target
+            if self.pace:
+                spec["keepsPace"] = True
+        if self.session:
+            spec["session"] = self.session
+        return spec
+
+
+def session_name(session: object) -> str | None:
+    """Accounts often have numbers. Other objects have no text that is certain to be the same in the next run."""
+    if session is None or isinstance(session, str):
+        return session or None
+    if isinstance(session, bool) or not isinstance(session, int | UUID):
+        raise ConfigurationError(f"a session must be a string, an integer or a UUID, not {type(session).__name__}")
+    return str(session)
+
+
+def switch(name: str, value: object) -> bool:
+    """A text such as "false" would count as true, and a number may be meant as a rate."""
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{name} must be True or False, not {value!r}")
+    return value
+
+
+def whole_seconds(name: str, seconds: float) -> int:
+    """The API has no fractions of a second."""
+    if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
+        raise ConfigurationError(f"{name} must be a finite number of seconds, 0 or more, not {seconds!r}")
+    return math.ceil(seconds)

@@ -1,0 +1,1 @@
+"""The parts of the middleware for Scrapy."""

@@ -1,0 +1,150 @@
+"""Browser contexts for scrapy-playwright, which ignores `meta["proxy"]`: each exit gets its own."""
+
+import asyncio
+import logging
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+from scrapy import Request
+from scrapy.settings import BaseSettings
+
+from .._leases.exit import Secret
+from .._leases.lease_set import Use
+from ..errors import ConfigurationError
+
+log = logging.getLogger("crawl_leases")
+
+CONTEXT, ARGUMENTS, PAGE = "playwright_context", "playwright_context_kwargs", "playwright_page"
+
+
+class BrowserContexts:
+    def __init__(self, settings: BaseSettings) -> None:
+        #: By name. As in scrapy-playwright, the first arguments of a context count.
+        self._arguments: dict[str, dict[str, Any]] = dict(settings.getdict("PLAYWRIGHT_CONTEXTS"))
+        self._limit = settings.getint("PLAYWRIGHT_MAX_CONTEXTS")
+        self._default_limit = max(16, settings.getint("CONCURRENT_REQUESTS"))
+        #: The number of requests in each of our contexts, by handler and name. The last one was used last.
+        self._requests: dict[Any, dict[str, int]] = {}
+        #: Makes the name of a context differ from that of one that is still being closed.
+        self._names: dict[tuple[Any, str], str] = {}
+        self._count = 0
+        self._tasks: set[asyncio.Future[None]] = set()
+
+    def has_own_proxy(self, request: Request) -> bool:
+        return bool(self._arguments_of(request).get("proxy"))
+
+    def check(self, request: Request) -> None:
+        if self._arguments_of(request).get("user_data_dir"):
+            raise ConfigurationError(
+                "a persistent browser context cannot change its proxy: use storage_state instead of user_data_dir"
+            )
+
+    def enter(self, handler: Any, request: Request, use: Use) -> dict[str, Any]:
+        """Returns what `meta` needs during the download. `leave` must follow."""
+        if self._limit and handler not in self._requests:
+            _lock_each_context_by_itself(handler)
+        key = f"{request.meta.get(CONTEXT, 'default')} through {use.route}"
+        self._count += 1
+        name = self._names.setdefault((handler, key), f"{key}#{self._count}")
+        requests = self._requests.setdefault(handler, {})
+        requests[name] = requests.pop(name, 0) + 1
+        page, wrapper = request.meta.get(PAGE), handler.context_wrappers.get(name)
+        if page is not None and not page.is_closed() and (wrapper is None or page.context is not wrapper.context):
+            log.warning("%s gets a new page, because playwright_page has another exit. Set lease_account", request)
+            self.close_page(handler, request)
+        self._close_surplus(handler)
+        proxy = {key: Secret(value) for key, value in use.exit.playwright.items()}
+        return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": proxy}}
+
+    def leave(self, handler: Any, request: Request) -> None:
+        self._requests[handler][request.meta[CONTEXT]] -= 1
+        if page := request.meta.get(PAGE):
+            page.once("close", lambda _: self._close_surplus(handler))
+        self._close_surplus(handler)
+
+    def close_page(self, handler: Any, request: Request) -> None:
+        """For a page that the spider will not get."""
+        if page := request.meta.pop(PAGE, None):
+            self._start(handler, page.close())
+
+    @contextmanager
+    def without_counting(self, handler: Any, request: Request) -> Iterator[None]:
+        """Inside the block, the open page of this request and its context do not count towards the handler's limits.
+
+        A refused page stays open until its control request is done. In a full browser, each would wait for the other.
+        """
+        limits: list[asyncio.Semaphore] = []
+        if handler is not None and (page := request.meta.get(PAGE)) and not page.is_closed():
+            limits += (each.semaphore for each in handler.context_wrappers.values() if each.context is page.context)
+            limits += [handler.context_semaphore] if self._limit else []
+
+        async def release(limit: asyncio.Semaphore) -> None:
+            limit.release()
+
+        for limit in limits:
+            self._start(handler, release(limit))
+        try:
+            yield
+        finally:
+            for limit in limits:
+                self._start(handler, limit.acquire())
+
+    def _arguments_of(self, request: Request) -> dict[str, Any]:
+        return self._arguments.setdefault(request.meta.get(CONTEXT, "default"), request.meta.get(ARGUMENTS) or {}) or {}
+
+    def _close_surplus(self, handler: Any) -> None:
+        """At PLAYWRIGHT_MAX_CONTEXTS, the handler waits until somebody closes a context."""
+        requests, wrappers = self._requests[handler], handler.context_wrappers
+        limit = self._limit - len(wrappers.keys() & self._arguments.keys()) if self._limit else self._default_limit
+        for name in list(requests):
+            wrapper = wrappers.get(name)
+            if len(requests) > limit and not requests[name] and not (wrapper and wrapper.context.pages):
+                del requests[name], self._names[handler, name.rpartition("#")[0]]
+                if wrapper is not None:
+                    self._start(handler, wrapper.context.close())
+
+    def _start(self, handler: Any, work: Coroutine[Any, Any, object]) -> None:
+        """Runs `work` in the handler's event loop, and does not wait for it."""
+
+        async def run() -> None:
+            # The browser may be gone already.
+            with suppress(Exception):
+                await handler._maybe_future_from_coro(work)
+
+        task = asyncio.ensure_future(run())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+
+def _lock_each_context_by_itself(handler: Any) -> None:
+    """The handler has one lock for all contexts, and holds it while it waits at PLAYWRIGHT_MAX_CONTEXTS.
+
+    Requests for an open context would wait for that lock, so their context would never be done and make room.
+    """
+    create_page = handler._create_page
+    locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def create_page_in_turn(request: Request, **others: Any) -> Any:
+        name = request.meta.get(CONTEXT, "default")
+        async with nullcontext() if name in handler.context_wrappers else locks.setdefault(name, asyncio.Lock()):
+            return await create_page(request=request, **others)
+
+    handler._create_page, handler.context_launch_lock = create_page_in_turn, nullcontext()
+
+
+def is_navigation_error(error: Exception) -> bool:
+    """Whether the browser got no response, as opposed to a failure of a page method."""
+    return type(error).__module__.startswith("playwright.") and str(error).startswith("Page.goto:")
+
+
+def without_actions(meta: dict[str, Any]) -> dict[str, Any]:
+    """The `meta` for a control request: it waits for the page as the original did, but clicks nothing."""
+    dropped = (PAGE, "playwright_include_page", "playwright_page_event_handlers")
+    meta = {key: value for key, value in meta.items() if key not in dropped}
+    if methods := meta.get("playwright_page_methods"):
+        methods = methods.values() if isinstance(methods, dict) else methods
+        waits = (method for method in methods if str(getattr(method, "method", "")).startswith("wait_for_"))
+        meta["playwright_page_methods"] = list(waits)
+    return meta

@@ -1,0 +1,202 @@
+"""What happens between the last middleware and the download handler, by Scrapy's signals.
+
+A request has the password only there. So no cache, job folder or other middleware gets it. A response is read there,
+too, so that the cache stores no ban page.
+"""
+
+from base64 import b64encode
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from scrapy import Request, signals
+from scrapy.crawler import Crawler
+from scrapy.downloadermiddlewares.httpcompression import HttpCompressionMiddleware
+from scrapy.http import Response
+from scrapy.utils.misc import load_object
+
+from .._crawling.outcome import Evidence, Outcome, Result, StatusCodes
+from .._crawling.page import Page
+from .._leases.exit import Exit
+from .._leases.lease_set import Use
+from .browser import BrowserContexts
+from .handlers import Handlers
+from .slots import SLOT, Place, Slots
+
+#: Key in `meta`. It also marks requests whose proxy is ours: Scrapy copies `meta` when it retries and redirects.
+EXIT_IP = "lease_exit_ip"
+#: Key in `meta` of a request for which the cache has a ban page.
+REFRESH = "lease_refresh"
+_ABSENT = object()
+
+
+@dataclass
+class Download:
+    use: Use
+    #: None for a control request.
+    page: Page[Request] | None
+    place: Place
+    was_sent: bool = False
+    #: The bytes of the bodies, with those of the control request.
+    bytes: int = 0
+    #: What the response looks like, or what the rule has raised.
+    outcome: Outcome | Exception | None = None
+    #: The response that `outcome` is about.
+    response: Response | None = None
+    #: What was known when the response arrived, and the outcome of the control request if one was sent.
+    evidence: Evidence | None = None
+    control: Outcome | None = None
+    #: The handler of scrapy-playwright, if it has the request.
+    browser: Any = None
+    #: The spider's values of the keys in `meta` that are changed for the moment.
+    saved: dict[str, Any] = field(default_factory=dict)
+
+    def override(self, request: Request, values: dict[str, Any]) -> None:
+        for key, value in values.items():
+            self.saved.setdefault(key, request.meta.get(key, _ABSENT))
+            request.meta[key] = value
+
+    def restore(self, request: Request) -> None:
+        while self.saved:
+            key, value = self.saved.popitem()
+            if value is _ABSENT:
+                request.meta.pop(key, None)
+            else:
+                request.meta[key] = value
+
+
+class Downloads:
+    def __init__(self, crawler: Crawler, *, pace: bool) -> None:
+        settings = crawler.settings
+        self.handlers = Handlers(crawler)
+        self.contexts = BrowserContexts(settings)
+        self.slots = Slots(crawler)
+        self.active: dict[Request, Download] = {}
+        self._codes = StatusCodes(
+            set(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403]))),
+            set(map(int, settings.getlist("CRAWL_LEASES_RATE_LIMITED_STATUS", [429]))),
+            pace,
+        )
+        rule = settings.get("CRAWL_LEASES_RULE")
+        self._rule: Callable[[Response], object] | None = load_object(rule) if rule else None
+        decompresses = rule and settings.getbool("COMPRESSION_ENABLED")
+        self._decompression = HttpCompressionMiddleware(crawler=crawler) if decompresses else None
+        self._decompression_for_rule = HttpCompressionMiddleware(crawler=crawler) if decompresses else None
+        if self._decompression_for_rule is not None:
+            # The response is counted later, when it is decompressed for the spider.
+            self._decompression_for_rule.stats = None
+        self._encoding = (
+            settings["HTTPPROXY_AUTH_ENCODING"] if settings.getpriority("HTTPPROXY_AUTH_ENCODING") else None
+        )
+        #: Proxies whose connections may lead to a banned exit, and cannot be closed.
+        self._without_keep_alive: set[str] = set()
+        crawler.signals.connect(self._add_login, signal=signals.request_reached_downloader)
+        crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
+        crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
+
+    def start(self, request: Request, use: Use, page: Page[Request] | None, place: Place) -> Download:
+        download = self.active[request] = Download(use, page, place)
+        self.slots.assign(request, place, use)
+        request.meta.update({"proxy": use.exit.server, EXIT_IP: use.exit.exit_ip})
+        if request.meta.get(REFRESH):
+            download.override(request, {"dont_cache": True})
+        return download
+
+    def finish(self, request: Request) -> Download | None:
+        if download := self.active.pop(request, None):
+            download.restore(request)
+            download.place.leave()
+            if download.place.is_own:
+                request.meta[SLOT] = download.place.name
+        return download
+
+    def read(self, request: Request, response: Response) -> Outcome:
+        ruling = None
+        if self._rule is not None and response.status not in (304, 407):
+            ruling = self._rule(_decompress(self._decompression_for_rule, request, response.replace(request=request)))
+        retry_after = location = None
+        if ruling or response.status >= 300:
+            retry_after, location = (
+                (response.headers.get(name) or b"").decode("latin-1") or None for name in ("Retry-After", "Location")
+            )
+        return self._codes.read(request.url, response.status, retry_after, ruling, location)
+
+    def read_changes(self, download: Download, request: Request, response: Response) -> None:
+        """Reads the response again if another middleware or a subclass has changed it since the download."""
+        if not isinstance(download.outcome, Outcome) or "cached" in response.flags:
+            return
+        if response is not download.response or response.status != download.outcome.status:
+            self._record_outcome(download, request, response)
+
+    def decompress(self, request: Request, response: Response) -> Response:
+        """With a rule, the following middlewares get the body that the rule has read."""
+        return _decompress(self._decompression, request, response)
+
+    def _add_login(self, request: Request) -> None:
+        if (download := self.active.get(request)) is None:
+            return
+        # The cache was skipped, but it may store the response.
+        download.restore(request)
+        exit, server = download.use.exit, download.use.exit.server
+        download.browser = self.handlers.browser(request)
+        if download.browser is None and request.meta.get("proxy") != server:
+            # A subclass or a later middleware has chosen another proxy, which must not get the password.
+            return
+        download.was_sent = True
+        download.use.mark_sent()
+        request.meta["proxy"] = server
+        request.headers.pop("Proxy-Authorization", None)
+        if download.browser is not None:
+            # A browser would send the header to the site.
+            download.override(request, self.contexts.enter(download.browser, request, download.use))
+            return
+        if authorization := self._authorization(exit):
+            request.headers["Proxy-Authorization"] = authorization
+        if exit.proxy_uid in self._without_keep_alive:
+            request.headers["Connection"] = "close"
+
+    def _read_response(self, request: Request, response: Response) -> None:
+        if (download := self.active.get(request)) and download.was_sent:
+            download.bytes += len(request.body) + len(response.body)
+            self._record_outcome(download, request, response)
+
+    def _record_outcome(self, download: Download, request: Request, response: Response) -> None:
+        download.response = response
+        try:
+            download.outcome = self.read(request, response)
+        except Exception as error:
+            download.outcome = error
+            return
+        exit = download.use.exit
+        # A rotating gateway changes the exit only with the connection.
+        may_rotate = download.outcome.result != Result.OK and exit.exit_ip is None
+        if may_rotate and not self.handlers.close_idle_connections(request):
+            self._without_keep_alive.add(exit.proxy_uid)
+
+    def _remove_login(self, request: Request) -> None:
+        if (download := self.active.get(request)) is None:
+            return
+        request.headers.pop("Proxy-Authorization", None)
+        if download.browser is not None:
+            self.contexts.leave(download.browser, request)
+        download.restore(request)
+        outcome = download.outcome
+        if isinstance(outcome, Exception) or (outcome is not None and outcome.result != Result.OK):
+            request.meta.pop("cached_response", None)
+            download.override(request, {"dont_cache": True})
+
+    def _authorization(self, exit: Exit) -> str | None:
+        if self._encoding is None or exit.authorization is None:
+            return exit.authorization
+        login = "{username}:{password}".format_map(exit.playwright)
+        return f"Basic {b64encode(login.encode(self._encoding)).decode()}"
+
+
+def _decompress(middleware: HttpCompressionMiddleware | None, request: Request, response: Response) -> Response:
+    """Returns the response as it is if its body is broken, so that the status code decides."""
+    if middleware is not None and "Content-Encoding" in response.headers:
+        with suppress(Exception):
+            # It gets a copy, because it changes the headers.
+            return cast("Response", middleware.process_response(request, response.replace()))
+    return response

@@ -1,0 +1,96 @@
+"""Which of Scrapy's download handlers use a proxy."""
+
+import logging
+from typing import Any
+
+from scrapy import Request
+from scrapy.crawler import Crawler
+from scrapy.utils.httpobj import urlparse_cached
+from scrapy.utils.misc import load_object
+
+from ..errors import ConfigurationError
+
+log = logging.getLogger("crawl_leases")
+
+ALLOWED = "CRAWL_LEASES_ALLOWED_HANDLERS"
+#: Scrapy's handler for ftp always connects directly.
+FTP = "scrapy.core.downloader.handlers.ftp.FTPDownloadHandler"
+DEFAULT = "scrapy.core.downloader.handlers.http11.HTTP11DownloadHandler"
+PLAYWRIGHT = "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"
+#: These use `meta["proxy"]`; the first one only for requests without a browser.
+KNOWN = {
+    PLAYWRIGHT,
+    DEFAULT,
+    "scrapy.core.downloader.handlers._aiohttp.AiohttpDownloadHandler",
+    "scrapy.core.downloader.handlers._httpx.HttpxDownloadHandler",
+    "scrapy.core.downloader.handlers.s3.S3DownloadHandler",
+}
+#: A subclass with one of these methods may send requests in its own way.
+SENDING_METHODS = {"download_request", "_download_request", "_make_request"}
+
+
+class Handlers:
+    def __init__(self, crawler: Crawler) -> None:
+        self._crawler = crawler
+        self._paths = dict(crawler.settings.getwithbase("DOWNLOAD_HANDLERS"))
+        self._checked: set[str] = set()
+        self._allowed = set(map(load_object, crawler.settings.getlist(ALLOWED)))
+        self._refuses_others = crawler.settings.get(ALLOWED) is not None
+        self.check("http")
+        self.check("https")
+
+    def exists(self, scheme: str) -> bool:
+        return bool(self._paths.get(scheme))
+
+    def check(self, scheme: str) -> None:
+        """Warns once if requests with this scheme might leave without a proxy.
+
+        It raises an exception instead if that is certain, or if the spider lists the handlers that it allows.
+        """
+        if scheme not in self._checked:
+            self._check(scheme)
+            self._checked.add(scheme)
+
+    def needs_plain_proxy(self, request: Request) -> bool:
+        """Scrapy's default handler cannot put the TLS of a site inside that of a proxy."""
+        if urlparse_cached(request).scheme != "https" or self.browser(request) is not None:
+            return False
+        return DEFAULT in map(_path, type(self._instance(request)).__mro__)
+
+    def _check(self, scheme: str) -> None:
+        if not self.exists(scheme) or (handler := load_object(self._paths[scheme])) in self._allowed:
+            return
+        for kind in getattr(handler, "__mro__", ()):
+            if _path(kind) in KNOWN:
+                return
+            if SENDING_METHODS & vars(kind).keys():
+                break
+        message = (
+            f"the download handler for {scheme} might send requests without a proxy. If it uses meta['proxy'], "
+            f"add {_path(handler)!r} to {ALLOWED}"
+        )
+        if self._refuses_others or _path(handler) == FTP:
+            raise ConfigurationError(message)
+        log.warning("%s. Otherwise sites see the address of this machine", message)
+        self._allowed.add(handler)
+
+    def browser(self, request: Request) -> Any:
+        """The handler of scrapy-playwright, if it will open the request in a browser."""
+        if not request.meta.get("playwright"):
+            return None
+        handler = self._instance(request)
+        return handler if PLAYWRIGHT in map(_path, type(handler).__mro__) else None
+
+    def close_idle_connections(self, request: Request) -> bool:
+        """Returns false if the handler has no way to do that."""
+        close = getattr(getattr(self._instance(request), "_pool", None), "closeCachedConnections", None)
+        if close is not None:
+            close()
+        return close is not None
+
+    def _instance(self, request: Request) -> Any:
+        return self._crawler.engine.downloader.handlers._get_handler(urlparse_cached(request).scheme)
+
+
+def _path(kind: Any) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"

@@ -1,0 +1,55 @@
+"""Decides who gets a ban page with a status below 400 when no retry is left: the callback or the errback.
+
+Spiders for version 0.1.0 expect the page in the callback, and those for 0.2.0 expect PageRefused in the errback.
+"""
+
+import inspect
+import logging
+from functools import partial
+
+from scrapy import Request
+from scrapy.crawler import Crawler
+from scrapy.http.request import NO_CALLBACK
+
+from ..errors import PageRefused
+
+log = logging.getLogger("crawl_leases")
+
+SETTING = "CRAWL_LEASES_RAISE_PAGE_REFUSED"
+
+
+class RefusedPages:
+    def __init__(self, crawler: Crawler) -> None:
+        self._crawler = crawler
+        self._setting = None if crawler.settings.get(SETTING) is None else crawler.settings.getbool(SETTING)
+        self._has_warned = False
+
+    def raises_for(self, request: Request) -> bool:
+        """Whether the request fails with PageRefused. Without the setting, it does if the spider uses that class."""
+        if self._setting is not None:
+            return self._setting
+        if request.callback is NO_CALLBACK:
+            # The request comes from a part of Scrapy, such as a media pipeline, which would store the ban page.
+            return True
+        methods = (value for kind in type(self._crawler.spider).__mro__ for value in vars(kind).values())
+        is_used = any(map(_uses_page_refused, [request.errback, *methods]))
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "refused pages go to the %s, because the spider %s PageRefused. Set %s = %s to make that certain",
+                *(("errback", "uses") if is_used else ("callback", "does not use")),
+                *(SETTING, is_used),
+            )
+        return is_used
+
+
+def _uses_page_refused(function: object) -> bool:
+    """Whether this is a function that names the class, or whose module has imported it."""
+    if isinstance(function, partial):
+        function = function.func
+    if not (inspect.isfunction(function) or inspect.ismethod(function)):
+        return False
+    original = inspect.unwrap(function)
+    names = getattr(getattr(original, "__code__", None), "co_names", ())
+    imported = getattr(original, "__globals__", {}).values()
+    return PageRefused.__name__ in names or any(value is PageRefused for value in imported)

@@ -1,0 +1,91 @@
+"""Scrapy's downloader slots. Each exit gets its own, so that delays and concurrency count for each exit."""
+
+from typing import Any
+
+from scrapy import Request
+from scrapy.crawler import Crawler
+
+from .._leases.lease_set import Use
+
+#: Key in `meta`.
+SLOT = "download_slot"
+#: This is in the name of each slot of an exit.
+THROUGH = " through "
+
+
+class Place:
+    """A request's place in the slot that it would have without a lease.
+
+    Scrapy's scheduler prefers the slots with the fewest requests. Without these places, it would give more and more of
+    CONCURRENT_REQUESTS to the slowest site.
+    """
+
+    def __init__(self, name: str, slot: Any, *, is_own: bool) -> None:
+        self.name = name
+        #: Whether the spider has chosen the slot.
+        self.is_own = is_own
+        self._requests = slot.active
+        self._requests.add(self)
+
+    @property
+    def neighbours(self) -> int:
+        return len(self._requests)
+
+    def leave(self) -> None:
+        self._requests.discard(self)
+
+
+class Slots:
+    def __init__(self, crawler: Crawler) -> None:
+        settings = crawler.settings
+        self._crawler = crawler
+        self._total = settings.getint("CONCURRENT_REQUESTS")
+        self._slot_settings = settings.getdict("DOWNLOAD_SLOTS")
+        self._concurrency = settings.getint("CONCURRENT_REQUESTS_PER_DOMAIN")
+        self._has_delay = settings.getbool("AUTOTHROTTLE_ENABLED") or settings.getfloat("DOWNLOAD_DELAY") > 0
+
+    def requests_per_exit(self, target: str) -> int:
+        """How many requests for this site one exit's slot starts at a time. More would miss their turns."""
+        if self._has_delay:
+            return 1
+        # A name without a dot is that of a spider's own slot, which any site may use.
+        slots = [value for name, value in self._slot_settings.items() if name.endswith(target) or "." not in name]
+        limits = (1 if slot.get("delay") else slot.get("concurrency", self._concurrency) for slot in slots)
+        return max(1, min([self._concurrency, *limits]))
+
+    def enter(self, request: Request, hostname: str) -> Place:
+        forget_exit(request)
+        downloader, own = self._crawler.engine.downloader, request.meta.get(SLOT)
+        name = hostname if own is None else own
+        slot = downloader.slots.get(name) or downloader._get_slot(request)[1]
+        return Place(name, slot, is_own=name != hostname)
+
+    def assign(self, request: Request, place: Place, use: Use) -> None:
+        exit, settings = use.exit, self._slot_settings.get(place.name)
+        # The sessions of a gateway differ in their login.
+        address = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.url)):x}"
+        site = place.name if place.is_own or settings is not None else use.leases.wanted.target
+        name = request.meta[SLOT] = f"{site}{THROUGH}{address}"
+        if settings is not None:
+            self._crawler.engine.downloader.per_slot_settings[name] = settings
+
+    def crowds_out_others(self, place: Place) -> bool:
+        """Whether this slot has most of CONCURRENT_REQUESTS, while requests of others are scheduled. For any thread."""
+        if not 0 < self._total < 2 * (place.neighbours - 1):
+            return False
+        engine = self._crawler.engine
+        scheduler = getattr(getattr(engine, "_slot", None), "scheduler", None)
+        # Only the default queue has one for each slot. The keys of the other one are priorities.
+        queues = (getattr(getattr(scheduler, kind, None), "pqueues", ()) for kind in ("mqs", "dqs"))
+        names = {name for queue in queues for name in list(queue) if isinstance(name, str)}
+        return engine.downloader.needs_backout() and any(self._has_room(name, place) for name in names)
+
+    def _has_room(self, name: str, crowded: Place) -> bool:
+        slot = self._crawler.engine.downloader.slots.get(name)
+        return THROUGH not in name and (slot is None or len(slot.active) + 1 < crowded.neighbours)
+
+
+def forget_exit(request: Request) -> None:
+    """Scrapy and spiders copy `meta` to other requests, which will get another exit."""
+    if THROUGH in str(request.meta.get(SLOT)):
+        del request.meta[SLOT]

@@ -1,0 +1,120 @@
+"""Chooses the kind of lease for a request.
+
+All hosts of a domain share their leases, and any proxy will do. Only if that turns out not to work for a request, do
+such requests get leases of their own, which then compete with the others for exits.
+"""
+
+import logging
+from collections import OrderedDict
+from collections.abc import Collection
+from dataclasses import replace
+from functools import lru_cache
+
+from scrapy import Request
+from scrapy.exceptions import IgnoreRequest
+from scrapy.utils.httpobj import urlparse_cached
+from tldextract import TLDExtract
+
+from .._crawling.crawl import wanted_for
+from .._leases.exit import Exit
+from .._leases.wanted import Wanted
+from ..errors import ConfigurationError, LeaseError, NoProxyAvailable
+from .handlers import Handlers
+
+log = logging.getLogger("crawl_leases")
+
+#: So many hosts are remembered.
+MAX_HOSTS = 10_000
+
+# The list of public suffixes comes with the package. Nothing is downloaded.
+_split_domain = TLDExtract(suffix_list_urls=(), include_psl_private_domains=True)
+
+
+class UnusableProxies(ConfigurationError, IgnoreRequest):
+    """No proxy of the pool can take this request, though they may take others. Scrapy logs no traceback."""
+
+
+class SiteBlocked(NoProxyAvailable, IgnoreRequest):
+    """Scrapy calls the errback, and logs no traceback."""
+
+
+class Targets:
+    def __init__(self, handlers: Handlers, ttl: int, *, pace: bool) -> None:
+        self._handlers = handlers
+        self._ttl = ttl
+        self._pace = pace
+        #: The hosts, with their pool, for which the target lists need a lease that names the host.
+        self._named_hosts: OrderedDict[tuple[str | None, str], None] = OrderedDict()
+        #: The pools that have https:// proxies, which the download handler cannot use for https:// sites.
+        self._pools_with_tls: set[str | None] = set()
+        #: The pools and sites for which an error was logged.
+        self._explained: set[tuple[str | None, str | None]] = set()
+
+    def wanted(self, request: Request, pool: str | None, account: str | None) -> Wanted:
+        host = _host(request)
+        target = host if (pool, host) in self._named_hosts else _domain(host)
+        wanted = wanted_for(pool, target, account, self._ttl, self._pace)
+        if pool in self._pools_with_tls and self._handlers.needs_plain_proxy(request):
+            return replace(wanted, schemes=("http",))
+        return wanted
+
+    def accepts(self, request: Request, wanted: Wanted, exit: Exit) -> bool:
+        """Whether the request may use this exit. If not, `wanted` returns another kind of lease from now on."""
+        if exit.url.startswith("https:") and self._handlers.needs_plain_proxy(request):
+            self._pools_with_tls.add(wanted.pool)
+            return False
+        allowed, denied = exit.allowed_targets, exit.denied_targets
+        if not (allowed or denied):
+            return True
+        host = _host(request)
+        is_allowed = (not allowed or _is_listed(host, allowed)) and not _is_listed(host, denied)
+        return is_allowed or not self._name_host(request, wanted)
+
+    def has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
+        """Whether `wanted` now returns a lease that this denial does not apply to.
+
+        If the denial will hit many requests, it is logged once, and raised as an error that Scrapy does not log.
+        """
+        if not isinstance(error, NoProxyAvailable):
+            return False
+        if "SiteBlocked" in error.causes:
+            self._explain(wanted.pool, wanted.target, f"requests for {wanted.target} fail: {error}")
+            raise SiteBlocked(str(error), error.causes, error.retry_after) from None
+        if error.causes.keys() == {"SchemeMismatch"} and wanted.schemes == ("http",):
+            message = (
+                "the download handler cannot reach https:// sites through https:// proxies, and the pool has no "
+                "http:// proxy. Add one, or use a handler that can, such as Scrapy's HttpxDownloadHandler"
+            )
+            self._explain(wanted.pool, None, f"requests fail, because {message}")
+            raise UnusableProxies(message) from None
+        return "TargetNotAllowed" in error.causes and self._name_host(request, wanted)
+
+    def _explain(self, pool: str | None, site: str | None, message: str) -> None:
+        if (pool, site) not in self._explained:
+            self._explained.add((pool, site))
+            log.error("%s", message)
+
+    def _name_host(self, request: Request, wanted: Wanted) -> bool:
+        """Returns false if the lease names the host already, so that the server has checked it."""
+        host = _host(request)
+        if (wanted.target or "").strip("[]") == host:
+            return False
+        self._named_hosts[wanted.pool, host] = None
+        if len(self._named_hosts) > MAX_HOSTS:
+            self._named_hosts.popitem(last=False)
+        return True
+
+
+def _host(request: Request) -> str:
+    return (urlparse_cached(request).hostname or "").removesuffix(".")
+
+
+@lru_cache(MAX_HOSTS)
+def _domain(host: str) -> str:
+    parts = _split_domain(host)
+    return f"{parts.domain}.{parts.suffix}" if parts.domain and parts.suffix else host
+
+
+def _is_listed(host: str, entries: Collection[str]) -> bool:
+    """An entry includes its subdomains."""
+    return any(host == entry or host.endswith(f".{entry}") for entry in entries)

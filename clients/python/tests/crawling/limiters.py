@@ -1,0 +1,196 @@
+"""Real rate limiters, each in a process of its own. Unless an argument says otherwise, they answer as by default."""
+
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from .limits import Hit, Limit
+from .system import reserve_port, wait_for
+from .web import Site, self_signed
+
+REPOSITORY = Path(__file__).resolve().parents[4]
+NGINX, HAPROXY = (shutil.which(name) or shutil.which(name, path="/usr/sbin") for name in ("nginx", "haproxy"))
+
+
+class Limiter(Limit):
+    """Its process prints a line for each request: when it has ended, its seconds, its path and its status."""
+
+    scheme = "https"
+
+    def prepare(self, folder: Path, site: Site, port: int) -> list[str]:
+        """Writes the configuration, and returns the command. The key and the certificate are in site.pem."""
+        raise NotImplementedError
+
+    def read(self, line: str) -> Hit:
+        end, seconds, path, status = line.split()
+        return Hit(float(end) - float(seconds), path, status != "200")
+
+    @property
+    def hits(self) -> list[Hit]:
+        *lines, self._unread = (self._unread + self._log.read()).split("\n")
+        self._hits += map(self.read, lines)
+        return sorted(self._hits)
+
+    @contextmanager
+    def guarding(self, site: Site) -> Iterator[str]:
+        port, self._unread = reserve_port(site.host), ""
+
+        def listens() -> bool:
+            assert process.poll() is None, f"{command[0]} has ended"
+            with suppress(OSError), socket.create_connection((site.host, port)):
+                return True
+            return False
+
+        with tempfile.TemporaryDirectory() as name:
+            folder = Path(name)
+            (folder / "site.pem").write_bytes(self_signed()[2])
+            command, log = self.prepare(folder, site, port), folder / "hits.log"
+            assert command[0], f"{type(self).__name__} is not installed (see hack/proxy-servers.sh)"
+            with (
+                log.open("a") as output,
+                log.open() as self._log,
+                subprocess.Popen(command, cwd=folder, stdout=output) as process,
+            ):
+                try:
+                    wait_for(f"the start of {command[0]}", listens)
+                    yield f"{self.scheme}://{site.host}:{port}"
+                finally:
+                    process.kill()
+
+
+class Nginx(Limiter):
+    """`limit_req` with a rate and a burst, or `limit_conn`. It sends no Retry-After, and its default status is 503."""
+
+    def __init__(self, rate: int = 1, burst: int = 0, *, status: int = 503, connections: int | None = None) -> None:
+        super().__init__()
+        self._rate = rate
+        self._rule = f"limit_req zone=rates {f'burst={burst} nodelay' if burst else ''}; limit_req_status {status};"
+        if connections:
+            self._rule = f"limit_conn connections {connections};"
+
+    def prepare(self, folder: Path, site: Site, port: int) -> list[str]:
+        temporary = (f"{kind}_temp_path temp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        (folder / "nginx.conf").write_text(f"""
+            daemon off;
+            master_process off;
+            pid nginx.pid;
+            error_log stderr crit;
+            events {{}}
+            http {{
+                {" ".join(temporary)}
+                log_format hits '$msec $request_time $uri $status';
+                access_log hits.log hits;
+                limit_req_zone $binary_remote_addr zone=rates:1m rate={self._rate}r/s;
+                limit_conn_zone $binary_remote_addr zone=connections:1m;
+                server {{
+                    listen {site.host}:{port} ssl;
+                    ssl_certificate site.pem;
+                    ssl_certificate_key site.pem;
+                    location / {{ {self._rule} proxy_pass {site.http}; }}
+                }}
+            }}""")
+        return [NGINX, "-p", str(folder), "-c", "nginx.conf"]
+
+
+class Haproxy(Limiter):
+    """So many requests in so many seconds, with the refused ones. `deny` answers 403, `tarpit` answers 500 after five
+    seconds, and `reject` closes the connection."""
+
+    def __init__(self, count: int, seconds: int, action: str = "deny") -> None:
+        super().__init__()
+        self._seconds, self._rule = seconds, f"{action} if {{ sc_http_req_rate(0) gt {count} }}"
+
+    def prepare(self, folder: Path, site: Site, port: int) -> list[str]:
+        (folder / "haproxy.cfg").write_text(
+            f"""
+            global
+                maxconn 500
+                nbthread 1
+            listen site
+                mode http
+                log stdout format raw daemon
+                log-format "%Ts.%ms %HP %ST"
+                option dontlognull
+                timeout connect 5s
+                timeout client 60s
+                timeout server 60s
+                timeout tarpit 5s
+                bind {site.host}:{port} ssl crt site.pem
+                stick-table type ip size 10k expire 5m store http_req_rate({self._seconds}s)
+                http-request track-sc0 src
+                http-request {self._rule}
+                server pages {site.http.removeprefix("http://")}
+            """.rstrip()
+            + "\n"
+        )
+        return [HAPROXY, "-f", "haproxy.cfg"]
+
+    def read(self, line: str) -> Hit:
+        start, path, status = line.split()
+        return Hit(float(start), path, status != "200")
+
+
+class FlaskLimiter(Limiter):
+    """A fixed window, such as `60/minute`. It answers 429 without Retry-After."""
+
+    scheme = "http"
+
+    def __init__(self, limit: str) -> None:
+        super().__init__()
+        self._limit = limit
+
+    def prepare(self, folder: Path, site: Site, port: int) -> list[str]:
+        (folder / "pages.py").write_text(f"""if True:
+            import logging, time
+            from flask import Flask, request
+            from flask_limiter import Limiter
+            from flask_limiter.util import get_remote_address
+            from werkzeug.serving import run_simple
+
+            app = Flask(__name__)
+            Limiter(get_remote_address, app=app, storage_uri="memory://", default_limits=[{self._limit!r}])
+
+            @app.route("/<path:name>")
+            def page(name):
+                time.sleep({site.delay})
+                return name
+
+            @app.after_request
+            def log(response):
+                print(f"{{time.time()}} 0 {{request.path}} {{response.status_code}}\\n", end="", flush=True)
+                return response
+
+            logging.disable(logging.INFO)
+            run_simple({site.host!r}, {port}, app, threaded=True)
+            """)
+        return [sys.executable, "pages.py"]
+
+
+class ExpressRateLimit(Limiter):
+    """So many requests in its default window of a minute. It answers 429 with Retry-After."""
+
+    scheme = "http"
+
+    def __init__(self, count: int) -> None:
+        super().__init__()
+        self._count = count
+
+    def prepare(self, folder: Path, site: Site, port: int) -> list[str]:
+        modules = subprocess.check_output([REPOSITORY / "hack/setup/node-modules.sh"], text=True).strip()
+        (folder / "node_modules").symlink_to(modules)
+        (folder / "pages.js").write_text(f"""
+            const app = require("express")();
+            app.use((request, response, next) => {{
+                response.on("finish", () => console.log(Date.now() / 1000, 0, request.path, response.statusCode));
+                next();
+            }});
+            app.use(require("express-rate-limit").rateLimit({{ limit: {self._count} }}));
+            app.use((request, response) => setTimeout(() => response.send(request.path), {1000 * site.delay}));
+            app.listen({port}, "{site.host}");
+            """)
+        return [shutil.which("node"), "pages.js"]
