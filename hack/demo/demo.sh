@@ -45,7 +45,8 @@ start_system() {
     # The operator ends when it loses its leadership, for example while a laptop sleeps.
     operator_wrapper=(hack/demo/keep-running.sh)
     start_operator "${mock_cloud_flags[@]}"
-    start_lease_apiserver
+    # By default, the story would wait two minutes for its ban.
+    start_lease_apiserver --lease-ban-after=10s
 }
 
 create_accounts() {
@@ -123,7 +124,7 @@ meet_the_rate_limit() {
 }
 
 get_banned() {
-    step "The crawler follows a trap link, and the site bans that exit. The exit cools down, and the crawl goes on"
+    step "The crawler follows a trap link, and the site bans that exit. Pauses do not help, so it cools down, and the crawl goes on"
     skip_progress
     kill -USR1 "$(cat "$dir/pids/crawler")"
     show_progress 2

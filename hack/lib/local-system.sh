@@ -188,6 +188,8 @@ start_operator() {
         --leader-elect-namespace proxy-operator --bind-address "127.0.0.1:$(free_port)" "$@"
 }
 
+# Its arguments are further flags.
+# shellcheck disable=SC2120
 start_lease_apiserver() {
     local port admin_port
     port=$(free_port) admin_port=$(free_port)
@@ -198,7 +200,7 @@ start_lease_apiserver() {
         --bind-address 127.0.0.1 --secure-port "$port" --store "redb://$PWD/$dir/leases.redb" \
         --tls-cert-file "$(awk '/^certificate/ {print $2}' "$dir/registered")" \
         --tls-private-key-file "$(awk '/^key/ {print $2}' "$dir/registered")" \
-        --admin-address "127.0.0.1:$admin_port"
+        --admin-address "127.0.0.1:$admin_port" "$@"
     wait_until 120 "the readiness of lease-apiserver" \
         curl --silent --fail "http://127.0.0.1:$admin_port/readyz"
     run kubectl wait --for=condition=Available --timeout=120s "apiservice/$api_version.$group"
