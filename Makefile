@@ -3,11 +3,14 @@ SHELL := bash
 .DEFAULT_GOAL := help
 
 export CARGO_FLAGS ?= --locked
+# In a regular expression, `$` is no variable of make.
+override ONLY := $(value ONLY)
+export ONLY
 STEP := ./hack/lib/step.sh
 
 .PHONY: help
 help: ## Show this help
-	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: demo
 demo: ## Start the whole system on this machine and show it at work (DEMO_PROGRAMS=target/debug: compile nothing)
@@ -19,6 +22,7 @@ demo-stop: ## Stop the demo
 
 .PHONY: test
 test: ## Run the unit tests and the main scenarios, or the tests that match ONLY=REGEX
+	$(if $(GROUP),$(error make test has no groups; run make test-all GROUP="$(GROUP)"))
 	@./hack/test/run-tests.py main
 
 .PHONY: test-all
