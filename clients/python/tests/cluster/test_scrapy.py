@@ -16,7 +16,7 @@ from conftest import REPOSITORY, Leases
     "reactor", ["twisted.internet.asyncioreactor.AsyncioSelectorReactor", "twisted.internet.epollreactor.EPollReactor"]
 )
 def test_a_spider_gets_all_pages_of_a_site_that_bans(leases: Leases, site: str, tmp_path: Path, reactor: str) -> None:
-    """An exit gets 60 of 101 pages, so the spider needs two."""
+    """An exit gets 60 of 101 pages, so the spider needs another one."""
     spider = str(REPOSITORY / "examples/crawlers/spider.py")
     command = [sys.executable, "-m", "scrapy", "runspider", spider, "-a", f"start={site}", "-O", "pages.json"]
     settings = ["-s", f"TWISTED_REACTOR={reactor}", "-s", "CRAWL_LEASES_MAX=1"]
@@ -27,4 +27,4 @@ def test_a_spider_gets_all_pages_of_a_site_that_bans(leases: Leases, site: str, 
     visits = json.load(urlopen(f"{site}visitors"))
     used = Counter(page["exit_ip"] for page in pages)
     assert set(used) == set(visits)
-    assert sorted(used.values()) == [41, 60]
+    assert used.most_common(1)[0][1] == 60

@@ -252,6 +252,12 @@ def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
         assert page.decide(use, evidence, refused)
 
 
+def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(simulate, monkeypatch):
+    monkeypatch.setitem(globals(), "SITE", "http://shop.example.com")
+    crawl = simulate(lambda crawl, _, path: 502 if crawl.requests[path] < 5 else 200, 2).run(pages(1))
+    assert (crawl.lost, crawl.reported_paths) == (set(), [])
+
+
 def test_an_unlucky_page_keeps_its_retries(simulate):
     def site(crawl, _, path):
         return 429 if path == "/page/50" and crawl.requests[path] < 10 else 200

@@ -88,7 +88,9 @@ class RefusalRule(Generic[R]):
         if failure.control is None and self._blames_exit_at_once(use, outcome):
             self._report(failure)
             return Verdict.PAUSED_EXIT, "the site refuses this exit", not is_bad
-        if not page.is_robots_txt:
+        # Otherwise a broken proxy would create a ProxySite for each site of a broad crawl.
+        may_be_broken = outcome.result == Result.ERROR and not (outcome.is_from_site or use.history.has_worked)
+        if not (page.is_robots_txt or may_be_broken):
             self._unreported.append(failure)
         has_one_lease = page.wanted.session is not None or is_bad
         if outcome.result == Result.BANNED and has_one_lease and self._is_without_comparison():
@@ -115,8 +117,8 @@ class RefusalRule(Generic[R]):
         return evidence.is_last_attempt or (is_rate_limited and self._strikes + 1 >= RATE_LIMITED_TRIES)
 
     def _seems_forbidden(self, outcome: Outcome) -> bool:
-        """Rate limits, captchas and lost connections come and go, so a few of them prove nothing."""
-        is_lasting = outcome.result != Result.RATE_LIMITED and (outcome.status or 0) >= 400
+        """Rate limits, captchas and the errors of proxies come and go, so a few of them prove nothing."""
+        is_lasting = outcome.is_from_site or (outcome.result == Result.BANNED and not outcome.looks_like_success)
         return is_lasting and self._strikes + 1 >= FORBIDDEN_AFTER and not self._site_is_fickle()
 
     def _site_is_fickle(self) -> bool:
