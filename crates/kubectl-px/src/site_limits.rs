@@ -15,6 +15,9 @@ use crate::doctor::{Finding, Level};
 use crate::error::Error;
 use crate::session::Session;
 
+/// From this share of refusals on, the pauses slow a crawl down.
+const MANY_PERCENT: f64 = 5.0;
+
 /// The objects that apply to a lease: that of its own namespace, and that of the namespace of its pool.
 #[derive(Debug, Default)]
 pub(crate) struct SiteLimits {
@@ -132,7 +135,13 @@ pub(crate) fn verdict<'a>(sites: impl IntoIterator<Item = &'a ProxySite> + Copy)
             .to_owned();
     }
     let Some(limit) = limit(sites) else {
-        return "No limit holds the crawl back now.".to_owned();
+        let mut statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
+        let text = if statuses.any(|it| it.leases > 0 && it.refused_percent >= MANY_PERCENT) {
+            "The site refuses many requests, so its exits pause. No rate holds the crawl back yet."
+        } else {
+            "No limit holds the crawl back now."
+        };
+        return text.to_owned();
     };
     let has_ceiling = |site: &ProxySite| site.spec.max_requests_per_second.is_some();
     let advice = if !limit.yields_to_more_exits() {
@@ -321,6 +330,8 @@ pub(crate) mod tests {
     fn more_exits_help_only_if_no_object_says_otherwise() {
         let limited = |limit: Option<&str>| site("a", &json!({}), &json!({"limitedBy": limit}));
         let set = |spec: Value| site("b", &spec, &Value::Null);
+        let refusing = site("a", &json!({}), &json!({"leases": 2, "refusedPercent": 19}));
+        assert!(verdict([&refusing]).starts_with("The site refuses many requests"));
         let per_exit = || limited(Some("SitePerExit"));
         for (sites, end, is_in_vain) in [
             (vec![limited(None)], "holds the crawl back now.", false),
