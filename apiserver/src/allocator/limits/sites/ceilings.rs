@@ -5,10 +5,8 @@ use std::sync::Arc;
 use crawl_api::pace::RateLimit;
 
 use super::shares::{Claim, Division};
-use super::site::{Holder, Site};
+use super::site::{FEW_HOLDERS, Holder, Site};
 
-/// A site with more leases keeps its divisions between reports. For fewer, they are computed for each pace.
-pub(super) const FEW_HOLDERS: usize = 128;
 /// Divisions are kept for at most this long, because they do not notice when the ceiling of an exit changes.
 const DIVISION_SECONDS: f64 = 1.0;
 

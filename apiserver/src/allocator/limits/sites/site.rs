@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use crawl_api::pace::{HostPace, HostReport, Pace, PaceReport, Rate, RateLimit};
 
-use super::ceilings::FEW_HOLDERS;
 use super::exit::Stretch;
 use super::host::{EXIT_MEMORY, Host, HostState, Refusal, Reporter, Verdict};
 use super::scope::{Scope, SiteLimits, SiteState};
 use super::shares::{self, Claim, Demand, Division, Held};
 
+/// A site with more leases keeps its divisions between reports. For fewer, they are computed for each pace.
+pub(super) const FEW_HOLDERS: usize = 128;
 /// All holders of a site together send about so many reports in a second at most.
 const REPORTS_PER_SECOND: f64 = 100.0;
 /// Seconds between two reports: of a holder whose share others wait for, while a rate may change, otherwise, and when idle.
