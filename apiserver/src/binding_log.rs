@@ -29,6 +29,8 @@ use crate::resources::proxyleases::{fields, status};
 pub(crate) const DELETED: &str = "Deleted";
 /// Cause: the lease was deleted because its pod has ended.
 pub(crate) const POD_ENDED: &str = "PodEnded";
+/// Cause: a crawl has exchanged the exit, or has given way to a waiting lease.
+pub(crate) const ROTATED: &str = "Rotated";
 
 /// How many logged bindings are remembered, so that a write which lost the race to end one does not log it again.
 const REMEMBERED: usize = 20_000;

@@ -32,6 +32,7 @@ for bench; do
     in_rust+=("$bench")
 done
 
+ulimit -n hard
 for bench in "${in_python[@]}"; do
     module=(crawling.bench "$bench" "${ROUNDS:-3}")
     if [ "$bench" = rate-limit ]; then
@@ -48,7 +49,6 @@ if "$needs_image"; then
     BENCH_PROGRAMS=$(realpath "$programs")
     export BENCH_PROGRAMS
 fi
-ulimit -n hard
 
 # The code of these does little work, so it is built like the tests. In a release build, the test support would enable other
 # features and compile the dependencies again.

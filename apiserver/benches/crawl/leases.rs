@@ -115,6 +115,7 @@ impl Leases {
             schemes: [Scheme::Http].iter().collect(),
             namespace,
             session: None,
+            crawl: None,
         };
         let outcome = self.allocator.grant(&constraints, &lease).now_or_never();
         let (proxy, extras) = match outcome {

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::endpoint::Scheme;
 use crate::lease_report::{LeaseBinding, Traffic};
 use crate::names::ANNOTATION_RANDOM_ID;
-use crate::pace::Pace;
+use crate::pace::{Pace, Rate};
+use crate::rotation::Crawl;
 
 pub mod denial;
 
@@ -216,6 +217,11 @@ pub struct ProxyLeaseSpec {
     /// target. Our clients set it. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps_pace: Option<bool>,
+
+    /// The holder announces that the lease rotates with the others of this crawl. It gets the exit that was least recently
+    /// used for its site. This needs a target, and excludes a session. Our crawling clients set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crawl: Option<Crawl>,
 }
 
 /// What a lease gets if the exit of its session cannot be used.
@@ -243,6 +249,7 @@ impl Default for ProxyLeaseSpec {
             session_policy: None,
             session_waits: None,
             keeps_pace: None,
+            crawl: None,
         }
     }
 }
@@ -303,6 +310,9 @@ pub struct ProxyLeaseStatus {
     /// Address that targets see, if known.
     #[serde(default, rename = "exitIP", skip_serializing_if = "Option::is_none")]
     pub exit_ip: Option<String>,
+    /// True if `exitIP` is not known, but the proxy is no gateway. Its exit then pauses and rotates like any other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fixed_exit: Option<bool>,
     /// Registrable domain of `spec.target`, to which limits apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
@@ -318,6 +328,10 @@ pub struct ProxyLeaseStatus {
     /// It is missing if the site has no limit, or if the lease does not have `spec.keepsPace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pace: Option<Pace>,
+    /// The highest rate that the holder may be keeping under a ceiling. After a restart of the server, this much of the
+    /// ceiling stays reserved until the holder reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share_of_ceiling: Option<Rate>,
     /// When the slot was taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acquired_at: Option<Time>,

@@ -132,6 +132,13 @@ pub struct LeaseDemandStatus {
     /// together. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_site_limit: Option<i32>,
+    /// Active leases that crawls have taken beyond their `neededLeases`, because exits were free. They make no pool grow.
+    /// Missing if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extra: Option<i32>,
+    /// Those of `forScaling.waiting` whose crawl has other exits, and would only get faster. Missing if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare: Option<i32>,
     /// The numbers from which an autoscaler should compute the size of the pool. Servers before version 0.3.0 do not send them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_scaling: Option<ScalingDemand>,

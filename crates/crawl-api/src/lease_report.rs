@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lease::{LEASE_GROUP, LEASE_VERSION, LeasePhase};
 use crate::pace::{Pace, PaceReport};
+use crate::rotation::{Rotation, RotationRequest};
 
 /// Requests through the leased proxy since the last renewal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -75,6 +76,9 @@ pub struct LeaseReportSpec {
     /// exit and lowers the rate of the site. Without it, that result starts a cooldown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pace: Option<PaceReport>,
+    /// Offers the exit of a lease with `spec.crawl`. The result must be OK, and stands for no single request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<RotationRequest>,
 }
 
 /// The result of a request.
@@ -133,6 +137,9 @@ pub struct LeaseReportStatus {
     /// The new pace of the lease, if the report had `spec.pace` and the site has a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pace: Option<Pace>,
+    /// The answer to `spec.rotation`. It is missing if the lease no longer had the proxy of `spec.binding`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
 }
 
 impl LeaseReport {

@@ -63,6 +63,12 @@ pub struct Pace {
     /// The holder must start no request for this long.
     #[serde(default)]
     pub pause_milliseconds: u32,
+    /// The rest of the interval of the exit's last holder. Only a lease with `spec.crawl` gets it apart from the pause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_milliseconds: Option<u32>,
+    /// If the rate is 0, this lease has the largest share of the ceiling. It is missing if that is in another namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<String>,
     /// The holder should send its next report after this time.
     pub report_after_milliseconds: u32,
     /// The hosts of the site that have a rate or a pause. Only a holder that reports `hosts` needs them: each of its
@@ -87,6 +93,9 @@ pub struct HostPace {
     /// The holder must start no request to the host for this long.
     #[serde(default)]
     pub pause_milliseconds: u32,
+    /// The rest of the interval of the exit's last holder. Only a lease with `spec.crawl` gets it apart from the pause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_milliseconds: Option<u32>,
 }
 
 /// The limits that can set the rate of a lease.

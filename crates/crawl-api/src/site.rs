@@ -109,6 +109,11 @@ pub struct ProxySiteSpec {
     /// gateways. Default: no ceiling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_requests_per_second_per_exit: Option<Rate>,
+    /// A holder whose report is overdue by so many seconds loses its share of the ceilings. If it is alive and only cannot
+    /// reach the server, the rates may then exceed them. Default: it keeps its share until its lease ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 10, max = 86_400))]
+    pub share_timeout_seconds: Option<u32>,
     /// If true, leases for the site are refused and the present ones are revoked. This also covers exits that are created
     /// later. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]

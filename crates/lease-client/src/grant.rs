@@ -65,7 +65,8 @@ impl Grant {
             .as_deref()
             .filter(|_| spec.keeps_pace == Some(true));
         let pacer = host.and_then(|text| target::host(text).ok()).map(|host| {
-            let (clock, can_pause) = (Arc::clone(&client.clock), status.exit_ip.is_some());
+            let can_pause = status.exit_ip.is_some() || status.fixed_exit == Some(true);
+            let clock = Arc::clone(&client.clock);
             let domain = target::domain_of(&host);
             let pacer = client.sites.lock().add(domain, clock, can_pause);
             pacer.adopt(status.pace);

@@ -79,6 +79,7 @@ impl Server {
             schemes: [Scheme::Http].iter().collect(),
             namespace,
             session: None,
+            crawl: None,
         };
         let outcome = self.allocator.grant(&constraints, &lease).now_or_never();
         let Some(Ok(GrantOutcome::Granted(slot, extras))) = outcome else {

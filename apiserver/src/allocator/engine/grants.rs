@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use crawl_api::pace::Pace;
+use crawl_api::pace::{Pace, Rate};
 
 use super::decision::Decision;
 use super::session_choice::SessionGrant;
@@ -31,6 +31,7 @@ pub struct Slot {
     pub token: i64,
     pub session: SessionGrant,
     pub pace: Option<Pace>,
+    pub share_of_ceiling: Option<Rate>,
 }
 
 pub(crate) enum Create {
@@ -137,9 +138,9 @@ impl State {
         let has_limit = lease.target.as_ref().is_some_and(|it| self.sites.has(it));
         let limited = has_limit.then(|| Arc::clone(&lease.key.uid));
         self.leases.insert(lease);
-        let pace = limited.and_then(|uid| {
-            self.join_site(&uid, Held::Rate(0.0));
-            self.pace(&uid)
+        let pace = limited.as_ref().and_then(|uid| {
+            self.join_site(uid, Held::Rate(0.0));
+            self.pace(uid)
         });
         let write = self.write_record(id, effect)?;
         let (session, session_write) = session
@@ -150,6 +151,7 @@ impl State {
             token,
             session,
             pace,
+            share_of_ceiling: limited.and_then(|uid| self.share_of_ceiling(&uid)),
         };
         let write = RecordWrite {
             session: session_write,
@@ -204,6 +206,8 @@ impl State {
             match effect {
                 Effect::Grant(key) => self.confirm_lease(id, &key),
                 Effect::Bind(binding) => self.confirm_lease(id, &binding.lease.key),
+                Effect::Arrive(arrival) => self.finish_exchange(id, *arrival),
+                Effect::Release(key) if self.has_left(&key.uid, id) => {},
                 Effect::Release(key) => self.forget_lease(&key.uid),
                 Effect::Limits => {},
             }
@@ -219,6 +223,12 @@ impl State {
             self.work.resync_proxies.insert(id);
         }
         self.mark_endpoint_outdated(id, false);
+    }
+
+    /// Whether a lease has another proxy by now.
+    fn has_left(&self, uid: &str, id: ProxyId) -> bool {
+        let proxy = self.leases.get(uid).and_then(|lease| lease.proxy);
+        proxy.is_some_and(|present| present != id)
     }
 
     /// The store has the lease. Its conditions are outdated if the proxy changed while the write was pending.

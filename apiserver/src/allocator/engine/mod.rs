@@ -4,6 +4,7 @@ pub(super) mod bans;
 pub(super) mod decision;
 pub mod demand;
 pub(super) mod explain;
+mod giving_way;
 pub(super) mod grants;
 mod leases;
 mod moved_cooldowns;
@@ -12,6 +13,7 @@ pub(super) mod proxies;
 pub mod proxy_snapshot;
 pub(super) mod resync;
 mod retry_time;
+pub(super) mod rotation;
 pub mod session_choice;
 mod sites;
 mod waiters;
@@ -28,6 +30,7 @@ use crate::allocator::index::wait_queue::{Position, QueueKey, WaitQueue};
 use crate::allocator::limits::ban_history::{BanHistory, BanTimes};
 use crate::allocator::limits::ban_record::BanKey;
 use crate::allocator::limits::cooldowns::CooldownKey;
+use crate::allocator::limits::exchanges::Exchanges;
 use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
 use crate::allocator::limits::report_limit::ReportLimit;
 use crate::allocator::limits::sessions::Sessions;
@@ -52,6 +55,7 @@ pub(crate) struct State {
     recent_denials: RecentDenials,
     sessions: Sessions,
     sites: Sites,
+    exchanges: Exchanges,
     ban_history: BanHistory,
     report_limit: ReportLimit,
     /// Restored cooldowns that `report_limit` may lack, until the pools of their exits are known.

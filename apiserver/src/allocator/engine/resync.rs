@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::State;
-use crate::allocator::index::record_write::{Binding, Effect};
+use crate::allocator::index::record_write::{Arrival, Binding, Effect};
 use crate::allocator::limits::sites::Held;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record::GrantsRecord;
@@ -82,22 +82,30 @@ impl State {
         };
 
         let stored: HashMap<_, _> = leases.iter().map(|lease| (&lease.key, lease)).collect();
-        let mut waiting = Vec::new();
+        let mut moved = Vec::new();
         for effect in failed.effects {
             let Some(key) = effect.lease() else {
                 continue;
             };
+            if let Effect::Arrive(arrival) = &effect {
+                self.abandon_exchange(id, arrival, stored.get(key).copied());
+                continue;
+            }
             match stored.get(key).map(|lease| &lease.state) {
                 Some(StoredState::Bound(on)) if *on == uid => self.keep_slot(id, key),
+                // It has exchanged its proxy.
+                Some(StoredState::Bound(_)) if matches!(effect, Effect::Release(_)) => {
+                    moved.extend(stored.get(key).copied());
+                },
                 Some(StoredState::Pending(..)) => {
                     match effect {
                         Effect::Bind(binding) => self.undo_binding(*binding),
                         // It gave up its proxy and waits for another one.
                         Effect::Release(key) => {
                             self.forget_lease(&key.uid);
-                            waiting.extend(stored.get(&key).copied());
+                            moved.extend(stored.get(&key).copied());
                         },
-                        Effect::Grant(_) | Effect::Limits => {},
+                        Effect::Grant(_) | Effect::Arrive(_) | Effect::Limits => {},
                     }
                 },
                 Some(StoredState::Bound(_) | StoredState::Ended) | None => {
@@ -105,7 +113,7 @@ impl State {
                 },
             }
         }
-        for lease in waiting {
+        for lease in moved {
             self.sync_lease(lease.clone(), now);
         }
         for key in &failed.earlier {
@@ -115,6 +123,17 @@ impl State {
             }
         }
         self.mark_endpoint_outdated(id, true);
+    }
+
+    /// The write of an exchange may have failed. The holder has got no answer, and keeps the pace that it had.
+    fn abandon_exchange(&mut self, id: ProxyId, arrival: &Arrival, stored: Option<&StoredLease>) {
+        self.proxies.unreserve_slot(id, &arrival.request);
+        if let Some((domain, lease)) = arrival.request.target.as_ref().zip(stored)
+            && matches!(lease.state, StoredState::Bound(_))
+        {
+            self.sites.leave(domain, &lease.key.uid, self.now);
+            self.sync_lease(lease.clone(), self.now);
+        }
     }
 
     fn keep_slot(&mut self, id: ProxyId, key: &LeaseKey) {
@@ -156,6 +175,8 @@ impl State {
             request,
             session,
             keeps_pace,
+            crawl,
+            share_of_ceiling,
             shown_disposition,
         } = stored;
         let uid = Arc::clone(&key.uid);
@@ -174,6 +195,8 @@ impl State {
             request,
             session,
             keeps_pace,
+            crawl,
+            share_of_ceiling,
             shown_disposition,
         };
         match state {
@@ -211,7 +234,7 @@ impl State {
                     self.proxies.add_lease(proxy, target, namespace);
                 }
                 self.leases.insert(lease);
-                self.join_site(&uid, Held::Unknown);
+                self.join_site(&uid, Held::restored(share_of_ceiling));
                 self.work.conditions.insert(proxy);
             },
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crawl_api::pace::{Pace, PaceReport};
+use crawl_api::pace::{Pace, PaceReport, Rate};
 use crawl_api::site;
 
 use super::State;
@@ -16,14 +16,16 @@ use crate::allocator::rules::LeaseFacts;
 
 impl State {
     /// It is `None` while the lease waits, or while its proxy is unknown after a start.
-    fn site_lease(&self, lease: &TrackedLease) -> Option<SiteLease> {
+    pub(super) fn site_lease(&self, lease: &TrackedLease) -> Option<SiteLease> {
         let proxy = self.proxies.get(lease.proxy?)?;
         let info = proxy.info()?;
         Some(SiteLease {
             namespace: Arc::clone(&lease.key.namespace),
             proxy_namespace: Arc::clone(&info.namespace),
             exit: (!info.is_gateway()).then(|| Arc::clone(proxy.exit())),
+            name: Arc::clone(&lease.key.name),
             keeps_pace: lease.keeps_pace,
+            rotates: lease.crawl.is_some(),
             host: lease.host.clone().or_else(|| lease.target.clone())?,
             is_whole_domain: lease.host == lease.target,
         })
@@ -64,18 +66,32 @@ impl State {
         let leases = self.leases.on_proxy(id, None);
         let uids: Vec<_> = leases.map(|(uid, _)| Arc::clone(uid)).collect();
         for uid in uids {
-            self.join_site(&uid, Held::Unknown);
+            let share = self.leases.get(&uid).and_then(|it| it.share_of_ceiling);
+            self.join_site(&uid, Held::restored(share));
         }
     }
 
     /// A proxy counts for another exit, so its leases share their pace with other leases than before.
     pub(super) fn rejoin_sites(&mut self, id: ProxyId) {
-        for (uid, _) in self.leases.on_proxy(id, None) {
-            if let Some(domain) = self.leases.get(uid).and_then(|it| it.target.as_ref()) {
-                self.sites.leave(domain, uid, self.now);
+        let leases = self.leases.on_proxy(id, None);
+        let uids: Vec<_> = leases.map(|(uid, _)| Arc::clone(uid)).collect();
+        for uid in uids {
+            let share = self.share_of_ceiling(&uid);
+            if let Some(domain) = self.leases.get(&uid).and_then(|it| it.target.as_ref()) {
+                self.sites.leave(domain, &uid, self.now);
             }
+            self.join_site(&uid, Held::restored(share));
         }
-        self.join_restored_leases(id);
+    }
+
+    /// The highest rate that the holder of a lease may be keeping, if its site has a ceiling.
+    pub(crate) fn share_of_ceiling(&self, uid: &str) -> Option<Rate> {
+        let lease = self.leases.get(uid)?;
+        // After a start, a lease joins its site only when its proxy is known.
+        let known = self.sites.share_of_ceiling(lease.target.as_ref()?, uid);
+        known.or(lease
+            .share_of_ceiling
+            .filter(|_| self.site_lease(lease).is_none()))
     }
 
     pub(crate) fn pace(&mut self, uid: &str) -> Option<Pace> {
@@ -107,18 +123,24 @@ impl State {
         lease: &LeaseFacts<'_>,
         worst: Standing,
     ) -> Option<ProxyId> {
-        let LeaseRequest {
-            target, namespace, ..
-        } = lease.request;
-        let standing = target
-            .as_ref()
-            .and_then(|it| self.sites.standings(it, namespace, self.now));
-        let Some(standing) = standing else {
-            return self.proxies.choose(lease, |_| true);
-        };
+        let request = lease.request;
+        let standing = self.sites.standings(request, self.now);
+        let has_limit = request.target.as_ref().is_some_and(|it| self.sites.has(it));
         let standings = [Standing::Open, Standing::Doubtful, Standing::Paused];
         let mut accepted = standings.into_iter().filter(|it| *it <= worst);
-        accepted.find_map(|most| self.proxies.choose(lease, |exit| standing(exit) <= most))
+        let first = if has_limit {
+            accepted.find_map(|most| self.proxies.choose(lease, |exit| standing(exit) <= most))?
+        } else {
+            self.proxies.choose(lease, |_| true)?
+        };
+        if !self.proxies.spreads(request)
+            || (!has_limit && self.proxies.is_new_to_site(first, request))
+        {
+            return Some(first);
+        }
+        let candidates = self.proxies.free_candidates(request, standing);
+        self.proxies
+            .least_used(lease, candidates.filter(|it| it.standing <= worst))
     }
 
     /// Whether a new lease would get an exit that does not pause.

@@ -116,3 +116,21 @@ pub(super) fn store_op(op: RecordOp) -> Op {
         RecordOp::Delete(key) => Op::Delete(key),
     }
 }
+
+/// The extras for a transaction that has both parts. Their hooks run in this order.
+pub(crate) fn joined(mut first: TxnExtras, second: TxnExtras) -> TxnExtras {
+    first.compares.extend(second.compares);
+    first.ops.extend(second.ops);
+    first.on_commit = Some(Box::new(Hooks([first.on_commit, second.on_commit])));
+    first
+}
+
+struct Hooks([Option<Box<dyn CommitHook>>; 2]);
+
+impl CommitHook for Hooks {
+    fn committed(self: Box<Self>, revision: Revision) {
+        for hook in self.0.into_iter().flatten() {
+            hook.committed(revision);
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use aggregated_api::registry::CommitHook;
 use aggregated_api::store::Revision;
-use crawl_api::pace::{Pace, PaceReport};
+use crawl_api::pace::{Pace, PaceReport, Rate};
 
 use super::Allocator;
 use crate::allocator::limits::sites::{PaceOutcome, Refusal, SiteKey, SiteLimits, SiteState};
@@ -14,6 +14,11 @@ impl Allocator {
     /// The last pace of a lease, or its first one if its site has got a limit since.
     pub fn pace(&self, lease_uid: &str) -> Option<Pace> {
         self.0.update(|state| state.pace(lease_uid))
+    }
+
+    /// What the status of a lease must show before its holder learns its last pace.
+    pub(crate) fn share_of_ceiling(&self, lease_uid: &str) -> Option<Rate> {
+        self.0.read().share_of_ceiling(lease_uid)
     }
 
     /// Counts the report of a holder that keeps pace, and decides its next pace.
@@ -89,7 +94,7 @@ impl Allocator {
     pub(crate) fn has_ceiling(&self, domain: &str, namespace: &str, proxy_namespace: &str) -> bool {
         let state = self.0.read();
         let mut limits = state.sites().limits(domain, namespace, proxy_namespace);
-        limits.any(|limits| limits.ceiling.or(limits.ceiling_per_exit).is_some())
+        limits.any(SiteLimits::has_ceiling)
     }
 
     pub(crate) fn leases_of_blocked_sites(&self) -> Vec<LeaseKey> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use runtime_kit::tables::shrink_if_sparse;
 
-use crate::allocator::model::constraints::SessionKey;
+use crate::allocator::model::constraints::{CrawlKey, SessionKey};
 use crate::allocator::model::lease::{LeaseKey, NewLease, RequestKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
 
@@ -26,6 +26,8 @@ pub(crate) struct LeaseIndex {
     requests: HashMap<RequestKey, Arc<str>>,
     /// Number of leases of a session on a proxy and for a target.
     sessions: HashMap<Arc<SessionKey>, HashMap<SessionUse, usize>>,
+    /// Number of slots that each crawl holds.
+    crawls: HashMap<Arc<CrawlKey>, usize>,
     namespaces: HashMap<Arc<str>, Namespace>,
 }
 
@@ -88,6 +90,9 @@ impl LeaseIndex {
             // While a release is pending, the slot can already be granted again. The target is free when it is stored.
             if !lease.releasing {
                 self.slot_ends.insert(end);
+                if let Some(crawl) = &lease.crawl {
+                    *self.crawls.entry(Arc::clone(crawl)).or_default() += 1;
+                }
             }
         }
         if let Some(session) = &lease.session {
@@ -109,7 +114,12 @@ impl LeaseIndex {
         self.ends
             .remove(&(lease.ends_at(), Arc::clone(&lease.key.uid)));
         if let Some(end) = slot_end(&lease) {
-            self.slot_ends.remove(&end);
+            if self.slot_ends.remove(&end)
+                && let Some(crawl) = &lease.crawl
+                && let Some((crawl, held @ 2..)) = self.crawls.remove_entry(crawl)
+            {
+                self.crawls.insert(crawl, held - 1);
+            }
             if let Some(target) = &lease.target
                 && let Some(ends) = self.target_ends.get_mut(target)
                 && ends.remove(&end)
@@ -205,6 +215,19 @@ impl LeaseIndex {
     pub(crate) fn for_target(&self, target: &str) -> impl Iterator<Item = &TrackedLease> {
         let ends = self.target_ends.get(target).into_iter().flatten();
         ends.filter_map(|(_, _, uid)| self.get(uid))
+    }
+
+    /// The number of slots that a crawl holds.
+    pub(crate) fn held_by(&self, crawl: Option<&CrawlKey>) -> usize {
+        crawl
+            .and_then(|it| self.crawls.get(it).copied())
+            .unwrap_or(0)
+    }
+
+    /// Whether the crawl of a lease has more leases than it needs.
+    pub(crate) fn is_extra(&self, lease: &TrackedLease) -> bool {
+        let crawl = lease.crawl.as_deref();
+        crawl.is_some_and(|it| self.held_by(crawl) > it.needed_leases)
     }
 
     pub(crate) fn of_request(&self, request: &RequestKey) -> Option<&TrackedLease> {

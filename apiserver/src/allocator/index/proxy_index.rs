@@ -2,10 +2,12 @@
 //!
 //! Every [`CandidateGroup`] keeps its free proxies sorted, and a choice takes the first one that the rules allow,
 //! in O(log n). It takes O(n) for the first lease with a new selector, and when leases for a target get their own ranking.
+//! A lease that rotates compares all free proxies.
 
 mod choice;
 mod exit_cooldowns;
 mod groups;
+pub(crate) mod least_used;
 mod paced_grants;
 mod session_exits;
 mod shares;

@@ -20,6 +20,7 @@ pub(crate) struct RecentDenials(HashMap<Key, (Duration, Denial)>);
 /// Leases with the same key are nearly always denied for the same reasons.
 pub(crate) fn key(request: &LeaseRequest) -> Key {
     let mut key = request.clone();
+    key.crawl = None;
     key.session
         .take_if(|session| !session.required && !session.waits);
     (key, request.session.is_some())

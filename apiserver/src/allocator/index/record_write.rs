@@ -7,6 +7,7 @@ use crate::allocator::model::constraints::SessionKey;
 use crate::allocator::model::lease::{LeaseKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::record_op::RecordOp;
+use crate::allocator::model::request::LeaseRequest;
 
 #[derive(Debug)]
 pub(crate) struct RecordWrite {
@@ -33,6 +34,8 @@ pub(crate) enum Effect {
     Grant(LeaseKey),
     /// A waiting lease takes the slot that was reserved for it.
     Bind(Box<Binding>),
+    /// A lease comes from another proxy, whose `Release` is in the same transaction.
+    Arrive(Box<Arrival>),
     /// The slot of a lease becomes free.
     Release(LeaseKey),
     /// The record gets the limits of the `Proxy`.
@@ -47,11 +50,19 @@ pub(crate) struct Binding {
     pub(crate) lease: TrackedLease,
 }
 
+/// A lease as it will be after an exchange, and the request for which its slot is reserved until then.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) lease: TrackedLease,
+    pub(crate) request: LeaseRequest,
+}
+
 impl Effect {
     pub(crate) fn lease(&self) -> Option<&LeaseKey> {
         match self {
             Self::Grant(key) | Self::Release(key) => Some(key),
             Self::Bind(binding) => Some(&binding.lease.key),
+            Self::Arrive(arrival) => Some(&arrival.lease.key),
             Self::Limits => None,
         }
     }

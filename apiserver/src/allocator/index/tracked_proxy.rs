@@ -55,6 +55,8 @@ pub(crate) struct TrackedProxy {
     /// Sequence numbers of the last releases, by target.
     releases: BTreeMap<Arc<str>, u64>,
     last_release: u64,
+    /// The latest of those that `releases` had no room for.
+    forgotten_release: u64,
 }
 
 impl TrackedProxy {
@@ -77,6 +79,7 @@ impl TrackedProxy {
             groups: Vec::new(),
             releases: BTreeMap::new(),
             last_release: 0,
+            forgotten_release: 0,
         }
     }
 
@@ -206,6 +209,11 @@ impl TrackedProxy {
         }
     }
 
+    /// Like [`Self::last_release`], but a proxy does not look unused just because it has served many other sites since.
+    pub(super) fn last_use(&self, target: Option<&str>) -> u64 {
+        self.last_release(target).max(self.forgotten_release)
+    }
+
     pub(super) fn remember_release(&mut self, target: Option<&Arc<str>>, sequence: u64) {
         self.last_release = sequence;
         let Some(target) = target else { return };
@@ -213,7 +221,7 @@ impl TrackedProxy {
         if self.releases.len() > MAX_REMEMBERED_RELEASES {
             let oldest = self.releases.iter().min_by_key(|(_, sequence)| **sequence);
             if let Some(oldest) = oldest.map(|(target, _)| Arc::clone(target)) {
-                self.releases.remove(&oldest);
+                self.forgotten_release = self.releases.remove(&oldest).unwrap_or_default();
             }
         }
     }

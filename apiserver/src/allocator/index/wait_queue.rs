@@ -13,8 +13,8 @@ use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 
-/// Grows with each lease, over all queues.
-pub(crate) type Position = u64;
+/// Grows with each lease, over all queues. It is negative for a lease to which a crawl has given way.
+pub(crate) type Position = i64;
 
 #[derive(Debug)]
 pub(crate) struct Waiter {
@@ -138,6 +138,32 @@ impl WaitQueue {
             ..waiter
         };
         self.waiters.insert(position, waiter);
+    }
+
+    /// This waiter gets the next slot that it accepts.
+    pub(crate) fn move_to_front(&mut self, uid: &str) {
+        if let Some((_, waiter)) = self.take(uid) {
+            self.last_position += 1;
+            self.restore(-self.last_position, waiter);
+        }
+    }
+
+    /// The oldest unserved waiter for each request, with its uid, in the queues whose candidates are `wanted`.
+    pub(crate) fn first_of_each_request(
+        &self,
+        most_of_queue: usize,
+        mut wanted: impl FnMut(&Candidates) -> bool,
+    ) -> Vec<(Position, Arc<str>, Arc<LeaseRequest>)> {
+        let queues = self
+            .queues
+            .iter()
+            .filter(|(key, _)| wanted(&key.candidates));
+        let first = queues.flat_map(|(_, queue)| queue.first.iter().take(most_of_queue));
+        let with_uids = first.filter_map(|(position, request)| {
+            let uid = Arc::clone(&self.waiters.get(position)?.lease.uid);
+            Some((*position, uid, Arc::clone(request)))
+        });
+        with_uids.collect()
     }
 
     pub(crate) fn remove(&mut self, uid: &str) -> Option<Waiter> {

@@ -3,6 +3,7 @@
 pub mod ban_history;
 pub(crate) mod ban_record;
 pub mod cooldowns;
+pub(super) mod exchanges;
 pub(super) mod fair_share;
 pub(super) mod pacing;
 pub(super) mod proxy_usage;

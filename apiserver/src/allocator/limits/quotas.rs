@@ -19,6 +19,9 @@ pub const QUOTA_RESOURCE: &str = "count/proxyleases.leases.crawl.example.com";
 /// while all other leases wait.
 pub const MAX_WAITING_SELECTORS: usize = 64;
 
+/// The extra leases of crawls leave one in so many leases of each quota to others.
+const LEFT_BY_EXTRAS: usize = 8;
+
 /// Limits for every namespace and every pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseLimits {
@@ -132,6 +135,22 @@ impl Quotas {
                 limit,
             })
             .or_else(|| self.exceeded_by_pod(of_pod?))
+    }
+
+    /// How many extra leases the quotas have room for. It is `None` if there are too many already.
+    pub(crate) fn room_for_extras(
+        &self,
+        namespace: &str,
+        used: usize,
+        of_pod: Option<usize>,
+    ) -> Option<usize> {
+        let room = |limit: usize, used| (limit - limit.div_ceil(LEFT_BY_EXTRAS)).checked_sub(used);
+        let quotas = self.by_namespace.get(namespace).into_iter().flatten();
+        let limit = quotas
+            .map(|(_, limit)| *limit)
+            .fold(self.limits.per_namespace, usize::min);
+        let in_pod = of_pod.map_or(Some(usize::MAX), |used| room(self.limits.per_pod, used));
+        Some(room(limit, used)?.min(in_pod?))
     }
 
     pub(crate) fn exceeded_by_pod(&self, used: usize) -> Option<ExceededQuota> {

@@ -20,6 +20,16 @@ pub struct LeaseConstraints {
     /// Namespace of the lease.
     pub namespace: Arc<str>,
     pub session: Option<SessionConstraint>,
+    pub crawl: Option<Arc<CrawlKey>>,
+}
+
+/// Identifies the leases that one process has for one site, and that rotate.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct CrawlKey {
+    pub namespace: Arc<str>,
+    pub id: Arc<str>,
+    /// Its leases beyond this number are extra ones, which it has only while nobody needs them.
+    pub needed_leases: usize,
 }
 
 impl LeaseConstraints {

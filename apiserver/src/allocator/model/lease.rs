@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::pace::Rate;
 use jiff::Timestamp;
 
-use super::constraints::{LeaseConstraints, SessionKey};
+use super::constraints::{CrawlKey, LeaseConstraints, SessionKey};
 use super::disposition::LeaseDisposition;
 use super::proxy_info::ProxyId;
 use super::request::LeaseRequest;
@@ -55,6 +56,8 @@ pub struct StoredLease {
     pub request: Option<RequestKey>,
     pub session: Option<Arc<SessionKey>>,
     pub keeps_pace: bool,
+    pub crawl: Option<Arc<CrawlKey>>,
+    pub share_of_ceiling: Option<Rate>,
     /// The disposition that its conditions were written for.
     pub shown_disposition: LeaseDisposition,
 }
@@ -93,6 +96,9 @@ pub struct TrackedLease {
     pub request: Option<RequestKey>,
     pub session: Option<Arc<SessionKey>>,
     pub keeps_pace: bool,
+    pub crawl: Option<Arc<CrawlKey>>,
+    /// The share that its object had when it was last read from the store.
+    pub share_of_ceiling: Option<Rate>,
     /// The disposition that the conditions of its object were written for.
     pub shown_disposition: LeaseDisposition,
 }
@@ -115,6 +121,8 @@ impl NewLease {
             request: self.request.clone(),
             session: request.session_key(),
             keeps_pace: self.keeps_pace,
+            crawl: request.crawl.clone(),
+            share_of_ceiling: None,
             shown_disposition: LeaseDisposition::Keep,
         }
     }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use crawl_api::target;
 
-use super::constraints::{Candidates, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey};
+use super::constraints::{
+    Candidates, CrawlKey, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey,
+};
 
 /// [`LeaseConstraints`] whose target is split into host and registrable domain.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -18,6 +20,7 @@ pub(crate) struct LeaseRequest {
     /// Namespace of the lease.
     pub(crate) namespace: Arc<str>,
     pub(crate) session: Option<SessionConstraint>,
+    pub(crate) crawl: Option<Arc<CrawlKey>>,
 }
 
 impl LeaseRequest {
@@ -28,6 +31,7 @@ impl LeaseRequest {
             schemes,
             namespace,
             session,
+            crawl,
         } = constraints.clone();
         let target = host.as_deref().map(|host| target::domain_of(host).into());
         Self {
@@ -37,6 +41,7 @@ impl LeaseRequest {
             schemes,
             namespace,
             session,
+            crawl,
         }
     }
 

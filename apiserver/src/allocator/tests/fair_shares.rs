@@ -30,7 +30,7 @@ fn lease_for(target: Option<&str>, namespace: &str) -> LeaseConstraints {
 }
 
 /// A pool with a proxy for each number in `slots`.
-fn start(is_shared: bool, slots: &[usize]) -> Simulation {
+pub(super) fn start(is_shared: bool, slots: &[usize]) -> Simulation {
     let simulation = Simulation::new();
     let info = PoolInfo {
         is_shared,
@@ -45,7 +45,7 @@ fn start(is_shared: bool, slots: &[usize]) -> Simulation {
 }
 
 /// Takes as many leases as possible, and returns their number.
-fn take_all(simulation: &mut Simulation, lease: &LeaseConstraints) -> usize {
+pub(super) fn take_all(simulation: &mut Simulation, lease: &LeaseConstraints) -> usize {
     let mut leases = 0;
     while simulation.start_grant(lease).unwrap().is_ok() {
         leases += 1;
@@ -54,7 +54,7 @@ fn take_all(simulation: &mut Simulation, lease: &LeaseConstraints) -> usize {
     leases
 }
 
-fn wait(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
+pub(super) fn wait(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
     let mut lease = NewLease {
         wait: Duration::from_mins(5),
         ..simulation.new_lease()

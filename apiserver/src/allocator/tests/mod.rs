@@ -9,6 +9,7 @@ mod model;
 mod pending_writes;
 mod quotas;
 mod random_operations;
+mod rotation;
 mod sessions;
 pub(super) mod simulation;
 mod waiting;

@@ -11,7 +11,7 @@ use runtime_kit::SteppedClock;
 use runtime_kit::clock::Clock;
 
 use crate::allocator::constraints::{
-    Candidates, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey,
+    Candidates, CrawlKey, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey,
 };
 use crate::allocator::controller_api::Resync;
 use crate::allocator::cooldown_api::RefusalReport;
@@ -38,6 +38,7 @@ pub(super) struct LeaseRow {
     pub(super) renewals: i64,
     pub(super) pod_uid: Option<Arc<str>>,
     pub(super) session: Option<Arc<SessionKey>>,
+    pub(super) crawl: Option<Arc<CrawlKey>>,
 }
 
 /// What a transaction does to its lease.
@@ -86,6 +87,7 @@ pub(crate) fn for_target(target: Option<&str>) -> LeaseConstraints {
         schemes: schemes.iter().collect::<SchemeSet>(),
         namespace: "crawlers".into(),
         session: None,
+        crawl: None,
     }
 }
 
@@ -207,6 +209,7 @@ impl Simulation {
             renewals: 0,
             pod_uid: lease.pod_uid,
             session: lease.session,
+            crawl: lease.crawl,
         };
         self.pending.push(Pending {
             extras,
@@ -453,6 +456,8 @@ impl Simulation {
             pod_uid: row.pod_uid.clone(),
             request: None,
             session: row.session.clone(),
+            crawl: row.crawl.clone(),
+            share_of_ceiling: None,
             keeps_pace: false,
             shown_disposition: LeaseDisposition::Keep,
         }

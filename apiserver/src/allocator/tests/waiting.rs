@@ -198,6 +198,8 @@ fn stored(key: &LeaseKey, state: StoredState) -> StoredLease {
         request: None,
         session: None,
         keeps_pace: false,
+        crawl: None,
+        share_of_ceiling: None,
         shown_disposition: LeaseDisposition::Keep,
     }
 }

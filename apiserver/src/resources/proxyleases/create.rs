@@ -19,7 +19,8 @@ use super::credentials::create_response;
 use super::holder::{set_holder, token_pod, validate_owners};
 use super::size_limit::validate_size;
 use super::{
-    LeaseStrategy, MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, invalid, not_listed, pace, status,
+    LeaseStrategy, MAX_POD_TTL, MAX_TTL, MIN_TTL, fields, invalid, not_listed, pace, rotation,
+    status,
 };
 use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::denied_leases::AttemptId;
@@ -90,6 +91,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         }
         errors.extend(validate_session(spec));
         errors.extend(pace::validate_spec(spec));
+        errors.extend(rotation::validate_spec(spec));
         let mut seen: Vec<Scheme> = Vec::new();
         for (index, scheme) in spec.schemes.iter().enumerate() {
             if seen.contains(scheme) {

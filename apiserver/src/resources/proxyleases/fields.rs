@@ -9,7 +9,9 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::allocator::constraints::{Candidates, LeaseConstraints, SessionConstraint, SessionKey};
+use crate::allocator::constraints::{
+    Candidates, CrawlKey, LeaseConstraints, SessionConstraint, SessionKey,
+};
 use crate::allocator::lease::{LeaseKey, RequestKey};
 use crate::allocator::pool_info::PoolKey;
 use crate::resources::target_domain;
@@ -80,6 +82,16 @@ fn session(
     })
 }
 
+pub(super) fn crawl(namespace: &str, spec: &ProxyLeaseSpec) -> Option<Arc<CrawlKey>> {
+    let crawl = spec.crawl.as_ref()?;
+    let needed = crawl.needed_leases.and_then(|it| it.try_into().ok());
+    Some(Arc::new(CrawlKey {
+        namespace: namespace.into(),
+        id: crawl.id.as_str().into(),
+        needed_leases: needed.unwrap_or(usize::MAX),
+    }))
+}
+
 /// Which proxies a lease of this namespace accepts.
 ///
 /// # Errors
@@ -95,6 +107,7 @@ pub fn constraints(namespace: &str, spec: &ProxyLeaseSpec) -> Result<LeaseConstr
     };
     Ok(LeaseConstraints {
         session: session(namespace, &candidates, spec),
+        crawl: crawl(namespace, spec),
         candidates,
         target: target_domain::host_of(spec).map(Into::into),
         schemes: spec.schemes.iter().collect(),
@@ -130,6 +143,7 @@ pub fn changed_fields(
         session_policy,
         session_waits,
         keeps_pace: _,
+        crawl,
     } = new;
     let pool_key = |spec: &ProxyLeaseSpec| {
         let pool = spec.pool_ref.clone()?;
@@ -169,6 +183,7 @@ pub fn changed_fields(
             &session_waits.unwrap_or_default(),
         ),
         compare(KEEPS_PACE, &keeps_pace(old), &keeps_pace(new)),
+        compare("spec.crawl", &old.crawl, crawl),
     ]
     .into_iter()
     .flatten()

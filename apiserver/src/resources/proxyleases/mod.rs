@@ -13,6 +13,7 @@ mod renew;
 mod repeated_create;
 mod report;
 mod review;
+mod rotation;
 mod size_limit;
 pub mod status;
 mod store_space;

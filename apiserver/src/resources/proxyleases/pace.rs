@@ -12,6 +12,9 @@ use super::{LeaseStrategy, fields};
 use crate::allocator::sites::{PaceOutcome, Refusal, Verdict};
 use crate::resources::{check_proxies_listed, target_domain};
 
+/// A share that falls to this part of the stored one causes no write.
+const SMALL_FALL: f64 = 0.9;
+
 pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
     let has_no_site = fields::keeps_pace(spec) && spec.target.is_none();
     has_no_site.then(|| FieldError::forbidden(fields::KEEPS_PACE, "needs spec.target"))
@@ -42,9 +45,9 @@ pub(super) fn validate_report(
     is_other_site.then(|| FieldError::forbidden("spec.pace", detail))
 }
 
-/// Whether a report only asks for the next pace, and tells of no single request.
+/// Whether a report only asks for the next pace or exit, and tells of no single request.
 pub(super) fn is_routine(report: &LeaseReportSpec) -> bool {
-    report.pace.is_some() && report.result == ReportResult::Ok
+    (report.pace.is_some() || report.rotation.is_some()) && report.result == ReportResult::Ok
 }
 
 /// Whether the site has refused a request without saying that there were too many.
@@ -56,6 +59,9 @@ pub(super) fn is_unexplained(report: &LeaseReportSpec) -> bool {
 /// Whether a response has come through the proxy.
 pub(super) fn has_response(report: &LeaseReportSpec) -> bool {
     match report.result {
+        ReportResult::Ok if report.pace.is_none() => {
+            report.rotation.is_none_or(|it| it.traffic.ok > 0)
+        },
         ReportResult::Ok => report.pace.as_ref().is_none_or(|pace| pace.successes > 0),
         ReportResult::RateLimited => !is_unexplained(report) || report.http_status.is_some(),
         ReportResult::Banned => true,
@@ -133,6 +139,18 @@ impl LeaseStrategy {
         if fields::keeps_pace(&lease.spec) {
             let pace = self.allocator.pace(&fields::key(lease).uid);
             lease.status.get_or_insert_default().pace = pace;
+            self.update_share(lease);
+        }
+    }
+
+    /// Writes its share of a ceiling into the status of a lease. Returns whether the lease must be stored for that: a
+    /// restarted server must know of each rise, but a small fall can wait.
+    pub(super) fn update_share(&self, lease: &mut ProxyLease) -> bool {
+        let share = self.allocator.share_of_ceiling(&fields::key(lease).uid);
+        let stored = &mut lease.status.get_or_insert_default().share_of_ceiling;
+        match (std::mem::replace(stored, share), share) {
+            (Some(old), Some(new)) => !(SMALL_FALL * old.0..=old.0).contains(&new.0),
+            (old, new) => old != new,
         }
     }
 

@@ -17,7 +17,8 @@ use crate::binding_log::BindingLog;
 
 /// How long after the end of a lease its reports count.
 pub const MAX_REPORT_DELAY: Duration = Duration::from_mins(10);
-/// If there are more bindings, the oldest are forgotten earlier.
+/// If there are more bindings, the oldest are forgotten earlier. Those that ended in an exchange do not count, because the
+/// allocator limits their rate.
 const MAX_BINDINGS: usize = 20_000;
 
 #[derive(Debug)]
@@ -35,8 +36,9 @@ struct Bindings {
     by_grant: HashMap<Grant, Box<Binding>>,
     /// The last binding by namespace and name of the lease.
     by_lease: HashMap<(Arc<str>, Arc<str>), Grant>,
-    /// With the time at which each was added.
-    oldest_first: VecDeque<(Duration, Grant)>,
+    /// With the time at which each was added, and whether it was exchanged.
+    oldest_first: VecDeque<(Duration, Grant, bool)>,
+    exchanged: usize,
 }
 
 impl PastBindings {
@@ -55,6 +57,15 @@ impl PastBindings {
 
     /// Adds the binding of a lease that is being deleted.
     pub fn add(&self, lease: &ProxyLease) {
+        self.insert(lease, false);
+    }
+
+    /// Adds the binding of a lease that gets another exit at a rotation.
+    pub(super) fn add_exchanged(&self, lease: &ProxyLease) {
+        self.insert(lease, true);
+    }
+
+    fn insert(&self, lease: &ProxyLease, is_exchanged: bool) {
         let Some(mut binding) = Binding::of(lease, &*self.clock) else {
             return;
         };
@@ -69,7 +80,8 @@ impl PastBindings {
             .insert(grant.clone(), Box::new(binding))
             .is_none()
         {
-            bindings.oldest_first.push_back((now, grant));
+            bindings.oldest_first.push_back((now, grant, is_exchanged));
+            bindings.exchanged += usize::from(is_exchanged);
         }
         bindings.forget_old(now);
     }
@@ -109,10 +121,12 @@ impl PastBindings {
 
 impl Bindings {
     fn forget_old(&mut self, now: Duration) {
-        while let Some((added_at, _)) = self.oldest_first.front()
-            && (*added_at + MAX_REPORT_DELAY < now || self.oldest_first.len() > MAX_BINDINGS)
-            && let Some((_, grant)) = self.oldest_first.pop_front()
+        while let Some((added_at, ..)) = self.oldest_first.front()
+            && (*added_at + MAX_REPORT_DELAY < now
+                || self.oldest_first.len() > MAX_BINDINGS + self.exchanged)
+            && let Some((_, grant, is_exchanged)) = self.oldest_first.pop_front()
         {
+            self.exchanged -= usize::from(is_exchanged);
             let Some(binding) = self.by_grant.remove(&grant) else {
                 continue;
             };

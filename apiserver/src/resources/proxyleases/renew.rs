@@ -93,6 +93,15 @@ impl SubresourceStrategy<ProxyLease> for Renew {
     }
 }
 
+impl LeaseStrategy {
+    pub(super) fn count_traffic(&self, binding: &Binding, traffic: Traffic) {
+        self.metrics.count_traffic(traffic);
+        self.past_bindings.log().count_traffic(binding, traffic);
+        self.traffic
+            .add_traffic(&binding.proxy_uid, &binding.target, traffic);
+    }
+}
+
 fn check_name(body: &LeaseRenewal, name: &str) -> Result<(), ApiError> {
     match body.metadata.name.as_deref() {
         Some(given) if !given.is_empty() && given != name => Err(ApiError::bad_request(format!(
@@ -120,11 +129,7 @@ impl CommitHook for PendingRenewal {
         let allocator = &strategy.allocator;
         allocator.confirm_renewal(&key.uid, renewed_at, expires_at);
         if let Some((traffic, binding)) = &self.traffic {
-            strategy.metrics.count_traffic(*traffic);
-            let log = strategy.past_bindings.log();
-            log.count_traffic(binding, *traffic);
-            let proxies = &strategy.traffic;
-            proxies.add_traffic(&binding.proxy_uid, &binding.target, *traffic);
+            strategy.count_traffic(binding, *traffic);
             if traffic.ok > 0 {
                 allocator.report_success(&key.uid, renewed_at);
             }

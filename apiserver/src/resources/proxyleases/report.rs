@@ -16,20 +16,22 @@ use crawl_api::lease::{LEASE_GROUP, LeasePhase, ProxyLease};
 use crawl_api::lease_report::{
     AfterReport, LeaseBinding, LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult,
 };
+use crawl_api::rotation::{RotationOutcome, RotationRequest};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 
 use super::binding::Binding;
 use super::past_bindings::MAX_REPORT_DELAY;
+use super::rotation::{self, LastTraffic};
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
 use super::{LeaseStrategy, fields, pace, response_metadata};
-use crate::allocator::Allocator;
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::lease::{LeaseKey, StoredLease};
 use crate::allocator::sites::Verdict;
-use crate::binding_log::{BindingLog, EndedBinding};
+use crate::allocator::{Allocator, joined};
+use crate::binding_log::{BindingLog, EndedBinding, ROTATED};
 use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::metrics::Metrics;
 use crate::resources::{proxycooldowns, references, target_domain};
@@ -52,7 +54,8 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let spec = &body.spec;
         strategy.check_holder(ctx, &lease, "report on").await?;
         let target = validate(spec, &lease.name_any())?;
-        if let Some(error) = pace::validate_report(&lease, spec, target.as_deref()) {
+        let error = pace::validate_report(&lease, spec, target.as_deref());
+        if let Some(error) = error.or_else(|| rotation::validate_report(&lease, spec)) {
             return Err(invalid(&lease.name_any(), error));
         }
         let named = spec.binding.as_ref();
@@ -81,14 +84,20 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let asked = spec.then.unwrap_or(AfterReport::Keep);
         let moves = asked == AfterReport::Keep && strategy.moves(&lease, spec, verdict);
         let then = if moves { AfterReport::Replace } else { asked };
-        let gives_up_proxy = then != AfterReport::Keep
-            && is_present
-            && strategy.check_bound(&lease, "released").is_ok();
-        let (lease, extras) = if gives_up_proxy {
-            strategy.give_up_proxy(ctx, lease, then, accepted).await?
-        } else {
-            (lease, TxnExtras::with_hook(accepted))
+        let can_change = is_present && strategy.check_bound(&lease, "released").is_ok();
+        let before = (status::phase(&lease), lease.binding());
+        let (mut lease, extras) = match spec.rotation {
+            Some(asked) if can_change => {
+                self.rotate(ctx, lease, asked, accepted, &mut result)
+                    .await?
+            },
+            None if can_change && then != AfterReport::Keep => {
+                strategy.give_up_proxy(ctx, lease, then, accepted).await?
+            },
+            Some(_) | None => (lease, TxnExtras::with_hook(accepted)),
         };
+        let is_changed = before != (status::phase(&lease), lease.binding())
+            || (can_change && spec.pace.is_some() && strategy.update_share(&mut lease));
         let phase = status::phase(&lease);
         result.phase = Some(phase);
         if phase == LeasePhase::Bound {
@@ -103,7 +112,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
             ..body.clone()
         };
         Ok(SubresourceWrite {
-            parent: gives_up_proxy.then_some(lease),
+            parent: is_changed.then_some(lease),
             extras,
             body,
         })
@@ -142,6 +151,43 @@ impl SubresourceStrategy<ProxyLease> for Report {
     }
 }
 
+impl Report {
+    /// Carries out `spec.rotation`, and writes the answer into `result`.
+    async fn rotate(
+        &self,
+        ctx: &RequestCtx,
+        mut lease: ProxyLease,
+        asked: RotationRequest,
+        report: AcceptedReport,
+        result: &mut LeaseReportStatus,
+    ) -> Result<(ProxyLease, TxnExtras), ApiError> {
+        let Self(strategy) = self;
+        let ended = EndedBinding::of(&lease, ROTATED, Some(&ctx.user.name), ctx.now);
+        let traffic = report
+            .binding
+            .clone()
+            .map(|it| LastTraffic(Arc::clone(strategy), it, asked.traffic));
+        let traffic = traffic.map_or_else(TxnExtras::default, TxnExtras::with_hook);
+        let (rotation, exchange) = strategy.rotate(ctx, &mut lease, asked).await?;
+        let outcome = result.rotation.insert(rotation).outcome;
+        let (lease, extras) = if let Some(exchange) = exchange {
+            result.pace = lease.status.as_ref().and_then(|it| it.pace.clone());
+            let extras = joined(TxnExtras::with_hook(report), exchange);
+            (
+                lease,
+                strategy.past_bindings.log().log_on_commit(ended, extras),
+            )
+        } else if outcome == RotationOutcome::GaveWay {
+            strategy
+                .give_up_proxy(ctx, lease, AfterReport::Release, report)
+                .await?
+        } else {
+            return Ok((lease, TxnExtras::with_hook(report)));
+        };
+        Ok((lease, joined(traffic, extras)))
+    }
+}
+
 fn invalid(lease: &str, error: FieldError) -> ApiError {
     ApiError::invalid(LEASE_GROUP, Report::KIND, lease, &[error])
 }
@@ -149,7 +195,7 @@ fn invalid(lease: &str, error: FieldError) -> ApiError {
 /// Whether a report of `OK` means that the holder has seen a good page. A rotation is reported as `OK` too, and the forwarder
 /// counts a 403 as a success for the pace.
 fn shows_acceptance(spec: &LeaseReportSpec) -> bool {
-    spec.pace.is_none() && spec.then != Some(AfterReport::Replace)
+    !pace::is_routine(spec) && spec.then != Some(AfterReport::Replace)
 }
 
 /// Whether the response was a rate limit, whatever the report calls it. `Banned` is the default of the forwarder's `/report`.
@@ -333,7 +379,7 @@ impl LeaseStrategy {
             REASON_REPLACED
         } else {
             status::set_ended(&mut lease, EndReason::Revoked(REASON_RELEASED), ctx.now);
-            REASON_RELEASED
+            report.report.rotation.map_or(REASON_RELEASED, |_| ROTATED)
         };
         if ctx.dry_run {
             return Ok((lease, TxnExtras::default()));

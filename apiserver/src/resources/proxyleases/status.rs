@@ -140,6 +140,8 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
         request: fields::request_key(lease, holder.map_or("", |holder| &holder.username)),
         session,
         keeps_pace: fields::keeps_pace(&lease.spec),
+        crawl: fields::crawl(namespace, &lease.spec),
+        share_of_ceiling: status.and_then(|status| status.share_of_ceiling),
         shown_disposition,
     }
 }
@@ -208,6 +210,7 @@ pub fn set_bound(
     status.endpoint = endpoint(proxy);
     status.proxy_url = proxy.endpoint.as_ref().map(ToString::to_string);
     status.exit_ip = proxy.exit_ip.as_ref().map(ToString::to_string);
+    status.fixed_exit = (proxy.exit_ip.is_none() && !proxy.is_gateway()).then_some(true);
     set_target_lists(&mut status, proxy);
     status.acquired_at = Some(api_time(now));
     status.renewed_at = None;
@@ -236,11 +239,8 @@ pub fn set_bound_after_wait(lease: &mut ProxyLease, slot: &Slot, now: Timestamp)
 pub fn set_granted(lease: &mut ProxyLease, slot: &Slot, holder: Holder, now: Timestamp) {
     set_bound(lease, &slot.proxy, Some(slot.token), holder, now);
     set_session(lease, &slot.session, now);
-    lease
-        .status
-        .get_or_insert_default()
-        .pace
-        .clone_from(&slot.pace);
+    let status = lease.status.get_or_insert_default();
+    (status.pace, status.share_of_ceiling) = (slot.pace.clone(), slot.share_of_ceiling);
 }
 
 /// Sets the session at a gateway, and the condition `SessionMoved` if the session has another exit than before.
@@ -296,7 +296,7 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
     };
     let mut status = lease.status.take().unwrap_or_default();
     status.phase = phase;
-    status.pace = None;
+    (status.pace, status.share_of_ceiling) = (None, None);
     status.expires_at = status.expires_at.map(|end| end.min(api_time(now)));
     conditions::remove(&mut status.conditions, DRAINING);
     let bound = ConditionUpdate::new(BOUND, false, reason.name(), text);

@@ -29,6 +29,7 @@ pub fn limits(object: &ProxySite) -> SiteLimits {
     SiteLimits {
         ceiling: spec.max_requests_per_second.map(|rate| rate.0),
         ceiling_per_exit: spec.max_requests_per_second_per_exit.map(|rate| rate.0),
+        share_timeout: spec.share_timeout_seconds.map(f64::from),
         blocked: spec.blocked == Some(true),
     }
 }

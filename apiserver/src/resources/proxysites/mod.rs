@@ -83,7 +83,13 @@ fn validate_ceilings(spec: &ProxySiteSpec) -> Vec<FieldError> {
         let rate = rate.filter(|rate| !(MIN_CEILING..=MAX_CEILING).contains(&rate.0))?;
         Some(FieldError::invalid(field, &rate, &detail))
     });
-    invalid.collect()
+    let has_no_effect =
+        spec.share_timeout_seconds.is_some() && ceilings.iter().all(|it| it.1.is_none());
+    let timeout = has_no_effect.then(|| {
+        let detail = "needs spec.maxRequestsPerSecond or spec.maxRequestsPerSecondPerExit";
+        FieldError::forbidden("spec.shareTimeoutSeconds", detail)
+    });
+    invalid.chain(timeout).collect()
 }
 
 #[async_trait]

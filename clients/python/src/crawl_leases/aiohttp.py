@@ -59,6 +59,9 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
     def length_of_body(self, response: ClientResponse) -> int:
         return response.content.total_bytes
 
+    def is_streaming(self, response: ClientResponse) -> bool:
+        return not response.closed
+
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(
             error, aiohttp.ClientConnectorError | aiohttp.ClientHttpProxyError | aiohttp.ConnectionTimeoutError

@@ -64,6 +64,9 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
     def length_of_body(self, response: Any) -> int:
         return len(response._response.content) if response._response.is_closed else 0
 
+    def is_streaming(self, response: Any) -> bool:
+        return not response._response.is_closed
+
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error.__cause__ or error, impit.ConnectError | impit.ProxyError)
 

@@ -49,6 +49,9 @@ class _Requests(Library[_Request, Response, _Transport]):
     def length_of_body(self, response: Response) -> int:
         return len(response.content) if getattr(response, "_content_consumed", False) else 0
 
+    def is_streaming(self, response: Response) -> bool:
+        return getattr(response.raw, "connection", None) is not None
+
     def was_not_sent(self, error: Exception) -> bool:
         # ProxyError also stands for a proxy that closes the connection after it has got the request.
         signs = ("NewConnectionError", "NameResolutionError", "ConnectTimeoutError", "Tunnel connection failed")

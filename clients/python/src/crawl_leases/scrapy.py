@@ -36,6 +36,7 @@ from ._leases.exit import hide_password
 from ._leases.lease import Client
 from ._leases.lease_manager import LeaseManager
 from ._leases.lease_set import Use
+from ._leases.rotation import Policy
 from ._leases.wanted import Wanted, session_name
 from ._scrapy.browser import is_navigation_error, without_actions
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
@@ -87,6 +88,7 @@ class LeaseMiddleware:
         pace = _switch(crawler, "CRAWL_LEASES_PACE")
         self._downloads = Downloads(crawler, pace=pace)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
+        self._rotation = self._rotation_policy()
         self._redirects = Redirects(crawler, self._reschedule)
         self._refused_pages = RefusedPages(crawler)
         self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
@@ -99,6 +101,15 @@ class LeaseMiddleware:
     @classmethod
     def from_crawler(cls, crawler: Crawler) -> Self:
         return cls(crawler)
+
+    def _rotation_policy(self) -> Policy | None:
+        settings = self._crawler.settings
+        is_set, has_no_most = settings.get("CRAWL_LEASES_ROTATE") is not None, settings.get("CRAWL_LEASES_MAX") is None
+        # The context of a browser has the cookies and the cache of its exit.
+        if not (_switch(self._crawler, "CRAWL_LEASES_ROTATE") if is_set else not self._downloads.handlers.has_browser):
+            return None
+        # A delay counts for each lease, so extra ones would make the crawl faster than its settings allow.
+        return Policy(is_set, has_no_most, takes_extras=has_no_most and not self._downloads.slots.has_any_delay)
 
     async def process_request(self, request: Request) -> Request | None:
         self._put_back_lost_leases()
@@ -198,6 +209,7 @@ class LeaseMiddleware:
                 self._max_leases,
                 self._requests_per_lease,
                 lambda wanted: slots.requests_per_exit(wanted.target or ""),
+                self._rotation,
             )
             self._crawl = Crawl(
                 leases, lambda verdict: self._count(f"verdict/{verdict.name.lower()}"), "CRAWL_LEASES_BANNED_STATUS"

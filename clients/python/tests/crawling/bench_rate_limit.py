@@ -17,20 +17,24 @@ from subprocess import CalledProcessError
 from .bench import RESULTS
 from .endless import Crawler
 from .limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
-from .limits import BanningBucket, Bucket, Hit, Limit, Lottery, Window, most_within
+from .limits import BanningBucket, BanningWindow, Blocklist, Bucket, Hit, Limit, Lottery, Outage, Window, most_within
 from .proxy_sites import apply_site, site_status
 from .run import MIDDLEWARE
-from .system import cooldowns, killed, pools, wait_for
+from .system import cooldowns, killed, pod, pools, wait_for
 from .web import Site, Web
 
-EXITS = [f"127.0.1.{number}" for number in range(101, 111)]
+EXITS = [f"127.1.{number // 100}.{101 + number % 100}" for number in range(1000)]
 #: By their number of exits.
-POOLS = {1: "one", 4: "four", 10: "ten"}
+POOLS = {1: "one", 4: "four", 10: "ten", 100: "hundred", 1000: "thousand"}
+GATEWAYS = {
+    "rotating": {"mode": "Rotating"},
+    "sessions": {"mode": "Session", "session": {"usernameTemplate": "{{username}}-{{session}}"}},
+}
 #: A page takes so long, and so long behind the real limiters.
 PAGE_SECONDS, SLOW_PAGE_SECONDS = 0.1, 0.5
 CEILING = 20
-#: Without a selection, the peers crawl only three sites, and only Scrapy crawls the real limiters.
-DEFAULT_CASES = r"^(?!real-).*/(scrapy|requests|mixed)$|^(bans|nginx)/|^unlimited/peer$|^real-.*-(4|10)/scrapy$"
+#: Without a selection, the peers crawl only some sites, and only Scrapy crawls the real limiters.
+DEFAULT_CASES = r"^(?!real-).*/(scrapy|requests|mixed)$|^(bans|nginx)/|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
 
 
 @dataclass(frozen=True)
@@ -47,10 +51,17 @@ class Kind:
     later_rate: float | None = None
     #: The goals: the least share of the allowed pages, and the greatest share of refused requests.
     goals: tuple[float, float] = (0.9, 0.02)
-    exits: int = len(EXITS)
+    exits: int = 10
     #: The part of the crawl that is not measured.
     warm_up: float = 0
     page_seconds: float = PAGE_SECONDS
+    has_tls: bool = False
+    #: A key of GATEWAYS, if the crawl uses that instead of the exits.
+    gateway: str | None = None
+
+    @property
+    def pool(self) -> str:
+        return self.gateway or POOLS[self.exits]
 
     @property
     def allowed(self) -> float | None:
@@ -88,7 +99,27 @@ KINDS |= {
         f"{title} ({POOLS[exits]})", limit, rate, 5, exits=exits, warm_up=0.5, page_seconds=SLOW_PAGE_SECONDS
     )
     for name, (title, limit, rate) in LIMITERS.items()
-    for exits in POOLS
+    for exits in (1, 4, 10)
+}
+#: Where the crawler's 16 requests at a time are the limit, the rate is the part of them that falls to one exit.
+_slow = partial(Kind, page_seconds=SLOW_PAGE_SECONDS, has_tls=True)
+_limited = partial(_slow, limit=partial(Bucket, 0.2, 1, retry_after=5), length=2.5, warm_up=0.5, goals=(0.95, 0.02))
+_banning = partial(_slow, limit=partial(BanningWindow, 30, 60), length=5, page_seconds=1)
+_refusing = partial(_slow, goals=(0.9, 1))
+KINDS |= {
+    "list-limit-100": _limited("100 exits, one request in 5 s", rate=0.2, exits=100),
+    "list-limit-1000": _limited("1,000 exits, one request in 5 s", rate=0.032, exits=1000),
+    "list-bans-100": _banning("100 exits, a ban above 30 a minute", rate=0.16, exits=100),
+    "list-bans-1000": _banning("1,000 exits, a ban above 30 a minute", rate=0.016, exits=1000),
+    "large-flask": _limited("100 exits, Flask-Limiter, 10 a minute", limit=partial(FlaskLimiter, "10/minute"), rate=1 / 6, exits=100, length=6),
+    "large-haproxy": _limited("100 exits, HAProxy, 2 in 10 s", limit=partial(Haproxy, 2, 10), rate=0.2, exits=100, length=5),
+    "banned-100": _refusing("100 exits, 60 of them banned", partial(Blocklist, 3), 0.32, 3, exits=100),
+    "banned-10": _refusing("two exits are banned after 20 pages", partial(Blocklist, 1, 20), 1.6, 3.4, page_seconds=1),
+    "banned-rotating": _refusing("rotating gateway, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="rotating"),
+    "banned-sessions": _refusing("gateway with sessions, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="sessions"),
+    "limited-sessions": _limited("gateway with sessions, one request in 5 s", rate=3.2, length=1.5, gateway="sessions"),
+    "random-403": _refusing("403 at random, 2 %", partial(Lottery, 0.02, 403), 3.2, 1.5),
+    "outage": _refusing("an outage of 20 s", partial(Outage, 20), 3.2 * 70 / 90, 1.5),
 }
 OURS = {"scrapy": "our Scrapy middleware", "requests": "our requests adapter"}
 PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal": "peer, ideal delay"}
@@ -135,7 +166,7 @@ class Case:
 
 
 class Bench(Web):
-    """Ten exits, and the ways in which a case is measured."""
+    """The exits, and the ways in which a case is measured."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -144,11 +175,15 @@ class Bench(Web):
         super().__enter__()
         self.proxies = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]
         self.pools = {name: (self.proxies[:exits], {"maxLeases": 100}) for exits, name in POOLS.items()}
+        self.pools |= {name: ([getattr(self, name)], {"maxLeases": 100, "exit": GATEWAYS[name]}) for name in GATEWAYS}
         return self
 
     def one_crawl(self, case: Case) -> Result:
         with self._site(case.kind) as (site, limit, url), self._crawler(case.client, case.kind, url) as crawler:
             result = self._watch(case.kind, limit, [crawler])
+            result.extras = limit.figures()
+            if case.kind.exits == len(EXITS):
+                result.extras.append(("MiB of memory", crawler.peak_mebibytes, 200))
             return result if case.client in PEERS else _with_status(result, site)
 
     def second_crawl(self, case: Case) -> Result:
@@ -157,7 +192,7 @@ class Bench(Web):
                 self._watch(case.kind, limit, [crawler])
             with killed("lease-apiserver"):
                 pass
-            known = len(EXITS) * site_status(site).get("learnedRequestsPerSecond", 0)
+            known = case.kind.exits * site_status(site).get("learnedRequestsPerSecond", 0)
             assert known, "no rate is stored. The first crawl may have been too short or too slow to reach the limit"
             with self._crawler(case.client, case.kind, f"{url}/second") as crawler:
                 result = _with_status(self._watch(case.kind, limit, [crawler]), site)
@@ -185,13 +220,19 @@ class Bench(Web):
         site, limit = self.site(), kind.limit()
         site.delay = kind.page_seconds
         with limit.guarding(site) as url:
-            yield site, limit, url
+            yield site, limit, site.https if kind.has_tls and url == site.http else url
 
-    def _crawler(self, client: str, kind: Kind, url: str) -> Crawler:
+    @contextmanager
+    def _crawler(self, client: str, kind: Kind, url: str) -> Iterator[Crawler]:
+        library = "requests" if client == "requests" else "scrapy"
+        with pod() as kubeconfig, Crawler(library, url, kubeconfig, **self._options(client, kind)) as crawler:
+            yield crawler
+
+    def _options(self, client: str, kind: Kind) -> dict[str, object]:
         if client == "requests":
-            return Crawler("requests", url, pool=POOLS[kind.exits])
+            return {"pool": kind.pool}
         if client == "scrapy":
-            return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL=POOLS[kind.exits])
+            return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool}
         middlewares = {
             "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
             "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
@@ -202,7 +243,7 @@ class Bench(Web):
             # The peer chooses exits at random, so it needs many requests in their queues to keep all of them busy.
             delay = 1 / min(kind.rate, kind.later_rate or kind.rate)
             settings |= {"DOWNLOAD_DELAY": delay, "DOWNLOAD_DELAY_JITTER": 0, "CONCURRENT_REQUESTS": 100}
-        return Crawler("scrapy", url, DOWNLOADER_MIDDLEWARES=middlewares, **settings)
+        return {"DOWNLOADER_MIDDLEWARES": middlewares, **settings}
 
     def _watch(self, kind: Kind, limit: Limit, crawlers: list[Crawler]) -> Result:
         """Measures from the next request that the site sees."""
@@ -241,11 +282,11 @@ def all_cases() -> Iterator[Case]:
     for site, kind in KINDS.items():
         for client in OURS | PEERS:
             # With its defaults, the peer does not slow down when it is refused.
-            rate = kind.allowed if kind.allowed and client != "peer" else 100
+            rate = kind.allowed if kind.allowed and client != "peer" else min(100, 16 / kind.page_seconds)
             yield Case(site, client, kind, Bench.one_crawl, 0.02 + rate * (0.004 if client == "requests" else 0.009))
     second = Kind("5 a second, second crawl after a restart", KINDS["bans"].limit, 5, 0.5, goals=(0.9, 0.005))
     yield Case("second", "scrapy", second, Bench.second_crawl, 0.5)
-    ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / len(EXITS), goals=(0.85, 0))
+    ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / Kind.exits, goals=(0.85, 0))
     yield Case("ceiling", "mixed", ceiling, Bench.under_ceiling, 0.3)
 
 
@@ -355,7 +396,7 @@ def main() -> None:
     # The proxies and sites share one thread, so more cores would not help.
     cores = _positive("RATE_LIMIT_BENCH_CORES", min(2, 0.7 * (os.cpu_count() or 1)))
     report, has_failed = Report(cases), False
-    with Bench(seconds) as bench, pools(bench, bench.pools):
+    with Bench(seconds) as bench, pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in cases}):
         print(Report.HEADER, flush=True)
         for case, future in side_by_side(bench, cases, cores):
             if error := future.exception():

@@ -6,6 +6,7 @@ They know nothing about limits. For each page that they give up, they print a li
 import itertools
 import json
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -18,16 +19,20 @@ from typing import Any, Self
 THREADS = 20
 #: The spider always has so many pages to fetch.
 BACKLOG = 200
+#: The usual limit on open files.
+OPEN_FILES = 1024
 
 
 class Crawler:
-    def __init__(self, library: str, url: str, **options: object) -> None:
+    def __init__(self, library: str, url: str, kubeconfig: str | None = None, **options: object) -> None:
         """`library` is `scrapy` or `requests`. `options` are Scrapy's settings, or the arguments of `LeaseSession`."""
         self._folder = tempfile.TemporaryDirectory()
         self._lost, self._log = Path(self._folder.name, "lost"), Path(self._folder.name, "log")
         tests = Path(__file__).resolve().parents[1]
         command = [sys.executable, "-u", "-m", __name__, library, url, json.dumps(options)]
-        environment = {**os.environ, "PYTHONPATH": f"{tests.parent / 'src'}:{tests}"}
+        # With this variable, a benchmark measures the source of another release.
+        source = os.environ.get("BENCH_CLIENT_SOURCE", tests.parent / "src")
+        environment = {**os.environ, "PYTHONPATH": f"{source}:{tests}", "KUBECONFIG": kubeconfig or os.environ["KUBECONFIG"]}
         with self._lost.open("w") as lost, self._log.open("w") as log:
             self.process = subprocess.Popen(command, env=environment, stdout=lost, stderr=log)
 
@@ -59,6 +64,10 @@ class Crawler:
     @property
     def log(self) -> str:
         return self._log.read_text()
+
+    @property
+    def peak_mebibytes(self) -> float:
+        return int(Path(f"/proc/{self.process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
 
     @property
     def processor_seconds(self) -> float:
@@ -119,4 +128,5 @@ def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
 
 
 if __name__ == "__main__":
+    resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, OPEN_FILES))
     {"scrapy": _crawl_with_scrapy, "requests": _crawl_with_requests}[sys.argv[1]](sys.argv[2], json.loads(sys.argv[3]))

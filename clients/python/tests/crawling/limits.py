@@ -4,7 +4,7 @@ import math
 import random
 import time
 from bisect import bisect_left
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -40,6 +40,10 @@ class Limit:
     @property
     def hits(self) -> list[Hit]:
         return self._hits.copy()
+
+    def figures(self) -> list[tuple[str, float, float | None]]:
+        """What else a benchmark shows for this site: names, values and upper limits."""
+        return []
 
     @contextmanager
     def guarding(self, site: Site) -> Iterator[str]:
@@ -112,9 +116,49 @@ class Window(Limit):
 class Lottery(Limit):
     """Refuses a share of all requests at random."""
 
-    def __init__(self, share: float) -> None:
+    def __init__(self, share: float, status: int = 429) -> None:
         super().__init__()
-        self._share, self._random = share, random.Random(1)
+        self._share, self._status, self._random = share, status, random.Random(1)
 
     def refusal(self, address: str, now: float) -> Response | None:
-        return _too_many(None) if self._random.random() < self._share else None
+        return (self._status, {}, "No") if self._random.random() < self._share else None
+
+
+class BanningWindow(Window):
+    """Gives no warning, and bans an address for good with its first request too many."""
+
+    def __init__(self, count: int, seconds: float) -> None:
+        super().__init__(count, seconds, penalty=math.inf, says_when=False)
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        return super().refusal(address, now) and FORBIDDEN
+
+    def figures(self) -> list[tuple[str, float, float | None]]:
+        return [("exits banned", sum(map(bool, self._closed_until.values())), None)]
+
+
+class Blocklist(Limit):
+    """Bans so many of any five addresses in a row, each after so many of its pages."""
+
+    def __init__(self, fifths: int, after: int = 0) -> None:
+        super().__init__()
+        self._fifths, self._after = fifths, after
+        self._requests: Counter[str] = Counter()
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        self._requests[address] += int(address.rpartition(".")[2]) % 5 < self._fifths
+        return FORBIDDEN if self._requests[address] > self._after else None
+
+    def figures(self) -> list[tuple[str, float, float | None]]:
+        return [("most requests to a banned exit", max(self._requests.values()) - self._after, 15)]
+
+
+class Outage(Limit):
+    """Answers 503 for so many seconds, from the hundredth request on."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__()
+        self._seconds = seconds
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        return (503, {}, "Down") if len(self._hits) >= 100 and now < self._hits[99].at + self._seconds else None

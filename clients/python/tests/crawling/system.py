@@ -6,7 +6,9 @@ import os
 import signal
 import socket
 import subprocess
+import tempfile
 import time
+import uuid
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -109,6 +111,27 @@ def kubectl(*arguments, **options):
 
 
 @contextmanager
+def pod(in_namespace=None):
+    """Creates a pod of the ServiceAccount `crawler`, and yields a kubeconfig with its token. No kubelet runs it."""
+    name, place = f"crawler-{uuid.uuid4().hex[:8]}", in_namespace or namespace()
+
+    def run(*arguments):
+        flags = ["--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", place]
+        return subprocess.check_output(["kubectl", *arguments, *flags], text=True).strip()
+
+    run("run", name, "--image=crawler", "--overrides", '{"spec": {"serviceAccountName": "crawler"}}')
+    token = run("create", "token", "crawler", "--bound-object-kind=Pod", f"--bound-object-name={name}")
+    config = json.loads(run("config", "view", "--raw", "--minify", "--flatten", "--output=json"))
+    config["users"][0]["user"], config["contexts"][0]["context"]["namespace"] = {"token": token}, place
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(json.dumps(config).encode())
+        try:
+            yield file.name
+        finally:
+            run("delete", "pod", name, "--wait=false")
+
+
+@contextmanager
 def listed_pools(lists, size):
     """`lists` has the keys of the Secret and the fields of the template for each pool. Waits for `size` proxies."""
     items = []
@@ -128,7 +151,7 @@ def listed_pools(lists, size):
     for item in items:
         administer("POST", resources[item["kind"]], item, item["apiVersion"])
     try:
-        wait_for("proxies", lambda: len(accepting() - others) == size)
+        wait_for("proxies", lambda: len(accepting() - others) == size, TIMEOUT + size)
         yield
     finally:
         for item in items:

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use crawl_api::pace::RateLimit;
 
+use super::holder::Holder;
 use super::shares::{Claim, Division};
-use super::site::{FEW_HOLDERS, Holder, Site};
+use super::site::{FEW_HOLDERS, Site};
 
 /// Divisions are kept for at most this long, because they do not notice when the ceiling of an exit changes.
 const DIVISION_SECONDS: f64 = 1.0;
@@ -19,9 +20,30 @@ impl Site {
         ceilings.min_by(f64::total_cmp)
     }
 
-    /// What a holder has and could use of a ceiling for the whole fleet.
-    fn claim_of_total(&self, holder: &Holder) -> Claim {
-        let claim = holder.claim();
+    pub(super) fn share_of_ceiling(&self, uid: &str) -> Option<f64> {
+        let Holder { lease, held, .. } = self.holders.get(uid)?;
+        let mut scopes = self.scopes_of(&lease.namespace, &lease.proxy_namespace);
+        let has_ceiling = lease.keeps_pace && scopes.any(|(_, scope)| scope.limits.has_ceiling());
+        Some(held.most()).filter(|rate| has_ceiling && rate.is_finite())
+    }
+
+    /// The name of the lease that holds most of a ceiling, if it is in the same namespace as this one.
+    pub(super) fn largest_holder(&self, own: &Holder) -> Option<String> {
+        let others = self.holders.values().filter(|it| !std::ptr::eq(*it, own));
+        let sharing = others.filter(|it| it.shares_ceiling_of(&own.lease.proxy_namespace));
+        let largest = &sharing
+            .max_by(|a, b| a.held.most().total_cmp(&b.held.most()))?
+            .lease;
+        (largest.namespace == own.lease.namespace).then(|| largest.name.to_string())
+    }
+
+    /// What a holder has and could use of the ceiling that a namespace has set for the whole fleet.
+    fn claim_of_total(&self, holder: &Holder, namespace: &str) -> Claim {
+        let claim = holder.claim(
+            self.scopes
+                .get(namespace)
+                .and_then(|it| it.limits.share_timeout),
+        );
         let limits = [self.ceiling_of_exit(holder), holder.most_of_exit];
         let wanted = limits.into_iter().flatten().fold(claim.wanted, f64::min);
         Claim { wanted, ..claim }
@@ -32,12 +54,13 @@ impl Site {
         let Some(holder) = self.holders.get(uid).filter(|_| !self.divisions.is_empty()) else {
             return;
         };
-        let claim = self.claim_of_total(holder);
-        for (namespace, division) in &mut self.divisions {
+        let mut divisions = std::mem::take(&mut self.divisions);
+        for (namespace, division) in &mut divisions {
             if holder.shares_ceiling_of(namespace) {
-                division.count(claim, sign);
+                division.count(self.claim_of_total(holder, namespace), sign);
             }
         }
+        self.divisions = divisions;
     }
 
     /// Computes the divisions that the pace of a lease needs, unless they are up to date.
@@ -61,7 +84,9 @@ impl Site {
             }
             let holders = self.holders.values();
             let holders = holders.filter(|it| it.shares_ceiling_of(&namespace));
-            let claims: Vec<_> = holders.map(|it| self.claim_of_total(it)).collect();
+            let claims: Vec<_> = holders
+                .map(|it| self.claim_of_total(it, &namespace))
+                .collect();
             #[cfg(test)]
             {
                 self.sorted_claims += claims.len();
@@ -81,15 +106,16 @@ impl Site {
                 && own.lease.exit.is_some()
             {
                 let holders = self.sharing_exit(own).filter(|it| it.lease.is_in(name));
-                let claims: Vec<_> = holders.map(Holder::claim).collect();
-                let rate = share(&Division::new(ceiling, &claims), own.claim());
+                let claim = |holder: &Holder| holder.claim(scope.limits.share_timeout);
+                let claims: Vec<_> = holders.map(claim).collect();
+                let rate = share(&Division::new(ceiling, &claims), claim(own));
                 rates.push((rate, RateLimit::CeilingPerExit));
             }
             if scope.limits.ceiling.is_some()
                 && let Some(division) = self.divisions.get(name)
             {
                 rates.push((
-                    share(division, self.claim_of_total(own)),
+                    share(division, self.claim_of_total(own, name)),
                     RateLimit::Ceiling,
                 ));
             }

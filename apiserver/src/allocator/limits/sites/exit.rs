@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use crawl_api::pace::{MAX_PAUSE, pause_after};
 
-/// An exit that has sent nothing for so many seconds begins a new run.
+/// An exit that has sent nothing for so many seconds begins a new run. For a crawl that rotates, the time between two
+/// visits belongs to the run, if a window of the host may cover both.
 const IDLE_SECONDS: f64 = 10.0;
+const IDLE_SECONDS_IN_ROTATION: f64 = 70.0;
+/// Most rate limits end within so many pauses.
+const PAUSES_OF_LIMIT: u32 = 4;
 /// A report may take so many seconds. If it covers an earlier time than that before a pause, it cannot end the pause.
 const REPORT_SECONDS: f64 = 1.0;
 
@@ -65,6 +69,12 @@ impl Cycle {
     }
 }
 
+impl Pause {
+    pub(super) fn looks_like_limit(self) -> bool {
+        self.run.successes > 0.0 && self.refusals <= PAUSES_OF_LIMIT
+    }
+}
+
 impl Run {
     fn new(began: f64, follows_refusal: bool) -> Self {
         Self {
@@ -112,8 +122,19 @@ impl Exit {
     }
 
     /// Adds what a report covers. Returns the cycle whose pause its successes have ended.
-    pub(super) fn add(&mut self, sent: Stretch, is_idle: bool, now: f64) -> Option<Cycle> {
-        let has_gap = now - sent.seconds > self.last_report + IDLE_SECONDS;
+    pub(super) fn add(
+        &mut self,
+        sent: Stretch,
+        is_idle: bool,
+        rotates: bool,
+        now: f64,
+    ) -> Option<Cycle> {
+        let gap = if rotates {
+            IDLE_SECONDS_IN_ROTATION
+        } else {
+            IDLE_SECONDS
+        };
+        let has_gap = now - sent.seconds > self.last_report + gap;
         self.last_report = now;
         match &mut self.state {
             State::Working(run) => {

@@ -30,6 +30,8 @@ const CLOSED_SECONDS: f64 = 5.0;
 const MAX_LEFT_EXITS: usize = 16;
 /// An unexplained refusal teaches a rate only if the exit has been refused before within so many seconds.
 const REPEATED_SECONDS: f64 = 180.0;
+/// A crawl that rotates returns so many seconds after its pause to an exit that looks banned.
+const REVISIT_SECONDS: f64 = 45.0;
 
 /// A refusal that a holder reports.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,6 +56,19 @@ pub enum Verdict {
     Cooldown,
 }
 
+/// How suitable an exit is for a new lease. The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Standing {
+    /// Its next request will teach a rate or prove a ban. In a large pool, a crawl that rotates would return too late.
+    Due,
+    /// It has not been refused, or one more request will show whether it is banned.
+    Open,
+    /// Its pause is over, but it has not worked since.
+    Doubtful,
+    /// It pauses, or no exit has worked since it was refused.
+    Paused,
+}
+
 /// What the status of a `ProxySite` says about a host. Times are seconds of the monotonic clock, and may be negative.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HostState {
@@ -73,6 +88,7 @@ pub(super) struct Reporter<'a> {
     pub(super) exit: &'a Arc<str>,
     /// When it was told the pace that it keeps. It is minus infinity if it keeps none.
     pub(super) told_at: f64,
+    pub(super) rotates: bool,
 }
 
 /// An exit, with what is known about its present refusals, and the leases that use it for this host.
@@ -138,7 +154,7 @@ impl Host {
             exits: shares::number(others.count() + 1),
         };
         let is_idle = report.successes == 0 && !report.held_back && refusal.is_none();
-        if let Some(cycle) = visitor.exit.add(stretch, is_idle, now) {
+        if let Some(cycle) = visitor.exit.add(stretch, is_idle, from.rotates, now) {
             self.learn(&mut visitor, cycle, &sent, now);
         }
         if report.successes > 0 && visitor.exit.pause().is_none() {
@@ -231,9 +247,23 @@ impl Host {
         pauses.filter(|it| it.began > self.last_success).count() >= MAX_LEFT_EXITS
     }
 
-    /// Whether no exit has worked since the last refusal.
-    pub(super) fn is_closed(&self) -> bool {
-        self.closed.is_some()
+    /// It is `None` unless the exit has been refused, and has not worked since.
+    pub(super) fn standing(
+        &self,
+        exit: &str,
+        rotates: bool,
+        (now, patience): (f64, f64),
+    ) -> Option<Standing> {
+        let pause = self.pause_of(exit)?;
+        let runs_out = pause.began + patience;
+        let is_due = pause.looks_like_limit() || now >= runs_out.min(pause.ends + REVISIT_SECONDS);
+        Some(match pause {
+            _ if now < pause.ends => Standing::Paused,
+            _ if rotates && is_due && self.works(now) => Standing::Due,
+            _ if self.closed.is_some() => Standing::Paused,
+            _ if now < runs_out => Standing::Doubtful,
+            _ => Standing::Open,
+        })
     }
 
     fn works(&self, now: f64) -> bool {

@@ -188,6 +188,10 @@ impl Learner {
         }
     }
 
+    pub(super) fn is_scout(&self, exit: &str) -> bool {
+        matches!(&self.state, State::Trying(trial) if trial.scout.as_deref() == Some(exit))
+    }
+
     /// Whether the rate may change soon, so that holders should report often.
     pub(super) fn is_searching(&self, now: f64) -> bool {
         match self.state {

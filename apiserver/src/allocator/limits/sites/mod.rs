@@ -6,12 +6,14 @@
 //! host      the rule for refusals: a pause, a rate, a cooldown, or a host that is down
 //! scope     what one namespace has set or learned for a site
 //! shares    divides a limit among leases
+//! holder    one lease of a site, and what it was told
 //! site      the leases of one site, and the pace of each
 //! ceilings  their shares of its ceilings
 //! ```
 
 mod ceilings;
 mod exit;
+mod holder;
 mod host;
 mod learner;
 #[cfg(test)]
@@ -27,14 +29,16 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate};
 
+pub(crate) use self::holder::SiteLease;
+pub(crate) use self::host::Standing;
 pub use self::host::{HostState, Refusal, Verdict};
 pub use self::learner::Learned;
 pub use self::scope::{SiteLimits, SiteState};
 pub(crate) use self::shares::Held;
 use self::site::Site;
-pub(crate) use self::site::SiteLease;
+use crate::allocator::model::request::LeaseRequest;
 
 /// The server learns the rates of so many sites in a namespace. Rate limits of further sites start cooldowns.
 pub const MAX_LEARNED_SITES: usize = 5000;
@@ -54,17 +58,6 @@ pub struct PaceOutcome {
     pub verdict: Verdict,
     /// The hosts whose learned rate has changed.
     pub changes: Vec<HostState>,
-}
-
-/// How suitable an exit is for a new lease. The best comes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
-    /// It has not been refused, or one more request will show whether it is banned.
-    Open,
-    /// Its pause is over, but it has not worked since.
-    Doubtful,
-    /// It pauses, or no exit has worked since it was refused.
-    Paused,
 }
 
 #[derive(Debug, Default)]
@@ -244,31 +237,63 @@ impl Sites {
         self.patience.unwrap_or(MAX_PAUSE).as_secs_f64()
     }
 
-    /// Tells how the hosts of a site treat each exit of a namespace. It is `None` if they have refused none.
+    /// Tells how the hosts of its site treat each exit that a lease could get.
     pub(crate) fn standings<'a>(
         &'a self,
-        domain: &str,
-        namespace: &str,
+        request: &LeaseRequest,
         now: Duration,
-    ) -> Option<impl Fn(&str) -> Standing + use<'a>> {
-        let hosts = &self
-            .by_domain
-            .get(&*spelling(domain))?
-            .scopes
-            .get(namespace)?
-            .hosts;
-        let (now, patience) = (now.as_secs_f64(), self.patience());
-        (!hosts.is_empty()).then_some(move |exit: &str| {
-            let pauses = hosts
-                .values()
-                .filter_map(|host| Some((host, host.pause_of(exit)?)));
-            let standings = pauses.map(|(host, pause)| match pause {
-                _ if now < pause.ends || host.is_closed() => Standing::Paused,
-                _ if now < pause.began + patience => Standing::Doubtful,
-                _ => Standing::Open,
-            });
+    ) -> impl Fn(&str) -> Standing + use<'a> {
+        let site = request.target.as_ref().and_then(|domain| self.site(domain));
+        let scope = site.and_then(|site| site.scopes.get(&request.namespace));
+        let (times, rotates) = (
+            (now.as_secs_f64(), self.patience()),
+            request.crawl.is_some(),
+        );
+        move |exit: &str| {
+            let hosts = scope.iter().flat_map(|scope| scope.hosts.values());
+            let standings = hosts.filter_map(|host| host.standing(exit, rotates, times));
             standings.max().unwrap_or(Standing::Open)
-        })
+        }
+    }
+
+    fn site(&self, domain: &str) -> Option<&Site> {
+        self.by_domain.get(&*spelling(domain))
+    }
+
+    pub(crate) fn share_of_ceiling(&self, domain: &str, uid: &str) -> Option<Rate> {
+        self.site(domain)?.share_of_ceiling(uid).map(Rate)
+    }
+
+    /// Whether the exit of a lease tries a higher rate. A gap in its requests would end that trial.
+    pub(crate) fn makes_trial(&self, domain: &str, uid: &str) -> bool {
+        self.site(domain).and_then(|site| site.makes_trial(uid)) == Some(true)
+    }
+
+    /// How long a lease would wait for its first request through another exit.
+    pub(crate) fn wait_on(&self, domain: &str, uid: &str, exit: &str, now: Duration) -> Duration {
+        let turn = self.site(domain).and_then(|site| site.turn_on(uid, exit));
+        let turn = Duration::try_from_secs_f64(turn.unwrap_or_default());
+        turn.unwrap_or_default().saturating_sub(now)
+    }
+
+    /// A lease is about to leave its exit, through which it has started no request since this time.
+    pub(crate) fn set_last_request(&mut self, domain: &str, uid: &str, at: Duration) {
+        let site = self.by_domain.get_mut(&*spelling(domain));
+        if let Some(holder) = site.and_then(|site| site.holders.get_mut(uid)) {
+            holder.last_request = Some(at.as_secs_f64());
+        }
+    }
+
+    pub(crate) fn change_exit(
+        &mut self,
+        domain: &str,
+        uid: &Arc<str>,
+        lease: SiteLease,
+        now: Duration,
+    ) {
+        if let Some(site) = self.by_domain.get_mut(&*spelling(domain)) {
+            site.change_exit(uid, lease, now.as_secs_f64());
+        }
     }
 
     /// Forgets the sites that have no limit any more, and returns the state of the others.

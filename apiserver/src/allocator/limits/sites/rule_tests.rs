@@ -90,7 +90,9 @@ impl Crawl {
             namespace: namespace.into(),
             proxy_namespace: "fleet".into(),
             exit: name.split('/').next().map(Arc::from),
+            name: name.into(),
             keeps_pace: true,
+            rotates: false,
             host: SITE.into(),
             is_whole_domain: true,
         };
@@ -285,7 +287,9 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     assert_eq!(crawl.pace("a/next").pause_milliseconds, 1000);
     let standings = [0, 5, 600].map(|seconds| {
         crawl.pass(seconds);
-        crawl.sites.standings(SITE, "crawlers", crawl.now).unwrap()("a")
+        crawl.sites.site(SITE).unwrap().scopes["crawlers"].hosts[SITE]
+            .standing("a", false, (crawl.now.as_secs_f64(), 120.0))
+            .unwrap()
     });
     assert_eq!(
         standings,

@@ -15,7 +15,15 @@ const RECENT_SECONDS: f64 = 30.0;
 pub struct SiteLimits {
     pub ceiling: Option<f64>,
     pub ceiling_per_exit: Option<f64>,
+    /// Seconds after which a silent holder loses its share of the ceilings.
+    pub share_timeout: Option<f64>,
     pub blocked: bool,
+}
+
+impl SiteLimits {
+    pub(crate) fn has_ceiling(self) -> bool {
+        self.ceiling.or(self.ceiling_per_exit).is_some()
+    }
 }
 
 /// What the status of a `ProxySite` says.

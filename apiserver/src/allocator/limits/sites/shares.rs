@@ -1,5 +1,7 @@
 //! How a limit is divided among leases. Their shares of a ceiling never add up to more than it.
 
+use crawl_api::pace::Rate;
+
 use super::exit::Stretch;
 
 /// The highest rate that the holder of a lease may be keeping.
@@ -9,8 +11,22 @@ pub(crate) enum Held {
     Rate(f64),
     /// It has had no rate, because the site had no limit.
     Unlimited,
-    /// An earlier process has granted the lease, and its holder has not reported since.
-    Unknown,
+    /// An earlier process has granted the lease, and its holder has not reported since. This is the share that was stored
+    /// with the lease, or infinity.
+    AtMost(f64),
+}
+
+impl Held {
+    pub(crate) fn restored(stored: Option<Rate>) -> Self {
+        Self::AtMost(stored.map_or(f64::INFINITY, |rate| rate.0))
+    }
+
+    pub(super) fn most(self) -> f64 {
+        match self {
+            Self::Rate(rate) | Self::AtMost(rate) => rate,
+            Self::Unlimited => f64::INFINITY,
+        }
+    }
 }
 
 /// What one lease has of a ceiling, and what it could use.
@@ -88,10 +104,9 @@ pub(super) struct Division {
     shared: f64,
     /// The sum of the rates that are held.
     held: f64,
-    /// The numbers of all leases, of those that are [`Held::Unlimited`], and of those that are [`Held::Unknown`].
+    /// The numbers of all leases, and of those that are [`Held::Unlimited`].
     leases: f64,
     unlimited: f64,
-    unknown: f64,
 }
 
 impl Division {
@@ -105,7 +120,6 @@ impl Division {
             held: 0.0,
             leases: 0.0,
             unlimited: 0.0,
-            unknown: 0.0,
         };
         for claim in claims {
             division.count(*claim, 1.0);
@@ -120,7 +134,7 @@ impl Division {
         match claim.held {
             Held::Rate(rate) => self.held += sign * rate,
             Held::Unlimited => self.unlimited += sign,
-            Held::Unknown => self.unknown += sign,
+            Held::AtMost(rate) => self.held += sign * rate.min(self.limit),
         }
     }
 
@@ -138,11 +152,11 @@ impl Division {
     pub(super) fn available(&self, own: Claim) -> f64 {
         // A holder without a rate learns of the ceiling with its next renewal. An equal part is kept for it.
         let equal_part = self.limit / self.leases.max(1.0);
-        let taken = self.held + self.unlimited * equal_part + self.unknown * self.limit;
+        let taken = self.held + self.unlimited * equal_part;
         match own.held {
             Held::Rate(rate) => rate + (self.limit - taken).max(0.0),
             Held::Unlimited => (self.limit - taken + equal_part).max(0.0),
-            Held::Unknown => 0.0,
+            Held::AtMost(_) => 0.0,
         }
     }
 }

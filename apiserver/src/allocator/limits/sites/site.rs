@@ -7,9 +7,10 @@ use std::time::Duration;
 use crawl_api::pace::{HostPace, HostReport, Pace, PaceReport, Rate, RateLimit};
 
 use super::exit::Stretch;
+use super::holder::{Holder, SiteLease, lowest};
 use super::host::{EXIT_MEMORY, Host, HostState, Refusal, Reporter, Verdict};
 use super::scope::{Scope, SiteLimits, SiteState};
-use super::shares::{self, Claim, Demand, Division, Held};
+use super::shares::{self, Demand, Division, Held};
 
 /// A site with more leases keeps its divisions between reports. For fewer, they are computed for each pace.
 pub(super) const FEW_HOLDERS: usize = 128;
@@ -23,32 +24,6 @@ const REPORT_RARELY: f64 = 10.0;
 /// A limit for all exits together is reached when the leases use this part of it.
 const REACHED_PART: f64 = 0.7;
 
-/// A lease that has a proxy, as far as it matters for its pace.
-#[derive(Clone, Debug)]
-pub(crate) struct SiteLease {
-    pub(crate) namespace: Arc<str>,
-    pub(crate) proxy_namespace: Arc<str>,
-    /// It is `None` for a gateway, which has no exit to pace.
-    pub(crate) exit: Option<Arc<str>>,
-    pub(crate) keeps_pace: bool,
-    /// The host in its target, and whether that is the registrable domain itself.
-    pub(crate) host: Arc<str>,
-    pub(crate) is_whole_domain: bool,
-}
-
-#[derive(Debug)]
-pub(super) struct Holder {
-    pub(super) lease: SiteLease,
-    held: Held,
-    /// The last pace that it got, and when.
-    told: Option<(Pace, f64)>,
-    demand: Demand,
-    /// The hosts that it has sent to before its last report, if it keeps their paces apart.
-    hosts: Option<Vec<String>>,
-    /// The learned rate that keeps it from using a larger share of a ceiling.
-    pub(super) most_of_exit: Option<f64>,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Site {
     /// By namespace.
@@ -57,7 +32,8 @@ pub(super) struct Site {
     pub(super) holders: HashMap<Arc<str>, Holder>,
     /// The leases that keep pace, by their exit.
     on_exit: HashMap<Arc<str>, Vec<Arc<str>>>,
-    /// When a lease last gave an exit up. The next one waits for the rest of its interval.
+    /// When the last request may have started on each exit that a lease has left. The next lease waits for the rest of
+    /// that interval.
     left_at: HashMap<Arc<str>, f64>,
     /// By the namespace of the ceiling. Every change of a holder must be counted in them, with [`Self::count_claim`].
     pub(super) divisions: HashMap<Arc<str>, Division>,
@@ -74,50 +50,6 @@ pub(super) struct Observed {
     pub(super) verdict: Verdict,
     /// The hosts whose learned rate has changed.
     pub(super) changes: Vec<HostState>,
-}
-
-impl SiteLease {
-    /// Whether the limits of this namespace bind it.
-    pub(super) fn is_in(&self, namespace: &str) -> bool {
-        *self.namespace == *namespace || *self.proxy_namespace == *namespace
-    }
-}
-
-impl Holder {
-    pub(super) fn shares_ceiling_of(&self, namespace: &str) -> bool {
-        self.lease.keeps_pace && self.lease.is_in(namespace)
-    }
-
-    pub(super) fn claim(&self) -> Claim {
-        self.demand.claim(self.held)
-    }
-
-    fn told_rate(&self) -> Option<f64> {
-        let (pace, _) = self.told.as_ref()?;
-        pace.requests_per_second.map(|rate| rate.0)
-    }
-
-    /// The lowest of its rates, with those of the hosts that it sends to.
-    fn lowest_rate(&self) -> Option<(f64, RateLimit)> {
-        let (pace, _) = self.told.as_ref()?;
-        let used = |host: &&HostPace| self.hosts.iter().flatten().any(|name| *name == host.name);
-        let rates = pace.hosts.iter().filter(used);
-        let rates = rates.map(|host| (host.requests_per_second, host.limited_by));
-        let rates = rates.chain([(pace.requests_per_second, pace.limited_by)]);
-        lowest(rates.filter_map(|(rate, limit)| Some((rate?.0, limit?))))
-    }
-
-    /// The limit that holds it back. A holder that has stopped reporting is held back by nothing.
-    fn limited_by(&self, now: f64) -> Option<RateLimit> {
-        let (_, limit) = self.lowest_rate()?;
-        (self.demand.wants_more && self.is_reporting(now)).then_some(limit)
-    }
-
-    fn is_reporting(&self, now: f64) -> bool {
-        self.told.as_ref().is_some_and(|(pace, at)| {
-            now < at + REPORT_RARELY + f64::from(pace.report_after_milliseconds) / 1000.0
-        })
-    }
 }
 
 impl Site {
@@ -155,6 +87,9 @@ impl Site {
             demand: Demand::default(),
             hosts: None,
             most_of_exit: None,
+            last_request: None,
+            report_due: None,
+            overdue: 0.0,
         };
         self.holders.insert(Arc::clone(uid), holder);
         self.count_claim(uid, 1.0);
@@ -162,11 +97,16 @@ impl Site {
 
     pub(super) fn leave(&mut self, uid: &str, now: f64) {
         self.count_claim(uid, -1.0);
-        let Some(SiteLease {
-            exit: Some(exit),
-            namespace,
+        let Some(Holder {
+            lease:
+                SiteLease {
+                    exit: Some(exit),
+                    namespace,
+                    ..
+                },
+            last_request,
             ..
-        }) = self.holders.remove(uid).map(|left| left.lease)
+        }) = self.holders.remove(uid)
         else {
             return;
         };
@@ -180,7 +120,32 @@ impl Site {
                 self.on_exit.remove(&exit);
             }
         }
-        self.left_at.insert(exit, now);
+        self.left_at.insert(exit, last_request.unwrap_or(now));
+    }
+
+    /// A lease exchanges its exit. Its share of the ceilings is free until its next pace.
+    pub(super) fn change_exit(&mut self, uid: &Arc<str>, lease: SiteLease, now: f64) {
+        let hosts = self.holders.get_mut(uid).and_then(|it| it.hosts.take());
+        self.leave(uid, now);
+        self.join(uid, lease, Held::Rate(0.0));
+        if let Some(holder) = self.holders.get_mut(uid) {
+            holder.hosts = hosts;
+        }
+    }
+
+    pub(super) fn makes_trial(&self, uid: &str) -> Option<bool> {
+        let lease = self.lease(uid)?;
+        let (exit, mut hosts) = (
+            lease.exit.as_ref()?,
+            self.scopes.get(&lease.namespace)?.hosts.values(),
+        );
+        Some(hosts.any(|host| host.learner.is_scout(exit)))
+    }
+
+    /// When a lease could start its first request through another exit, at its present rate.
+    pub(super) fn turn_on(&self, uid: &str, exit: &str) -> Option<f64> {
+        let (rate, limit) = self.holders.get(uid)?.lowest_rate()?;
+        Some(self.left_at.get(exit)? + rate.recip()).filter(|_| limit.yields_to_more_exits())
     }
 
     pub(super) fn lease(&self, uid: &str) -> Option<&SiteLease> {
@@ -237,7 +202,15 @@ impl Site {
             else {
                 continue;
             };
-            let (from, before) = (Reporter { uid, exit, told_at }, host.learner.learned().rate);
+            let (from, before) = (
+                Reporter {
+                    uid,
+                    exit,
+                    told_at,
+                    rotates: lease.rotates,
+                },
+                host.learner.learned().rate,
+            );
             let verdict = host.observe(from, counts, refusal, times);
             if refusal.is_some() {
                 observed.verdict = verdict;
@@ -259,11 +232,12 @@ impl Site {
         let kept = report.requests_per_second.map(|rate| rate.0);
         if confirmed.is_some() {
             holder.held = holder.told_rate().map_or(Held::Unlimited, Held::Rate);
-        } else if holder.held == Held::Unknown {
+        } else if matches!(holder.held, Held::AtMost(_)) {
             holder.held = kept.map_or(Held::Unlimited, Held::Rate);
         }
         let seconds = Duration::from_millis(report.milliseconds).as_secs_f64();
         let sent = Stretch::default().plus(report.successes.into(), seconds);
+        (holder.last_request, holder.overdue) = (None, 0.0);
         holder.demand.update(sent, report.held_back, kept);
         if !report.hosts.is_empty() {
             let used = report
@@ -300,8 +274,11 @@ impl Site {
         self.count_claim(uid, -1.0);
         let holder = self.holders.get_mut(uid)?;
         (holder.told, holder.most_of_exit) = (pace.clone().map(|pace| (pace, now)), learned);
+        holder.report_due = pace
+            .as_ref()
+            .map(|it| now + f64::from(it.report_after_milliseconds) / 1000.0);
         holder.held = match (holder.held, holder.told_rate()) {
-            (Held::Unknown, _) => Held::Unknown,
+            (unconfirmed @ Held::AtMost(_), _) => unconfirmed,
             (_, None) => Held::Unlimited,
             (Held::Rate(held), Some(told)) => Held::Rate(held.max(told)),
             (Held::Unlimited, Some(told)) => Held::Rate(told),
@@ -339,7 +316,15 @@ impl Site {
         pace.requests_per_second = rate.map(|(rate, _)| rounded_down(rate));
         pace.limited_by = rate.map(|(_, limit)| limit);
         pace.under_ceiling = scopes().any(|(_, scope)| scope.limits.ceiling.is_some());
-        pace.pause_milliseconds = own_host.pause_milliseconds.max(milliseconds(first_turn));
+        let wait = own_host
+            .wait_milliseconds
+            .unwrap_or(0)
+            .max(milliseconds(first_turn));
+        (pace.pause_milliseconds, pace.wait_milliseconds) =
+            pause_and_wait(lease, own_host.pause_milliseconds, wait);
+        if pace.requests_per_second == Some(Rate(0.0)) {
+            pace.held_by = self.largest_holder(own);
+        }
         for (name, host) in hosts().filter(|_| lease.exit.is_some()) {
             let mut listed = self.host_pace(uid, own, host, now);
             listed.name = (**name).into();
@@ -391,7 +376,11 @@ impl Site {
             pace.limited_by = rate.map(|(_, limit)| limit);
             let first_turn = self.first_turn(own, host.learner.rate_for(exit));
             let pause_end = host.pause_of(exit).map_or(now, |pause| pause.ends);
-            pace.pause_milliseconds = milliseconds(pause_end.max(first_turn) - now);
+            (pace.pause_milliseconds, pace.wait_milliseconds) = pause_and_wait(
+                &own.lease,
+                milliseconds(pause_end - now),
+                milliseconds(first_turn - now),
+            );
         }
         pace
     }
@@ -447,6 +436,15 @@ impl Site {
     }
 
     pub(super) fn forget_old(&mut self, now: f64) {
+        // A holder without a rate owes no report.
+        for holder in self
+            .holders
+            .values_mut()
+            .filter(|it| it.held != Held::Unlimited)
+        {
+            holder.overdue = now - *holder.report_due.get_or_insert(now + REPORT_RARELY);
+        }
+        self.divisions.clear();
         self.left_at.retain(|_, at| now < *at + EXIT_MEMORY);
         self.scopes.retain(|_, scope| {
             scope.forget_old(now);
@@ -474,8 +472,13 @@ impl Site {
     }
 }
 
-fn lowest(rates: impl Iterator<Item = (f64, RateLimit)>) -> Option<(f64, RateLimit)> {
-    rates.min_by(|a, b| a.0.total_cmp(&b.0))
+/// A pause tells a holder that the exit was refused. One that rotates would conclude that at each new exit.
+fn pause_and_wait(lease: &SiteLease, pause: u32, wait: u32) -> (u32, Option<u32>) {
+    if lease.rotates {
+        (pause, Some(wait).filter(|wait| *wait > 0))
+    } else {
+        (pause.max(wait), None)
+    }
 }
 
 fn rounded_down(rate: f64) -> Rate {

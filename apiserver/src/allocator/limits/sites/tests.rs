@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use crawl_api::pace::{Pace, PaceReport};
 
+use super::holder::SiteLease;
 use super::shares::{Held, number};
-use super::site::{Site, SiteLease};
+use super::site::Site;
 
 const LEASES: usize = 2000;
 const CEILING: f64 = 1000.0;
@@ -37,7 +38,9 @@ impl Crawl {
                 namespace: Arc::clone(&namespace),
                 proxy_namespace: Arc::clone(&namespace),
                 exit: Some(Arc::clone(&uid)),
+                name: Arc::clone(&uid),
                 keeps_pace: true,
+                rotates: false,
                 host: "shop.example".into(),
                 is_whole_domain: true,
             };

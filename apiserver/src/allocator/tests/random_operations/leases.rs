@@ -55,6 +55,7 @@ impl Driver {
             schemes: schemes[..number].iter().collect(),
             namespace,
             session,
+            crawl: None,
         }
     }
 
@@ -285,6 +286,8 @@ pub(super) fn waiting(lease: &Lease, wait: Duration) -> StoredLease {
         request: None,
         session: lease.constraints.session_key(),
         keeps_pace: false,
+        crawl: None,
+        share_of_ceiling: None,
         shown_disposition: LeaseDisposition::Keep,
     }
 }

@@ -11,6 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from functools import partial
 from time import monotonic
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar
 from urllib.parse import urlsplit
@@ -21,8 +22,9 @@ from .._leases.holding import MIN_REPLACE_SECONDS
 from .._leases.lease import Client
 from .._leases.lease_manager import LeaseManager
 from .._leases.lease_set import Use
+from .._leases.rotation import Policy
 from .._leases.wanted import session_name, switch, whole_seconds
-from ..errors import NoProxyAvailable, PageRefused
+from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
 from .crawl import IDEMPOTENT, Crawl, at_least, wanted_for
 from .outcome import REFUSALS, Outcome, Result, StatusCodes
 from .page import Page
@@ -32,7 +34,9 @@ Request = TypeVar("Request")
 Response = TypeVar("Response")
 Transport = TypeVar("Transport")
 
-#: The connections of so many exits stay open.
+#: The default of `max_leases`.
+MAX_LEASES = 16
+#: The connections of so many exits stay open, besides those of the leases for one site.
 MAX_ROUTES = 32
 #: A longer Content-Length is not believed. The server would refuse a renewal with an absurd number of bytes.
 MAX_LENGTH_DIGITS = 11
@@ -49,6 +53,7 @@ class Options(TypedDict, total=False):
     max_leases: int
     requests_per_proxy: int | None
     pace: bool
+    rotate: bool | None
     wait: float | None
     ttl: float
     client: Client | None
@@ -93,7 +98,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
         return False
 
     def is_streaming(self, response: Response) -> bool:
-        """Whether to close the transport would cut the body off."""
+        """Whether the body is still on its way, so that its transport and its exit must stay."""
         return False
 
 
@@ -115,9 +120,10 @@ class Adapter(Generic[Request, Response, Transport]):
         banned_status: Collection[int] = (403,),
         rate_limited_status: Collection[int] = (429,),
         retries: int = 5,
-        max_leases: int = 16,
+        max_leases: int | None = None,
         requests_per_proxy: int | None = None,
         pace: bool = True,
+        rotate: bool | None = None,
         wait: float | None = None,
         ttl: float = 300,
         client: Client | None = None,
@@ -135,12 +141,16 @@ class Adapter(Generic[Request, Response, Transport]):
         self._retries = at_least(0, "retries", retries)
         if requests_per_proxy is not None:
             at_least(1, "requests_per_proxy", requests_per_proxy)
-        self._limits = at_least(1, "max_leases", max_leases), requests_per_proxy
+        self._limits = MAX_LEASES if max_leases is None else at_least(1, "max_leases", max_leases), requests_per_proxy
+        if rotate is not None and switch("rotate", rotate) and self._session:
+            raise ConfigurationError("a session keeps its exit: leave out either session or rotate=True")
+        policy = Policy(from_start=bool(rotate), skips_waits=max_leases is None, takes_extras=max_leases is None)
+        self._rotation = None if rotate is False else policy
         self._pace = pace
         self._wait = math.inf if wait is None else whole_seconds("wait", wait)
         self._ttl = whole_seconds("ttl", ttl)
         self._client = client or Client()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         #: By process ID: leases and connections do not survive a fork.
         self._crawls: dict[int, Crawl[Request]] = {}
         self._routes: OrderedDict[str, Route[Response, Transport]] = OrderedDict()
@@ -214,7 +224,7 @@ class Adapter(Generic[Request, Response, Transport]):
         with self._lock:
             if os.getpid() not in self._crawls:
                 self._routes.clear()
-                self._crawls[os.getpid()] = Crawl(LeaseManager(self._client.api(), *self._limits))
+                self._crawls[os.getpid()] = Crawl(LeaseManager(self._client.api(), *self._limits, rotation=self._rotation))
             return self._crawls[os.getpid()]
 
     async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:
@@ -289,11 +299,16 @@ class Adapter(Generic[Request, Response, Transport]):
             route = self._routes[name] = self._routes.get(name) or Route(self._library.open(use))
             self._routes.move_to_end(name)
             route.requests += 1
+            use.history.is_streaming = partial(self._is_streaming, route)
             unused = []
-            for name, old in list(self._routes.items())[: -max(MAX_ROUTES, self._limits[0])]:
-                if not old.requests and not any(map(self._library.is_streaming, old.responses)):
+            for name, old in list(self._routes.items())[: -(MAX_ROUTES + use.leases.size)]:
+                if not old.requests and not self._is_streaming(old):
                     unused.append(self._routes.pop(name).transport)
             return route, unused
+
+    def _is_streaming(self, route: Route[Response, Transport]) -> bool:
+        with self._lock:
+            return any(map(self._library.is_streaming, route.responses))
 
     async def _discard(self, response: Response | Exception | None) -> None:
         if response is not None and not isinstance(response, Exception):

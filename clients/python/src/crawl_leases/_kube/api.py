@@ -44,12 +44,14 @@ class Lease:
     status: Mapping[str, Any] = field(repr=False)
     #: False if the client has not announced it, or if the server is too old to set a pace.
     keeps_pace: bool = False
+    #: The same for rotation.
+    rotates: bool = False
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> "Lease":
         metadata, status = document["metadata"], document.get("status") or {}
-        phase, keeps_pace = status.get("phase", "Pending"), bool((document.get("spec") or {}).get("keepsPace"))
-        return cls(metadata["name"], metadata.get("resourceVersion", ""), phase, status, keeps_pace)
+        phase, spec = status.get("phase", "Pending"), document.get("spec") or {}
+        return cls(metadata["name"], metadata.get("resourceVersion", ""), phase, status, bool(spec.get("keepsPace")), "crawl" in spec)
 
     def condition(self, kind: str) -> Mapping[str, Any]:
         found = (item for item in self.status.get("conditions") or [] if item.get("type") == kind)
@@ -91,9 +93,10 @@ class Api:
         answer = await self._call("POST", f"/{name}/renew", {"kind": "LeaseRenewal", "spec": counts}, patience)
         return dict(answer["status"])
 
-    async def report(self, name: str, spec: Mapping[str, Any], patience: float = PATIENCE) -> Mapping[str, Any]:
+    async def report(self, name: str, spec: Mapping[str, Any], patience: float = PATIENCE, *, dry_run: bool = False) -> Mapping[str, Any]:
         """Returns the status of the report."""
-        answer = await self._call("POST", f"/{name}/report", {"kind": "LeaseReport", "spec": spec}, patience)
+        path = f"/{name}/report{'?dryRun=All' if dry_run else ''}"
+        answer = await self._call("POST", path, {"kind": "LeaseReport", "spec": spec}, patience)
         return answer.get("status") or {}
 
     async def credentials(self, name: str) -> str:

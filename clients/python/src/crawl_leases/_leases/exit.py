@@ -31,13 +31,21 @@ class Exit:
     #: The patterns of the proxy for the hosts that it may and may not be used for, as of the grant.
     allowed_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
     denied_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    #: Whether the proxy always has the same address, although that is not known.
+    has_unknown_ip: bool = field(default=False, repr=False, compare=False)
 
     @classmethod
     def of(cls, lease: Lease, url: str) -> "Exit":
         status = lease.status
         token = int(status.get("lastToken", 0))
         allowed, denied = (tuple(status.get(name) or ()) for name in ("allowedTargets", "deniedTargets"))
-        return cls(url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied)
+        has_unknown_ip = status.get("fixedExit", False)
+        return cls(url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied, has_unknown_ip)
+
+    @property
+    def is_fixed(self) -> bool:
+        """Whether all requests come from one address. That is not so at a gateway."""
+        return self.exit_ip is not None or self.has_unknown_ip
 
     @property
     def binding(self) -> dict[str, Any]:
@@ -85,7 +93,7 @@ class Exit:
     @property
     def name(self) -> str:
         """Tells exits apart. At a gateway, each grant is another exit."""
-        return self.exit_ip or f"{self.server} ({self.proxy_uid[:8]}/{self.token})"
+        return self.exit_ip or f"{self.server} ({self.proxy_uid[:8]}{'' if self.is_fixed else f'/{self.token}'})"
 
 
 def hide_password(error: BaseException, exit: Exit) -> None:

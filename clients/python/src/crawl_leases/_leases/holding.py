@@ -40,6 +40,17 @@ MAX_ERRORS = 3
 RELEASE_PATIENCE = 5.0
 #: The server accepts reports for so many seconds after the end of a lease.
 REPORT_SECONDS = 600
+#: If the offer of an exit gets no answer within so many seconds, requests go on through that exit.
+OFFER_SECONDS = 5.0
+
+
+@dataclass(frozen=True)
+class Answer:
+    """What the server has answered to the offer of an exit."""
+
+    outcome: str = "Kept"
+    retry_after: float = 0.0
+    free_exits: int = 0
 
 
 @dataclass
@@ -112,6 +123,8 @@ class Holding:
         self._name = ""
         #: Whether that lease has announced a pace to a server that knows it.
         self._keeps_pace = False
+        #: The same for rotation.
+        self.rotates = False
         self._created: Create | None = None
         #: The last report or delete. Each waits for the one before it.
         self._outbox: asyncio.Task[Any] | None = None
@@ -208,11 +221,43 @@ class Holding:
         if (pacer := self.pacer_of(used)) and pacer.can_pause:
             pacer.refuse(None, Refusal(started, monotonic(), status, retry_after))
             await pacer.wait_while_paused()
-        elif not self._keeps_pace or used.exit_ip is None:
+        elif not self._keeps_pace or not used.is_fixed:
             report = {"result": "RateLimited", "httpStatus": status, "retryAfterSeconds": retry_after}
             return await self.replace(used, {key: value for key, value in report.items() if value is not None})
         # An exit that the lease has left gets no report, which would start a cooldown instead of a pause.
         return await self.next_exit()
+
+    async def offer_exit(self, used: Exit, idle: float, *, only_if_needed: bool, dry_run: bool) -> Answer | None:
+        """Lets the server exchange the exit, or give it to a waiting lease. Returns None if it does not answer."""
+        if not (bound := self._bound_to(used)) or (self._api.outage and not dry_run):
+            return None
+        request = {"onlyIfNeeded": only_if_needed, "idleMilliseconds": int(1000 * min(idle, REPORT_SECONDS))}
+        spec = {"result": "OK", "binding": used.binding, "rotation": request | {"traffic": dict(bound.counts)}}
+        try:
+            async with asyncio.timeout(OFFER_SECONDS):
+                if bound.pacer and bound.pacer.has_last_report and not dry_run:
+                    status = await bound.pacer.report_with(spec)
+                else:
+                    status = await self._api.report(self._name, spec, 0, dry_run=dry_run)
+            fields = status["rotation"]
+        except Exception as error:
+            log.debug("lease %s keeps its exit: %s", self._name, _as_lease_error(error))
+            # The lease may have ended, or may have another exit. A renewal finds out.
+            bound.renew_now.set()
+            return None
+        answer = Answer(fields["outcome"], fields["retryAfterMilliseconds"] / 1000, fields["freeExits"])
+        if dry_run or self.state is not bound:
+            return answer
+        if answer.outcome == "Exchanged":
+            lease = Lease(self._name, "", "Bound", fields["lease"], self._keeps_pace, rotates=True)
+            following = self._adopt(lease, lease.status["proxyURL"])
+            if following.pacer and bound.pacer:
+                following.pacer.keeper.granted = bound.pacer.keeper.last_start
+            self._enter(following, self._keep(following))
+        elif answer.outcome == "GaveWay":
+            log.debug("lease %s has left %s to another crawler", self._name, used.name)
+            self._enter(Unheld(LeaseError("the lease has given way")))
+        return answer
 
     def count(
         self, result: str | None, used: Exit, started: float, ended: float, size: int, host: str | None = None
@@ -378,7 +423,7 @@ class Holding:
         return await self._api.denial(self._wanted.spec()) or NoProxyAvailable(message, {}, retry_after=1)
 
     def _adopt(self, lease: Lease, url: str) -> Bound:
-        self._name = lease.name
+        self._name, self.rotates = lease.name, lease.rotates
         if moved := lease.condition("SessionMoved"):
             log.warning("SessionMoved: %s", moved["message"])
         bound = Bound(Exit.of(lease, url), monotonic() + self._wanted.ttl)

@@ -24,6 +24,7 @@ from ..errors import LeaseError
 from .holding import wait_for_releases
 from .lease_set import EXPLAIN_AFTER, MAX_PACED, LeaseSet, Tried, Use, Waiter
 from .pace import Refusal
+from .rotation import Policy
 from .wanted import Wanted
 
 log = logging.getLogger("crawl_leases")
@@ -51,6 +52,7 @@ class LeaseManager:
         max_leases: int,
         requests_per_lease: int | None,
         library_limit: Callable[[Wanted], int] = lambda _: MAX_PACED,
+        rotation: Policy | None = None,
     ) -> None:
         """Without `requests_per_lease`, the sets choose it. `library_limit` says how many requests the HTTP library
         sends through one exit at a time; more would wait there, and miss their turns."""
@@ -59,6 +61,7 @@ class LeaseManager:
         self._max_leases = max_leases
         self._requests_per_lease = requests_per_lease
         self._library_limit = library_limit
+        self._rotation = rotation
         self._sets: dict[Wanted, LeaseSet] = {}
         #: Releases and reports that the server has not confirmed yet.
         self._unsent: set[asyncio.Task[Any]] = set()
@@ -104,9 +107,9 @@ class LeaseManager:
         return self.api.outage or (leases.denial if leases else None)
 
     def is_held_back(self, wanted: Wanted) -> bool:
-        """Whether requests wait for the pace, and not for a proxy."""
+        """Whether requests wait for the pace or for the next turn of their crawl, and not for a proxy."""
         leases = self._sets.get(wanted)
-        return leases is not None and leases.is_held_back
+        return leases is not None and (leases.is_held_back or leases.has_given_way)
 
     # --- For the threads of the crawler --------------------------------------------------------
 
@@ -164,7 +167,7 @@ class LeaseManager:
             # The requests of an account use one exit, and by default one after the other.
             return LeaseSet(self, wanted, 1, self._requests_per_lease or 1, is_fixed=True)
         most = self._requests_per_lease or min(self._library_limit(wanted), MAX_PACED)
-        return LeaseSet(self, wanted, self._max_leases, most, is_fixed=self._requests_per_lease is not None)
+        return LeaseSet(self, wanted, self._max_leases, most, is_fixed=self._requests_per_lease is not None, policy=self._rotation)
 
     def _put_back(self, use: Use, result: str | None, ends_retries: bool, size: int) -> None:
         def free_place(_: object = None) -> None:
@@ -274,7 +277,7 @@ class LeaseManager:
             for member in [member for member in leases.members if not member.requests]:
                 if now < member.history.keep_until:
                     continue
-                if leases.waiters and (member.holding.is_changing or member.turn > now):
+                if leases.waiters and (member.holding.is_changing or member.history.is_leaving or member.turn > now):
                     continue
                 rivals = [blocked for other, blocked in needy if other is not leases and _compete(other, leases)]
                 if leases.waiters:
@@ -307,10 +310,7 @@ class LeaseManager:
     def _log_wait(self, leases: LeaseSet) -> None:
         now = monotonic()
         is_due = now > max(self._logged_at + LOG_SECONDS, leases.last_progress + EXPLAIN_AFTER)
-        if is_due and leases.is_held_back:
-            self._log_pace(leases, now)
-            return
-        if not is_due or not leases.is_blocked:
+        if not is_due or leases.is_held_back or not leases.is_blocked:
             return
         obstacle = self.obstacle(leases.wanted)
         if obstacle is None and now < leases.last_progress + 3 * EXPLAIN_AFTER:
@@ -321,16 +321,6 @@ class LeaseManager:
         log.warning(
             "waiting for a proxy for %s (requests: %d): %s", target, count, reason or "no lease was granted yet"
         )
-
-    def _log_pace(self, leases: LeaseSet, now: float) -> None:
-        """A turn or a pause ends by itself, but a ceiling may leave nothing for this crawler."""
-        if now > leases.last_progress + LOG_SECONDS and not any(member.rate for member in leases.ready):
-            self._logged_at = now
-            log.warning(
-                "waiting for a share of the rate limit of %s (requests: %d). `kubectl get proxysites` shows the limit",
-                leases.wanted.target,
-                len(leases.waiters),
-            )
 
 
 @atexit.register

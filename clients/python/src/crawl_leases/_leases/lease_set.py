@@ -2,10 +2,11 @@
 
 import asyncio
 import math
+import uuid
 from collections import deque
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any, Protocol, TypeGuard
 
@@ -14,9 +15,10 @@ from .._kube.api import Api, exceeds_quota, is_outage
 from .._kube.reasons import ENDED_BY, EndedBy
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from .exit import Exit
-from .holding import Bound, Holding, Lost
-from .pace import Pace
+from .holding import Bound, Holding, Lost, Unheld
+from .member import ExitHistory, Member
 from .pacer import Pacer
+from .rotation import GIVE_WAY_SECONDS, Policy, Rotation
 from .wanted import Wanted
 
 #: Seconds between two leases that got no proxy.
@@ -39,65 +41,8 @@ RECOVERY_SECONDS = 1.0
 MAX_PACED = 8
 #: When a limit for all exits together has held requests back for so many seconds, unneeded leases are released.
 SURPLUS_SECONDS = 5.0
-
-
-@dataclass(eq=False)
-class ExitHistory:
-    """How the site has treated the present exit of a lease. The threads of the crawler write it."""
-
-    has_worked: bool = False
-    #: About the last request.
-    has_failed: bool = False
-    was_refused: bool = False
-    #: Pages that failed here and then came through another exit, since the last success.
-    strikes: int = 0
-    #: Changes when open connections must not be used again.
-    generation: int = 0
-    #: Until then the lease is kept, so that the server gives a retry another exit.
-    keep_until: float = 0.0
-
-
-@dataclass(eq=False)
-class Member:
-    holding: Holding
-    #: The last exit of the holding.
-    exit: Exit
-    history: ExitHistory = field(default_factory=ExitHistory)
-    #: Requests that use it now.
-    requests: int = 0
-    last_used: float = field(default_factory=monotonic)
-    #: The pacer of `exit`.
-    pacer: Pacer | None = None
-
-    @property
-    def turn(self) -> float:
-        """When its next request to any host may start."""
-        if self.pacer is None:
-            return -math.inf
-        return math.inf if self.pacer.waiting else max(keeper.turn for keeper in self.pacer.turns.all)
-
-    def turn_for(self, host: str | None) -> float:
-        """Extra requests of those that use it now come first."""
-        if self.pacer is None:
-            return -math.inf
-        return math.inf if self.pacer.waiting else self.pacer.turns.turn(host)
-
-    @property
-    def is_plain(self) -> bool:
-        """Whether its exit works, and has neither a pace nor a pause."""
-        state = self.holding.state
-        works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
-        keepers = self.pacer.turns.all if self.pacer else ()
-        is_held = any(keeper.pace or keeper.is_doubtful for keeper in keepers)
-        return works and not self.history.has_failed and not is_held
-
-    @property
-    def pace(self) -> Pace | None:
-        return self.pacer.turns.slowest_pace(monotonic()) if self.pacer else None
-
-    @property
-    def rate(self) -> float:
-        return math.inf if (pace := self.pace) is None or pace.rate is None else pace.rate
+#: A crawl that rotates releases the leases that no request has needed for so many seconds.
+UNNEEDED_SECONDS = 30.0
 
 
 @dataclass(frozen=True)
@@ -188,9 +133,10 @@ class LeaseSet:
     number of free proxies."""
 
     def __init__(
-        self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int, *, is_fixed: bool
+        self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int, *, is_fixed: bool, policy: Policy | None = None
     ) -> None:
-        """Without `is_fixed`, `requests_per_lease` is only the most, and a lease takes one request where it can."""
+        """Without `is_fixed`, `requests_per_lease` is only the most, and a lease takes one request where it can.
+        Without a `policy`, the leases do not rotate."""
         self._owner = owner
         self.wanted = wanted
         self._max_leases = max_leases
@@ -216,6 +162,23 @@ class LeaseSet:
         self._surplus_since, self._peak = math.inf, 0
         #: The limit for each exit, if the server has ever named it.
         self._rate_per_exit = math.inf
+        #: The fewest leases that were left idle at the start of a request, and since when that is counted.
+        self._fewest_idle, self._idle_since = math.inf, monotonic()
+        self._rotation = Rotation(policy, max_leases, owner.update_soon) if policy else None
+        self._announced = wanted
+        if self._rotation is not None:
+            needed = max_leases if self._rotation.takes_extras else None
+            self._announced = replace(wanted, crawl=uuid.uuid4().hex, needed_leases=needed)
+
+    @property
+    def _most_leases(self) -> int:
+        return self._rotation.most_leases if self._rotation else self._max_leases
+
+    @property
+    def has_given_way(self) -> bool:
+        """Whether it has no lease because another crawl has got its last one."""
+        gave_way_at = self._rotation.gave_way_at if self._rotation else -math.inf
+        return not self.members and monotonic() < gave_way_at + GIVE_WAY_SECONDS
 
     @property
     def ready(self) -> list[Member]:
@@ -223,7 +186,7 @@ class LeaseSet:
 
     @property
     def is_unused(self) -> bool:
-        return not (self.members or self.waiters or self._growing)
+        return not (self.members or self.waiters or self._growing or self.has_given_way)
 
     @property
     def size(self) -> int:
@@ -254,18 +217,21 @@ class LeaseSet:
         ready = self._refresh_members()
         if self.waiters and _is_site_blocked(self.denial):
             self._fail(self.denial)
+        self._rotate(ready)
         self._serve(ready)
         now = monotonic()
         if not self.waiters:
             self.last_progress = now
         retries = self._retries_without_exit()
         is_capped = self._is_capped(ready, now)
-        is_short = not is_capped and (self.waiters or any(member.requests > 1 for member in self.members))
+        leaving = sum(member.history.is_leaving for member in ready)
+        is_short = not is_capped and (len(self.waiters) > leaving or any(member.requests > 1 for member in self.members))
         self._release_unneeded(ready, is_capped, now)
-        if (is_short and len(self.members) < self._max_leases) or any(map(self._may_grow_for, retries)):
+        most = self._most_leases if self._timer else self._max_leases
+        if (is_short and len(self.members) < most) or any(map(self._may_grow_for, retries)):
             self._last_demand = now
             if self._growing is None and self._owner.may_create(self):
-                holding = Holding(self._owner.api, self.wanted, self._owner.update_soon, OUTAGE_SECONDS)
+                holding = Holding(self._owner.api, self._announced, self._owner.update_soon, OUTAGE_SECONDS)
                 self._growing = holding, _background.keep_running(self._add_member(holding))
         elif now > self._last_demand + PAUSE_SECONDS:
             self._stop_growing()
@@ -284,7 +250,7 @@ class LeaseSet:
         idle = [member for member in reversed(self.members) if not member.requests]
         idle.sort(key=lambda member: (not member.holding.is_changing, not member.history.has_failed))
         if not self._retries():
-            for member in idle[: max(0, len(self.members) - self._max_leases)]:
+            for member in idle[: max(0, len(self.members) - self._most_leases)]:
                 self.drop(member)
 
     def expire_explanation(self) -> None:
@@ -305,8 +271,21 @@ class LeaseSet:
 
     def take_at_once(self, host: str | None) -> Use | None:
         """Serves a first attempt in the crawler's thread, if the lease that is next needs no timer and no attention."""
-        best = min(self._with_room(self._suitable(None, host, self.ready)), key=_load, default=None)
-        return self._start_request(best, host, monotonic()) if best is not None and best.is_plain else None
+        free = self._with_room(self._suitable(None, host, self.ready))
+        return self._start_request(free, host, monotonic()) if free and min(free, key=_load).is_plain else None
+
+    def _rotate(self, ready: list[Member]) -> None:
+        if self._rotation is None:
+            return
+        is_stuck = self.waiters and (len(self.members) >= self._most_leases or exceeds_quota(self.denial))
+        self._rotation.update(ready, (lambda member: member.turn_for(self.waiters[0].host)) if is_stuck else None)
+        if monotonic() > self._idle_since + UNNEEDED_SECONDS:
+            idle = [member for member in ready[1:] if member.works and not member.requests]
+            idle = [member for member in idle if not member.history.is_streaming()]
+            for member in idle[: int(min(self._fewest_idle, len(idle)))] if not self.waiters else ():
+                ready.remove(member)
+                self.drop(member)
+            self._fewest_idle, self._idle_since = math.inf, monotonic()
 
     def _refresh_members(self) -> list[Member]:
         """Follows the changes of the holdings, and returns the members that have an exit."""
@@ -315,10 +294,10 @@ class LeaseSet:
             state = member.holding.state
             if isinstance(state, Bound):
                 if state.exit is not member.exit and state.exit != member.exit:
-                    member.history = ExitHistory()
+                    member.history = ExitHistory(previous=member.exit if member.history.is_leaving else None)
                 member.exit, member.pacer = state.exit, state.pacer
                 ready.append(member)
-            elif isinstance(state, Lost):
+            elif isinstance(state, Lost | Unheld):
                 self.drop(member)
                 if _is_site_blocked(state.failure):
                     self._record_denial(state.failure)
@@ -339,7 +318,7 @@ class LeaseSet:
             with_room = self._with_room(self._suitable(waiter.tried, waiter.host, ready))
             if free := [member for member in with_room if member.turn_for(waiter.host) <= now]:
                 if waiter.claim():
-                    waiter.future.set_result(self._start_request(min(free, key=_load), waiter.host, now))
+                    waiter.future.set_result(self._start_request(free, waiter.host, now))
                 del self.waiters[position]
                 continue
             for member in with_room:
@@ -353,8 +332,11 @@ class LeaseSet:
             position += 1
         self._wake_at(next_turn)
 
-    def _start_request(self, member: Member, host: str | None, now: float) -> Use:
+    def _start_request(self, free: list[Member], host: str | None, now: float) -> Use:
+        member = min(free, key=_load)
         member.requests += 1
+        member.history.requests += 1
+        self._fewest_idle = min(self._fewest_idle, sum(not other.requests for other in free))
         self.last_progress = now
         if member.pacer is not None:
             member.pacer.turns.start(host, now)
@@ -362,11 +344,15 @@ class LeaseSet:
 
     def _with_room(self, members: list[Member]) -> list[Member]:
         most = self._requests_per_lease
+        members = [member for member in members if not member.history.is_leaving]
+        running = sum(member.requests for member in self.members)
+        if self._most_leases > self._max_leases and running >= most * self._max_leases:
+            return []
         if self._is_fixed:
             return [member for member in members if member.requests < most]
         # The site gets no more requests at a time than it would get from a pool with enough proxies.
         is_pool_used_up = self.denial is not None or self._is_pending()
-        may_share = is_pool_used_up and sum(member.requests for member in self.members) < self._max_leases
+        may_share = is_pool_used_up and running < self._max_leases
         shared, now = min(most, MAX_SHARED) if may_share else 1, monotonic()
 
         def places(member: Member) -> int:
@@ -393,7 +379,7 @@ class LeaseSet:
 
     def _suitable(self, tried: Tried | None, host: str | None, ready: list[Member]) -> list[Member]:
         if tried is None:
-            return ready[: self._max_leases]
+            return ready[: self._most_leases]
         members = [member for member in ready if member.exit.name not in tried.exits]
         if not members and self._must_repeat_exit(tried):
             members = ready
@@ -419,7 +405,7 @@ class LeaseSet:
         return may_wait and self._owner.knows_working_exit(self.wanted.pool, besides=tried.exits)
 
     def _may_grow_for(self, tried: Tried) -> bool:
-        return self.wanted.session is None and len(self.ready) < self._max_leases + len(tried.exits)
+        return self.wanted.session is None and len(self.ready) < self._most_leases + len(tried.exits)
 
     def _retries(self) -> list[Tried]:
         retries = []

@@ -62,6 +62,10 @@ class Pace:
     pause: float = 0.0
     report_after: float = 1.0
     hosts: Mapping[str, "Pace"] = field(default_factory=dict)
+    #: The rest of the interval of the exit's last holder.
+    wait: float = 0.0
+    #: At the rate 0, the lease that has the largest share of the ceiling.
+    held_by: str | None = None
 
     @classmethod
     def of(cls, status: Mapping[str, Any]) -> "Pace | None":
@@ -78,6 +82,8 @@ class Pace:
             fields.get("pauseMilliseconds", 0) / 1000,
             of_lease["reportAfterMilliseconds"] / 1000,
             {host["name"]: cls._read(host, of_lease) for host in fields.get("hosts", ())},
+            fields.get("waitMilliseconds", 0) / 1000,
+            fields.get("heldBy"),
         )
 
     @property
@@ -121,7 +127,9 @@ class Timekeeper:
         #: When the next report should be sent.
         self.report_due = math.inf
         self._gate = gate
-        self._granted = granted
+        #: Under a ceiling, the first request comes one interval after this time.
+        self.granted = granted
+        self._first_turn = -math.inf
         self._last_turn = last_start
         #: The beginning and the end of the last pause that the site has asked for.
         self._refused_from = self._refused_until = -math.inf
@@ -153,7 +161,7 @@ class Timekeeper:
     @property
     def turn(self) -> float:
         """When the next request may start. It is infinite while the lease has no share of a ceiling."""
-        pace, free_at = self.pace, max(self.paused_until, self._probed_until)
+        pace, free_at = self.pace, max(self.paused_until, self._probed_until, self._first_turn)
         if pace is None or pace.rate is None:
             return free_at
         if pace.rate <= 0:
@@ -161,7 +169,7 @@ class Timekeeper:
         interval = 1 / pace.rate
         # Each request needs a moment to leave. If that moment counted, every interval would be too long.
         turn = max(self._last_turn + interval, self.last_sent + (1 - CATCH_UP) * interval, free_at)
-        return max(turn, self._granted + interval, self._gate.turn) if pace.under_ceiling else turn
+        return max(turn, self.granted + interval, self._gate.turn) if pace.under_ceiling else turn
 
     def start(self, now: float) -> None:
         """A request takes its turn."""
@@ -181,6 +189,8 @@ class Timekeeper:
         """Keeps this pace from now on. None means that the site has no limit."""
         self.pace, self.adopted_at, self._failed_reports = pace, now, 0
         self._gate.set_rate(self, (pace.rate or 0) if pace and pace.under_ceiling else 0)
+        if pace and pace.wait:
+            self._first_turn = now + pace.wait
         if pace and pace.pause:
             self._pause_for_site(pace.pause, now)
         if pace:

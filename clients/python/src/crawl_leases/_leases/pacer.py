@@ -25,6 +25,8 @@ log = logging.getLogger("crawl_leases")
 REPORT_TIMEOUT = 10.0
 #: For so many exits that this process has released, it remembers when their last request started.
 MAX_LAST_STARTS = 4096
+#: Seconds before the first warning that a ceiling leaves nothing to this process, and between two of them.
+NO_SHARE_SECONDS = 30.0
 
 
 @dataclass
@@ -33,6 +35,8 @@ class _Site:
 
     gate: Gate = field(default_factory=Gate)
     pacers: set["Pacer"] = field(default_factory=set)
+    #: When one of them last had a rate above 0, or when the last warning said that none has.
+    had_share_at: float = field(default_factory=monotonic)
 
 
 #: By process ID and site, because a forked process has none of the leases of its parent.
@@ -76,7 +80,7 @@ class Pacer:
     @property
     def can_pause(self) -> bool:
         """A gateway has no exit that could pause."""
-        return self._exit.exit_ip is not None
+        return self._exit.is_fixed
 
     async def wait_turn(self, host: str | None = None, *, outwaits_pause: bool = True) -> bool:
         """Takes the next turn. Returns False if the lease has lost this exit before it came."""
@@ -132,6 +136,17 @@ class Pacer:
         self.keeper.report_soon(monotonic())
         self._plan_report()
 
+    async def report_with(self, offer: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Sends the offer of the exit in the next report. Returns its status, which is empty after a failure."""
+        while self._reporting is not None:
+            await asyncio.wait([self._reporting])
+        if self._has_stopped or any(keeper.refusal for keeper in self.turns.all):
+            return {}
+        task = self._reporting = _background.keep_running(self._report({**self.turns.report(monotonic()), **offer}))
+        self._plan_report()
+        status: Mapping[str, Any] = await asyncio.shield(task)
+        return status
+
     def stop(self) -> None:
         self._has_stopped = True
         self._changed.set()
@@ -166,6 +181,7 @@ class Pacer:
         self._plan_report()
         self._changed.set()
         self._holder.pace_changed()
+        self._warn_without_share(pace)
         if pace is not None and not had_pace:
             for other in self._site.pacers:
                 if other.keeper.pace is None and other._reporting is None:
@@ -173,6 +189,17 @@ class Pacer:
         elif pace is None and had_pace:
             # Either the limit is gone, or the lease has another exit by now.
             self._holder.check_lease(self._exit)
+
+    def _warn_without_share(self, pace: Pace | None) -> None:
+        if pace is None or pace.rate != 0:
+            self._site.had_share_at = monotonic()
+        elif monotonic() > self._site.had_share_at + NO_SHARE_SECONDS:
+            self._site.had_share_at = monotonic()
+            log.warning(
+                "waiting for a share of the ceiling of %s, most of which %s has. If its crawler is dead, delete that "
+                "lease, or set shareTimeoutSeconds in the ProxySite",
+                *(self._site_name, f"lease {pace.held_by}" if pace.held_by else "a lease of another namespace"),
+            )
 
     def _plan_report(self) -> None:
         """Sets the timer for the next report. At most one report is in flight."""
@@ -187,26 +214,27 @@ class Pacer:
         self._timer = None
         self._reporting = _background.keep_running(self._report(self.turns.report(monotonic())))
 
-    async def _report(self, spec: Mapping[str, Any]) -> None:
+    async def _report(self, spec: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
             status = await self._send(spec)
             pace = Pace.of(status)
         except Exception as error:
             self._reporting = None
             self._handle_failure(error)
-            return
+            return {}
         self._reporting = None
         if status.get("restUntil") and (refusal := self.turns.reported):
             log.info("%s goes on refusing %s, so this exit is in cooldown", self._site_name, self._exit.name)
             refusal.on_cooldown()
-        if self._has_stopped:
-            return
+        if self._has_stopped or status.get("rotation", {}).get("outcome", "Kept") != "Kept":
+            return status
         if status.get("phase") != "Bound":
             self._holder.lose(self._exit)
         elif status.get("restUntil"):
             self._holder.start_replace(self._exit, {name: value for name, value in spec.items() if name != "pace"})
         else:
             self._adopt(pace)
+        return status
 
     async def _send(self, spec: Mapping[str, Any]) -> Mapping[str, Any]:
         async with asyncio.timeout(REPORT_TIMEOUT):

@@ -23,6 +23,9 @@ class Wanted:
     session: str | None = None
     #: Whether requests wait for their turn, so that the server may set their rate.
     pace: bool = False
+    #: For a lease that rotates: the ID of its crawl, and the number beyond which the leases of that are extra ones.
+    crawl: str | None = None
+    needed_leases: int | None = None
 
     def spec(self) -> dict[str, Any]:
         spec: dict[str, Any] = {
@@ -41,6 +44,8 @@ class Wanted:
                 spec["keepsPace"] = True
         if self.session:
             spec["session"] = self.session
+        if self.crawl:
+            spec["crawl"] = {"id": self.crawl} | ({"neededLeases": self.needed_leases} if self.needed_leases else {})
         return spec
 
 

@@ -98,6 +98,8 @@ class Downloads:
     def start(self, request: Request, use: Use, page: Page[Request] | None, place: Place) -> Download:
         download = self.active[request] = Download(use, page, place)
         self.slots.assign(request, place, use)
+        if not use.history.has_worked:
+            self.handlers.limit_idle_connections(request)
         request.meta.update({"proxy": use.exit.server, EXIT_IP: use.exit.exit_ip})
         if request.meta.get(REFRESH):
             download.override(request, {"dont_cache": True})

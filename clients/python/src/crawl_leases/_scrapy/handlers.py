@@ -27,6 +27,8 @@ KNOWN = {
 }
 #: A subclass with one of these methods may send requests in its own way.
 SENDING_METHODS = {"download_request", "_download_request", "_make_request"}
+#: Twisted keeps idle connections for minutes, so those of a large pool would use up the open files.
+MAX_IDLE_CONNECTIONS = 200
 
 
 class Handlers:
@@ -41,6 +43,11 @@ class Handlers:
 
     def exists(self, scheme: str) -> bool:
         return bool(self._paths.get(scheme))
+
+    @property
+    def has_browser(self) -> bool:
+        handlers = [load_object(self._paths[scheme]) for scheme in ("http", "https") if self.exists(scheme)]
+        return any(PLAYWRIGHT in map(_path, getattr(handler, "__mro__", ())) for handler in handlers)
 
     def check(self, scheme: str) -> None:
         """Warns once if requests with this scheme might leave without a proxy.
@@ -87,6 +94,12 @@ class Handlers:
         if close is not None:
             close()
         return close is not None
+
+    def limit_idle_connections(self, request: Request) -> None:
+        """Lets the timeouts of the oldest ones end now."""
+        timeouts = getattr(getattr(self._instance(request), "_pool", None), "_timeouts", {})
+        for timeout in list(timeouts.values())[:-MAX_IDLE_CONNECTIONS]:
+            timeout.reset(0)
 
     def _instance(self, request: Request) -> Any:
         return self._crawler.engine.downloader.handlers._get_handler(urlparse_cached(request).scheme)

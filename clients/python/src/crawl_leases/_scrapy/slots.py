@@ -1,11 +1,14 @@
 """Scrapy's downloader slots. Each exit gets its own, so that delays and concurrency count for each exit."""
 
 from typing import Any
+from weakref import WeakValueDictionary
 
 from scrapy import Request
 from scrapy.crawler import Crawler
 
+from .._leases.exit import Exit
 from .._leases.lease_set import Use
+from .._leases.member import ExitHistory
 
 #: Key in `meta`.
 SLOT = "download_slot"
@@ -42,7 +45,14 @@ class Slots:
         self._total = settings.getint("CONCURRENT_REQUESTS")
         self._slot_settings = settings.getdict("DOWNLOAD_SLOTS")
         self._concurrency = settings.getint("CONCURRENT_REQUESTS_PER_DOMAIN")
+        #: The slots that have taken over from that of the exit before.
+        self._inherited: WeakValueDictionary[str, ExitHistory] = WeakValueDictionary()
         self._has_delay = settings.getbool("AUTOTHROTTLE_ENABLED") or settings.getfloat("DOWNLOAD_DELAY") > 0
+
+    @property
+    def has_any_delay(self) -> bool:
+        of_slots = any(slot.get("delay") for slot in self._slot_settings.values())
+        return self._has_delay or of_slots or bool(getattr(self._crawler.spidercls, "download_delay", 0))
 
     def requests_per_exit(self, target: str) -> int:
         """How many requests for this site one exit's slot starts at a time. More would miss their turns."""
@@ -61,13 +71,17 @@ class Slots:
         return Place(name, slot, is_own=name != hostname)
 
     def assign(self, request: Request, place: Place, use: Use) -> None:
-        exit, settings = use.exit, self._slot_settings.get(place.name)
-        # The sessions of a gateway differ in their login.
-        address = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.url)):x}"
+        downloader, settings = self._crawler.engine.downloader, self._slot_settings.get(place.name)
         site = place.name if place.is_own or settings is not None else use.leases.wanted.target
-        name = request.meta[SLOT] = f"{site}{THROUGH}{address}"
+        name = request.meta[SLOT] = _slot_name(site, use.exit)
         if settings is not None:
-            self._crawler.engine.downloader.per_slot_settings[name] = settings
+            downloader.per_slot_settings[name] = settings
+        # A rotation must not reset the delay, nor what AutoThrottle has found.
+        if use.history.previous and (earlier := downloader.slots.get(_slot_name(site, use.history.previous))):
+            slot = downloader._get_slot(request)[1]
+            if self._inherited.get(name) is not use.history:
+                self._inherited[name] = use.history
+                slot.delay, slot.lastseen = earlier.delay, max(slot.lastseen, earlier.lastseen)
 
     def crowds_out_others(self, place: Place) -> bool:
         """Whether this slot has most of CONCURRENT_REQUESTS, while requests of others are scheduled. For any thread."""
@@ -83,6 +97,12 @@ class Slots:
     def _has_room(self, name: str, crowded: Place) -> bool:
         slot = self._crawler.engine.downloader.slots.get(name)
         return THROUGH not in name and (slot is None or len(slot.active) + 1 < crowded.neighbours)
+
+
+def _slot_name(site: str | None, exit: Exit) -> str:
+    # The sessions of a gateway differ in their login.
+    address = exit.exit_ip or f"{exit.proxy_uid} {abs(hash(exit.url)):x}"
+    return f"{site}{THROUGH}{address}"
 
 
 def forget_exit(request: Request) -> None:

@@ -1,0 +1,222 @@
+//! What happens when a crawl offers the exit of a lease: it gives way to a waiting lease, gets another exit, or keeps it.
+
+use std::time::Duration;
+
+use crawl_api::rotation::RotationRequest;
+
+use super::grants::Slot;
+use super::session_choice::SessionGrant;
+use super::{State, WritePending};
+use crate::allocator::index::proxy_index::least_used::Candidate;
+use crate::allocator::index::record_write::{Arrival, Effect, RecordWrite};
+use crate::allocator::limits::sites::Standing;
+use crate::allocator::model::disposition::LeaseDisposition;
+use crate::allocator::model::lease::TrackedLease;
+use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
+use crate::allocator::model::request::LeaseRequest;
+
+/// A crawl that finds no other exit should ask again after this time.
+const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// An exit is ready if its next request may start within this time.
+const NEARLY_READY: Duration = Duration::from_millis(250);
+/// A crawl is told of so many free exits at most.
+const MAX_FREE_EXITS: usize = 16;
+
+/// `T` stands for the next proxy.
+#[derive(Debug)]
+pub enum Move<T> {
+    /// The crawl should ask for no exchange during this time.
+    Stay(Duration),
+    Exchange(T),
+    /// The caller must end the lease.
+    GiveWay,
+}
+
+impl<T> Move<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Move<U> {
+        match self {
+            Self::Stay(wait) => Move::Stay(wait),
+            Self::Exchange(next) => Move::Exchange(convert(next)),
+            Self::GiveWay => Move::GiveWay,
+        }
+    }
+}
+
+/// The new slot of a lease, and the writes for its new proxy and its old one.
+pub(crate) type Exchange = Box<(Slot, [RecordWrite; 2])>;
+
+impl State {
+    /// The decision for a dry run.
+    pub(crate) fn preview_rotation(
+        &mut self,
+        uid: &str,
+        request: &LeaseRequest,
+        asked: RotationRequest,
+    ) -> Move<ProxyId> {
+        if self.heir_of(uid, request).is_some() {
+            return Move::GiveWay;
+        }
+        self.next_exit(uid, request, asked)
+            .unwrap_or(Move::Stay(ASK_AGAIN))
+    }
+
+    pub(crate) fn rotate(
+        &mut self,
+        uid: &str,
+        request: &LeaseRequest,
+        asked: RotationRequest,
+    ) -> Result<Move<Exchange>, WritePending> {
+        let decision = if let Some(heir) = self.heir_of(uid, request) {
+            self.waiting.move_to_front(&heir);
+            Move::GiveWay
+        } else {
+            self.next_exit(uid, request, asked)
+                .unwrap_or(Move::Stay(ASK_AGAIN))
+        };
+        let next = match decision {
+            Move::Stay(wait) => return Ok(Move::Stay(wait)),
+            Move::Exchange(next) => Some(next),
+            Move::GiveWay => None,
+        };
+        let idle = Duration::from_millis(asked.idle_milliseconds.into());
+        let domain = request.target.as_deref().unwrap_or_default();
+        self.sites
+            .set_last_request(domain, uid, self.now.saturating_sub(idle));
+        next.map_or(Ok(Move::GiveWay), |next| {
+            self.exchange(uid, next, request).map(Move::Exchange)
+        })
+    }
+
+    /// The decision if nobody waits for the exit. It is `None` if no other exit can be had.
+    fn next_exit(
+        &mut self,
+        uid: &str,
+        request: &LeaseRequest,
+        asked: RotationRequest,
+    ) -> Option<Move<ProxyId>> {
+        // The crawl gets no further lease, so neither its share of the pool nor the pacing of grants applies.
+        let facts = self.session_facts(request);
+        let spreads = self.proxies.spreads(request);
+        let lease = self.leases.get(uid)?;
+        let own = self.proxies.get(lease.proxy?)?;
+        let is_gateway = own.info()?.is_gateway();
+        let is_surplus = own.info()?.lifecycle == Lifecycle::Surplus;
+        if self.leases.is_extra(lease) && (is_surplus || self.room_for_extras(lease).is_none()) {
+            return Some(Move::GiveWay);
+        }
+        if is_surplus {
+            return self
+                .choose_by_standing(&facts, Standing::Open)
+                .map(Move::Exchange);
+        }
+        let domain = request
+            .target
+            .as_deref()
+            .filter(|_| spreads && !is_gateway)?;
+        if asked.only_if_needed || self.sites.makes_trial(domain, uid) {
+            return Some(Move::Stay(Duration::ZERO));
+        }
+        if let Some(wait) = self.exchanges.wait(&request.namespace, self.now) {
+            return Some(Move::Stay(wait));
+        }
+        let on_own_exit = self.proxies.leases_on_exit(own, request);
+        let candidates = self.inviting(request).filter(|it| it.leases < on_own_exit);
+        let next = self.proxies.least_used(&facts, candidates)?;
+        let wait = self
+            .sites
+            .wait_on(domain, uid, self.proxies.get(next)?.exit(), self.now);
+        Some(
+            wait.checked_sub(NEARLY_READY)
+                .map_or(Move::Exchange(next), Move::Stay),
+        )
+    }
+
+    fn inviting<'a>(&'a self, request: &'a LeaseRequest) -> impl Iterator<Item = Candidate> + 'a {
+        let standing = self.sites.standings(request, self.now);
+        self.proxies
+            .free_candidates(request, standing)
+            .filter(Candidate::is_inviting)
+    }
+
+    /// How many extra leases the crawl of a lease could take now.
+    pub(crate) fn free_exits(&mut self, uid: &str, request: &LeaseRequest) -> usize {
+        let facts = self.lease_facts(request);
+        let room = self
+            .leases
+            .get(uid)
+            .and_then(|lease| self.room_for_extras(lease));
+        let unused = self.inviting(request).filter(|it| it.leases == 0);
+        let free = unused.filter(|it| self.proxies.check(&facts, it.id).is_ok());
+        free.take(room.unwrap_or(0).min(MAX_FREE_EXITS)).count()
+    }
+
+    fn room_for_extras(&self, lease: &TrackedLease) -> Option<usize> {
+        let namespace = &lease.key.namespace;
+        let of_pod = lease
+            .pod_uid
+            .as_ref()
+            .map(|pod| self.leases.number_of_pod(pod));
+        self.quotas
+            .room_for_extras(namespace, self.leases.number_in(namespace), of_pod)
+    }
+
+    /// Until the transaction has finished, the lease counts for its old proxy, and a slot of the new one is reserved.
+    fn exchange(
+        &mut self,
+        uid: &str,
+        next: ProxyId,
+        request: &LeaseRequest,
+    ) -> Result<Exchange, WritePending> {
+        let info = self
+            .proxies
+            .get(next)
+            .and_then(|proxy| proxy.info().cloned());
+        let (info, old) = info
+            .zip(self.leases.get(uid).cloned())
+            .ok_or(WritePending)?;
+        let lease = TrackedLease {
+            proxy: Some(next),
+            expires_at: self.now + old.ttl,
+            drain_deadline: None,
+            renewed_at: None,
+            shown_disposition: LeaseDisposition::Keep,
+            ..old
+        };
+        let release = self.release(uid)?.ok_or(WritePending)?;
+        self.exchanges.count(&request.namespace, self.now);
+        self.proxies.reserve_slot(next, request);
+        self.count_visit(next, request.target.as_ref(), &request.namespace);
+        if let Some((domain, facts)) = lease.target.as_ref().zip(self.site_lease(&lease)) {
+            self.sites
+                .change_exit(domain, &lease.key.uid, facts, self.now);
+        }
+        let (pace, share_of_ceiling) = (self.pace(uid), self.share_of_ceiling(uid));
+        let proxy = self.proxies.get_mut(next).ok_or(WritePending)?;
+        let slot = Slot {
+            proxy: info,
+            token: proxy.next_token(self.token_floor),
+            session: SessionGrant::default(),
+            pace,
+            share_of_ceiling,
+        };
+        let request = request.clone();
+        let arrival = proxy.start_write(next, Effect::Arrive(Box::new(Arrival { lease, request })));
+        Ok(Box::new((slot, [arrival, release])))
+    }
+
+    /// The store has the lease with its new proxy.
+    pub(super) fn finish_exchange(&mut self, id: ProxyId, Arrival { lease, request }: Arrival) {
+        self.proxies.unreserve_slot(id, &request);
+        let (target, key) = (request.target.as_ref(), lease.key.clone());
+        let Some(old) = self.leases.get(&key.uid).and_then(|it| it.proxy) else {
+            return;
+        };
+        // A controller may have read the lease again already.
+        if old != id {
+            self.proxies.finish_release(old, target, &key.namespace);
+            self.proxies.add_lease(id, target, &key.namespace);
+            self.leases.insert(lease);
+            self.confirm_lease(id, &key);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Functions for leases that rotate.
+
+use aggregated_api::registry::TxnExtras;
+use crawl_api::rotation::RotationRequest;
+
+use super::Allocator;
+use super::pending_write::{PendingWrite, joined};
+use super::shared_state::PendingWritesTimeout;
+use crate::allocator::engine::State;
+use crate::allocator::engine::grants::Slot;
+use crate::allocator::engine::rotation::Move;
+use crate::allocator::model::constraints::LeaseConstraints;
+use crate::allocator::model::request::LeaseRequest;
+
+impl Allocator {
+    /// Decides what a lease gets for its exit. After an exchange, the write of the lease must include the [`TxnExtras`].
+    /// A dry run changes nothing, and has no slot.
+    pub async fn rotate(
+        &self,
+        uid: &str,
+        constraints: &LeaseConstraints,
+        asked: RotationRequest,
+        is_dry_run: bool,
+    ) -> Result<Move<Option<Box<(Slot, TxnExtras)>>>, PendingWritesTimeout> {
+        let request = LeaseRequest::of(constraints);
+        self.0.update(State::catch_up);
+        if is_dry_run {
+            let decision = self
+                .0
+                .update(|state| state.preview_rotation(uid, &request, asked));
+            return Ok(decision.map(|_| None));
+        }
+        let attempt = || self.0.update(|state| state.rotate(uid, &request, asked));
+        Ok(self.0.retry_while_pending(attempt).await?.map(|exchange| {
+            let (slot, writes) = *exchange;
+            let [arrival, release] = writes.map(|write| PendingWrite::extras(&self.0, write));
+            Some(Box::new((slot, joined(arrival, release))))
+        }))
+    }
+
+    /// How many extra leases the crawl of a lease could take now.
+    pub fn free_exits(&self, uid: &str, constraints: &LeaseConstraints) -> usize {
+        let request = LeaseRequest::of(constraints);
+        self.0.update(|state| state.free_exits(uid, &request))
+    }
+}

@@ -1,0 +1,57 @@
+//! Limits how often crawls exchange their exits, because each binding is logged and is kept for late reports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::allocator::model::counts::Counts;
+
+/// The namespaces that rotate share this number equally.
+const EXCHANGES_PER_SECOND: usize = 100;
+
+#[derive(Debug, Default)]
+pub(crate) struct Exchanges {
+    /// The second of the last exchange, and the exchanges in it by namespace.
+    second: u64,
+    counts: Counts,
+    /// The number of namespaces in the second before it.
+    earlier_namespaces: usize,
+}
+
+impl Exchanges {
+    /// How long a namespace has to wait, if it has had its exchanges of this second.
+    pub(crate) fn wait(&self, namespace: &str, now: Duration) -> Option<Duration> {
+        let namespaces = self.counts.len().max(self.earlier_namespaces);
+        let has_share = self.counts.get(Some(namespace)) * namespaces >= EXCHANGES_PER_SECOND;
+        let left = Duration::from_secs(self.second + 1).saturating_sub(now);
+        (has_share && !left.is_zero()).then_some(left)
+    }
+
+    pub(crate) fn count(&mut self, namespace: &Arc<str>, now: Duration) {
+        if now.as_secs() != self.second {
+            self.second = now.as_secs();
+            self.earlier_namespaces = std::mem::take(&mut self.counts).len();
+        }
+        self.counts.add(namespace, 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespaces_share_a_hundred_exchanges_a_second() {
+        let mut exchanges = Exchanges::default();
+        let mut take_all = |namespace: &str, second| {
+            let (now, mut taken) = (Duration::from_secs(second), 0);
+            while exchanges.wait(namespace, now).is_none() {
+                exchanges.count(&namespace.into(), now);
+                taken += 1;
+            }
+            taken
+        };
+        assert_eq!([take_all("a", 1), take_all("a", 2)], [100, 100]);
+        assert_eq!(take_all("b", 2), 50);
+        assert_eq!([take_all("a", 3), take_all("b", 3)], [50, 50]);
+    }
+}

@@ -1,0 +1,102 @@
+//! One lease of a site: the pace that its holder was told, and how much of it the holder uses.
+
+use std::sync::Arc;
+
+use crawl_api::pace::{HostPace, Pace, RateLimit};
+
+use super::shares::{Claim, Demand, Held};
+
+/// A holder whose report is overdue by so many seconds has stopped reporting.
+const OVERDUE_SECONDS: f64 = 10.0;
+
+/// A lease that has a proxy, as far as it matters for its pace.
+#[derive(Clone, Debug)]
+pub(crate) struct SiteLease {
+    pub(crate) namespace: Arc<str>,
+    pub(crate) proxy_namespace: Arc<str>,
+    /// It is `None` for a gateway, which has no exit to pace.
+    pub(crate) exit: Option<Arc<str>>,
+    pub(crate) name: Arc<str>,
+    pub(crate) keeps_pace: bool,
+    pub(crate) rotates: bool,
+    /// The host in its target, and whether that is the registrable domain itself.
+    pub(crate) host: Arc<str>,
+    pub(crate) is_whole_domain: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Holder {
+    pub(super) lease: SiteLease,
+    pub(super) held: Held,
+    /// The last pace that it got, and when.
+    pub(super) told: Option<(Pace, f64)>,
+    pub(super) demand: Demand,
+    /// The hosts that it has sent to before its last report, if it keeps their paces apart.
+    pub(super) hosts: Option<Vec<String>>,
+    /// The learned rate that keeps it from using a larger share of a ceiling.
+    pub(super) most_of_exit: Option<f64>,
+    /// When its last request started, if it has said so in order to leave its exit.
+    pub(super) last_request: Option<f64>,
+    /// When its next report is due, and by how many seconds that was overdue at the last check.
+    pub(super) report_due: Option<f64>,
+    pub(super) overdue: f64,
+}
+
+impl SiteLease {
+    /// Whether the limits of this namespace bind it.
+    pub(super) fn is_in(&self, namespace: &str) -> bool {
+        *self.namespace == *namespace || *self.proxy_namespace == *namespace
+    }
+}
+
+impl Holder {
+    pub(super) fn shares_ceiling_of(&self, namespace: &str) -> bool {
+        self.lease.keeps_pace && self.lease.is_in(namespace)
+    }
+
+    /// A silent holder gets no more than it has, and loses that after the `timeout` of the ceiling.
+    pub(super) fn claim(&self, timeout: Option<f64>) -> Claim {
+        let has_timed_out = timeout.is_some_and(|seconds| self.overdue >= seconds);
+        let held = if has_timed_out {
+            Held::Rate(0.0)
+        } else {
+            self.held
+        };
+        let mut claim = self.demand.claim(held);
+        if self.overdue >= OVERDUE_SECONDS || matches!(held, Held::AtMost(_)) {
+            claim.wanted = claim.wanted.min(held.most());
+        }
+        claim
+    }
+
+    pub(super) fn told_rate(&self) -> Option<f64> {
+        let (pace, _) = self.told.as_ref()?;
+        pace.requests_per_second.map(|rate| rate.0)
+    }
+
+    /// The lowest of its rates, with those of the hosts that it sends to.
+    pub(super) fn lowest_rate(&self) -> Option<(f64, RateLimit)> {
+        let (pace, _) = self.told.as_ref()?;
+        let used = |host: &&HostPace| self.hosts.iter().flatten().any(|name| *name == host.name);
+        let rates = pace.hosts.iter().filter(used);
+        let rates = rates.map(|host| (host.requests_per_second, host.limited_by));
+        let rates = rates.chain([(pace.requests_per_second, pace.limited_by)]);
+        lowest(rates.filter_map(|(rate, limit)| Some((rate?.0, limit?))))
+    }
+
+    /// The limit that holds it back. A holder that has stopped reporting is held back by nothing.
+    pub(super) fn limited_by(&self, now: f64) -> Option<RateLimit> {
+        let (_, limit) = self.lowest_rate()?;
+        (self.demand.wants_more && self.is_reporting(now)).then_some(limit)
+    }
+
+    pub(super) fn is_reporting(&self, now: f64) -> bool {
+        self.told.as_ref().is_some_and(|(pace, at)| {
+            now < at + OVERDUE_SECONDS + f64::from(pace.report_after_milliseconds) / 1000.0
+        })
+    }
+}
+
+pub(super) fn lowest(rates: impl Iterator<Item = (f64, RateLimit)>) -> Option<(f64, RateLimit)> {
+    rates.min_by(|a, b| a.0.total_cmp(&b.0))
+}

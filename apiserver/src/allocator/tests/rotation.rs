@@ -1,0 +1,227 @@
+//! Crawls that exchange their exits, and give way to each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::pool::LeasePolicy;
+use crawl_api::proxy::NotAccepting;
+use crawl_api::rotation::RotationRequest;
+use futures::FutureExt;
+
+use super::fair_shares::{start, take_all, wait};
+use super::simulation::{Simulation, for_session, for_target};
+use crate::allocator::Move;
+use crate::allocator::constraints::{CrawlKey, LeaseConstraints};
+use crate::allocator::pool_info::PoolInfo;
+use crate::allocator::proxy_info::{Lifecycle, ProxyInfo};
+use crate::allocator::testing::{pool, proxy};
+
+const SHOP: Option<&str> = Some("shop.example");
+
+fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
+    let key = CrawlKey {
+        namespace: namespace.into(),
+        id: id.into(),
+        needed_leases: 16,
+    };
+    LeaseConstraints {
+        namespace: namespace.into(),
+        crawl: Some(Arc::new(key)),
+        ..for_target(SHOP)
+    }
+}
+
+fn take(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
+    simulation.start_grant(constraints).unwrap().unwrap();
+    simulation.settle();
+    format!("lease-{}", simulation.lease_count).into()
+}
+
+/// The transaction is pending afterwards, if there is one.
+fn start_rotation(simulation: &mut Simulation, uid: &Arc<str>, only_if_needed: bool) {
+    let row = simulation.leases[uid].clone();
+    let constraints = crawl(&row.key.namespace, &row.crawl.unwrap().id);
+    let mut asked = RotationRequest::default();
+    asked.only_if_needed = only_if_needed;
+    simulation.clock.advance(Duration::from_millis(20));
+    let rotating = simulation.allocator.rotate(uid, &constraints, asked, false);
+    match rotating.now_or_never().unwrap().unwrap() {
+        Move::Exchange(exchange) => {
+            let (slot, extras) = *exchange.unwrap();
+            simulation.add_pending_grant(row.key, &slot, extras);
+        },
+        Move::GiveWay => simulation.start_release(uid),
+        Move::Stay(_) => {},
+    }
+}
+
+/// Returns the proxy that the lease has afterwards.
+fn rotate(simulation: &mut Simulation, uid: &Arc<str>, only_if_needed: bool) -> Option<String> {
+    start_rotation(simulation, uid, only_if_needed);
+    simulation.settle();
+    simulation.start_bindings();
+    simulation.settle();
+    simulation.leases.get(uid).map(|row| row.proxy.to_string())
+}
+
+/// Each crawler always has one waiting lease, and all leases rotate 100 times. Returns the percentage that each has held.
+fn shares(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usize> {
+    let exits = take_all(simulation, &crawlers[0]);
+    let mut waiting: Vec<_> = crawlers.iter().map(|it| wait(simulation, it)).collect();
+    let mut held = vec![0; crawlers.len()];
+    for _ in 0..100 {
+        for (uid, row) in simulation.leases.clone() {
+            held[crawlers
+                .iter()
+                .position(|it| it.crawl == row.crawl)
+                .unwrap()] += 1;
+            if row.crawl.is_some() {
+                rotate(simulation, &uid, true);
+            }
+            for (uid, crawler) in waiting.iter_mut().zip(crawlers) {
+                if simulation.leases.contains_key(uid) {
+                    *uid = wait(simulation, crawler);
+                }
+            }
+        }
+    }
+    held.into_iter().map(|rounds| rounds / exits).collect()
+}
+
+#[test]
+fn a_crawl_uses_all_exits_equally_whatever_their_latency_and_their_other_sites() {
+    let mut simulation = start(false, &[]);
+    for number in 0..100 {
+        let latency_bucket = 16 << (number % 5);
+        simulation.allocator.observe_proxy(ProxyInfo {
+            latency_bucket,
+            ..proxy(&number.to_string(), 5)
+        });
+    }
+    for _ in 0..30 {
+        take(&mut simulation, &for_target(Some("other.example")));
+    }
+    let leases: Vec<_> = (0..16)
+        .map(|_| take(&mut simulation, &crawl("crawlers", "a")))
+        .collect();
+    let mut visits = BTreeMap::new();
+    for uid in leases.iter().cycle().take(300) {
+        *visits
+            .entry(rotate(&mut simulation, uid, false))
+            .or_insert(0) += 1;
+    }
+    assert_eq!(visits.into_values().collect::<Vec<_>>(), [3; 100]);
+}
+
+#[test]
+fn a_crawl_keeps_its_exit_in_a_packed_pool_and_leaves_that_of_a_session_alone() {
+    let mut simulation = start(false, &[5; 3]);
+    let session = take(&mut simulation, &for_session(SHOP, "account"));
+    simulation.start_release(&session);
+    let uid = take(&mut simulation, &crawl("crawlers", "a"));
+    let visited = |simulation: &mut Simulation| -> BTreeSet<_> {
+        (0..6)
+            .filter_map(|_| rotate(simulation, &uid, false))
+            .collect()
+    };
+    assert_eq!(
+        visited(&mut simulation),
+        ["uid-1", "uid-2"].map(String::from).into()
+    );
+    let packed = PoolInfo {
+        lease_policy: LeasePolicy::Pack,
+        ..PoolInfo::DEFAULT
+    };
+    simulation.allocator.observe_pool(&pool(), Some(packed));
+    assert_eq!(visited(&mut simulation).len(), 1);
+}
+
+#[test]
+fn a_lease_leaves_a_surplus_proxy_as_soon_as_another_has_room() {
+    let mut simulation = start(false, &[5]);
+    let uid = take(&mut simulation, &crawl("crawlers", "a"));
+    simulation.allocator.observe_proxy(ProxyInfo {
+        accepting: Err(NotAccepting::Surplus),
+        lifecycle: Lifecycle::Surplus,
+        resource_version: 2,
+        ..proxy("0", 5)
+    });
+    assert_eq!(rotate(&mut simulation, &uid, true).unwrap(), "uid-0");
+    for name in ["1", "2"] {
+        simulation.allocator.observe_proxy(proxy(name, 5));
+        assert_eq!(rotate(&mut simulation, &uid, true).unwrap(), "uid-1");
+    }
+}
+
+#[test]
+fn crawlers_get_equal_shares_of_four_exits() {
+    for number in [1, 2, 3, 8] {
+        let crawlers: Vec<_> = (0..number)
+            .map(|id| crawl("crawlers", &id.to_string()))
+            .collect();
+        let shares = shares(&mut start(false, &[5; 4]), &crawlers);
+        assert!(
+            shares.iter().all(|share| share * number >= 90),
+            "{shares:?}"
+        );
+    }
+}
+
+#[test]
+fn a_namespace_keeps_half_of_the_exits_against_many_crawlers_of_another() {
+    let mut crawlers: Vec<_> = (0..7).map(|id| crawl("others", &id.to_string())).collect();
+    crawlers.push(crawl("crawlers", "alone"));
+    let shares = shares(&mut start(true, &[5; 4]), &crawlers);
+    assert!(
+        shares[7] >= 48 && shares.iter().all(|share| *share >= 6),
+        "{shares:?}"
+    );
+}
+
+#[test]
+fn leases_that_never_rotate_get_at_most_half_of_the_exits_from_a_crawl() {
+    let crawlers = [crawl("crawlers", "a"), for_target(SHOP)];
+    assert_eq!(shares(&mut start(false, &[5; 4]), &crawlers), [50, 49]);
+    assert_eq!(shares(&mut start(false, &[5]), &crawlers), [100, 0]);
+}
+
+#[test]
+fn extra_leases_leave_an_eighth_of_a_quota_to_others() {
+    let mut simulation = start(false, &[5; 40]);
+    let quota = ("crawlers".into(), "quota".into());
+    simulation
+        .allocator
+        .shared()
+        .update(|state| state.observe_quota(quota, Some(24)));
+    let constraints = crawl("crawlers", "a");
+    let uid = take(&mut simulation, &constraints);
+    while simulation.allocator.free_exits(&uid, &constraints) > 0 {
+        take(&mut simulation, &constraints);
+    }
+    assert_eq!(simulation.leases.len(), 21);
+    assert!(rotate(&mut simulation, &uid, true).is_some());
+    take(&mut simulation, &for_target(None));
+    assert_eq!(rotate(&mut simulation, &uid, true), None);
+}
+
+#[test]
+fn an_exchange_whose_write_fails_or_gets_no_answer_leaves_the_lease_on_exactly_one_proxy() {
+    for is_committed in [false, true] {
+        let mut simulation = start(false, &[1, 1]);
+        let uid = take(&mut simulation, &crawl("crawlers", "a"));
+        start_rotation(&mut simulation, &uid, false);
+        if is_committed {
+            simulation.decide(0, false);
+        }
+        simulation.pending.clear();
+        simulation.settle();
+        assert_eq!(&*simulation.leases[&uid].proxy == "uid-1", is_committed);
+        assert_eq!(take_all(&mut simulation, &for_target(SHOP)), 1);
+        let used: BTreeSet<_> = simulation.leases.values().map(|row| &row.proxy).collect();
+        assert_eq!(used.len(), 2);
+        simulation.start_release(&uid);
+        simulation.settle();
+        assert_eq!(take_all(&mut simulation, &for_target(SHOP)), 1);
+    }
+}

@@ -1,0 +1,98 @@
+//! `spec.rotation` of a report: the lease keeps its exit, exchanges it in the same transaction, or gives way.
+
+use std::sync::Arc;
+
+use aggregated_api::error::{ApiError, FieldError};
+use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras};
+use aggregated_api::store::Revision;
+use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
+use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, Traffic};
+use crawl_api::rotation::{Rotation, RotationOutcome, RotationRequest};
+
+use super::binding::Binding;
+use super::credentials::create_response;
+use super::{LeaseStrategy, fields, status};
+use crate::allocator::Move;
+use crate::allocator::disposition::LeaseDisposition;
+use crate::resources::check_proxies_listed;
+
+pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
+    spec.crawl.as_ref()?;
+    let detail = match (&spec.target, &spec.session) {
+        (None, _) => "needs spec.target",
+        (_, Some(_)) => "a session keeps its exit: leave out spec.crawl or spec.session",
+        (Some(_), None) => return None,
+    };
+    Some(FieldError::forbidden("spec.crawl", detail))
+}
+
+pub(super) fn validate_report(lease: &ProxyLease, report: &LeaseReportSpec) -> Option<FieldError> {
+    report.rotation?;
+    let detail = if lease.spec.crawl.is_none() {
+        "needs a lease with spec.crawl"
+    } else if report.result != ReportResult::Ok {
+        "needs the result OK: report a refusal or an error by itself"
+    } else if report.then.is_some_and(|then| then != AfterReport::Keep) {
+        "decides what happens to the lease: leave out spec.then"
+    } else {
+        return None;
+    };
+    Some(FieldError::forbidden("spec.rotation", detail))
+}
+
+impl LeaseStrategy {
+    /// After an exchange, `lease` has its new proxy, and must be written with the returned extras.
+    pub(super) async fn rotate(
+        &self,
+        ctx: &RequestCtx,
+        lease: &mut ProxyLease,
+        asked: RotationRequest,
+    ) -> Result<(Rotation, Option<TxnExtras>), ApiError> {
+        check_proxies_listed(&self.cluster)?;
+        let key = fields::key(lease);
+        let constraints =
+            fields::constraints(&key.namespace, &lease.spec).map_err(ApiError::bad_request)?;
+        let (mut rotation, mut extras) = (Rotation::default(), None);
+        let free_exits = self.allocator.free_exits(&key.uid, &constraints);
+        rotation.free_exits = free_exits.try_into().unwrap_or(u32::MAX);
+        match self
+            .allocator
+            .rotate(&key.uid, &constraints, asked, ctx.dry_run)
+            .await?
+        {
+            Move::Stay(wait) => {
+                rotation.retry_after_milliseconds = wait.as_millis().try_into().unwrap_or(u32::MAX);
+            },
+            Move::GiveWay => rotation.outcome = RotationOutcome::GaveWay,
+            Move::Exchange(None) => rotation.outcome = RotationOutcome::Exchanged,
+            Move::Exchange(Some(exchange)) => {
+                let (slot, writes) = *exchange;
+                self.past_bindings.add_exchanged(lease);
+                status::set_disposition(lease, &LeaseDisposition::Keep, ctx.now);
+                status::set_bound_after_wait(lease, &slot, ctx.now);
+                let is_holder =
+                    status::holder(lease).is_some_and(|it| it.username == ctx.user.name);
+                let with_password = create_response(lease, &slot.proxy).filter(|_| is_holder);
+                let shown = with_password.map_or_else(|| lease.status.clone(), |it| it.status);
+                (rotation.outcome, rotation.lease) =
+                    (RotationOutcome::Exchanged, shown.map(Box::new));
+                extras = Some(writes);
+            },
+        }
+        Ok((rotation, extras))
+    }
+}
+
+/// Counts the last requests through an exit, when the lease has left it.
+pub(super) struct LastTraffic(
+    pub(super) Arc<LeaseStrategy>,
+    pub(super) Binding,
+    pub(super) Traffic,
+);
+
+impl CommitHook for LastTraffic {
+    fn committed(self: Box<Self>, _: Revision) {
+        let Self(strategy, binding, traffic) = *self;
+        strategy.count_traffic(&binding, traffic);
+    }
+}

@@ -1,0 +1,100 @@
+"""One of the leases that the requests of a crawl share, and what has happened on its present exit."""
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from time import monotonic
+
+from .exit import Exit
+from .holding import Bound, Holding
+from .pace import Pace
+from .pacer import Pacer
+
+
+@dataclass(eq=False)
+class ExitHistory:
+    """How the site has treated the present exit of a lease. The threads of the crawler write it."""
+
+    has_worked: bool = False
+    #: About the last request.
+    has_failed: bool = False
+    was_refused: bool = False
+    #: Pages that failed here and then came through another exit, since the last success.
+    strikes: int = 0
+    #: Changes when open connections must not be used again.
+    generation: int = 0
+    #: Until then the lease is kept, so that the server gives a retry another exit.
+    keep_until: float = 0.0
+    #: The exit that the lease has given for this one at a rotation.
+    previous: Exit | None = None
+    #: When this visit to the exit began, its requests so far, and when the exit was last offered to the server.
+    began: float = field(default_factory=monotonic)
+    requests: int = 0
+    offered_at: float = field(default_factory=monotonic)
+    #: Whether the lease takes no more requests, in order to offer its exit.
+    is_leaving: bool = False
+    #: Whether the program is still reading a body that comes through this exit.
+    is_streaming: Callable[[], bool] = lambda: False
+
+    def stay(self, now: float) -> None:
+        """Begins another visit to the same exit."""
+        self.began, self.requests, self.offered_at, self.is_leaving = now, 0, now, False
+
+
+@dataclass(eq=False)
+class Member:
+    holding: Holding
+    #: The last exit of the holding.
+    exit: Exit
+    history: ExitHistory = field(default_factory=ExitHistory)
+    #: Requests that use it now.
+    requests: int = 0
+    last_used: float = field(default_factory=monotonic)
+    #: The pacer of `exit`.
+    pacer: Pacer | None = None
+
+    @property
+    def turn(self) -> float:
+        """When its next request to any host may start."""
+        if self.pacer is None:
+            return -math.inf
+        return math.inf if self.pacer.waiting else max(keeper.turn for keeper in self.pacer.turns.all)
+
+    def turn_for(self, host: str | None) -> float:
+        """Extra requests of those that use it now come first."""
+        if self.pacer is None:
+            return -math.inf
+        return math.inf if self.pacer.waiting else self.pacer.turns.turn(host)
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether its exit works, and has neither a pace nor a pause."""
+        state = self.holding.state
+        works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
+        keepers = self.pacer.turns.all if self.pacer else ()
+        is_held = any(keeper.pace or keeper.is_doubtful for keeper in keepers)
+        return works and not self.history.has_failed and not is_held
+
+    @property
+    def pace(self) -> Pace | None:
+        return self.pacer.turns.slowest_pace(monotonic()) if self.pacer else None
+
+    @property
+    def rate(self) -> float:
+        return math.inf if (pace := self.pace) is None or pace.rate is None else pace.rate
+
+    @property
+    def has_own_rate(self) -> bool:
+        """Whether a limit for each exit holds it back, so that another exit would add to the rate of the crawl."""
+        return (pace := self.pace) is not None and bool(pace.rate) and not pace.is_share_of_total
+
+    @property
+    def works(self) -> bool:
+        """Whether no refusal of its exit is waiting for a verdict."""
+        history, keepers = self.history, self.pacer.turns.all if self.pacer else ()
+        is_open = history.has_failed or monotonic() < history.keep_until
+        return history.has_worked and not is_open and not any(keeper.is_doubtful for keeper in keepers)
+
+    @property
+    def can_rotate(self) -> bool:
+        return self.holding.rotates and self.exit.is_fixed and self.history.requests > 0

@@ -1,0 +1,121 @@
+"""When the leases of a crawl offer their exits. The server decides what they get for them. Runs in the background loop.
+
+A lease can leave its exit only between two requests. So it first asks in a dry run, and stops taking requests only if
+that would lead somewhere.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any
+
+from .. import _background
+from .holding import Answer
+from .member import Member
+
+#: A lease keeps its exit for so many seconds at least. It wants another one after so many requests, or seconds.
+SHORTEST_VISIT, VISIT_REQUESTS, LONGEST_VISIT = 5.0, 10, 60.0
+#: It also wants another one if requests wait, and its next turn is so many seconds away.
+LONG_WAIT = 0.5
+#: Seconds between two dry runs of a crawl that lead nowhere.
+ASK_SECONDS = 2.0
+#: A lease that is leaving waits so many seconds for the program to read a body. Then it stays.
+STREAM_SECONDS = 1.0
+#: With its extra leases, a crawl has at most so many. Each needs open files.
+MAX_WITH_EXTRAS = 128
+#: For so many seconds after giving way, requests wait for the crawl's next exit, however short their patience is.
+GIVE_WAY_SECONDS = 300.0
+
+
+@dataclass(frozen=True)
+class Policy:
+    """What the settings of a crawler allow."""
+
+    #: Whether a crawl rotates although it has needed only one exit, through which it may have logged in.
+    from_start: bool = False
+    #: Whether a crawl that waits for a rate may leave an exit early, and whether it may take extra leases.
+    skips_waits: bool = True
+    takes_extras: bool = True
+
+
+class Rotation:
+    def __init__(self, policy: Policy, max_leases: int, on_change: Callable[[], None]) -> None:
+        self._policy = policy
+        self._max_leases = max_leases
+        self._on_change = on_change
+        self._spreads = policy.from_start
+        #: One lease at a time offers its exit.
+        self._offering: asyncio.Task[Any] | None = None
+        #: Before these times, there is no dry run, and no lease asks for an exchange.
+        self._ask_at = self._exchange_at = -math.inf
+        #: Whether the last wish for another exit was met, so that the next one needs no dry run.
+        self._finds_exits = False
+        #: How many leases the crawl may have, with the extra ones.
+        self.most_leases = max_leases
+        self.gave_way_at = -math.inf
+
+    @property
+    def takes_extras(self) -> bool:
+        return self._policy.takes_extras and self._max_leases > 1
+
+    def update(self, ready: list[Member], waits_for: Callable[[Member], float] | None) -> None:
+        """`waits_for` returns the turn that a lease has for a waiting request, if more leases cannot be had."""
+        now = monotonic()
+        self._spreads |= min(len(ready), self._max_leases) > 1
+        may_exchange = self._spreads and now >= self._exchange_at
+        movable = [member for member in ready if member.can_rotate]
+        done = [member for member in movable if may_exchange and _is_done(member, now)]
+        for member in done if self._finds_exits else ():
+            member.history.is_leaving = True
+        if self._offering is not None:
+            return
+        for member in [member for member in ready if member.history.is_leaving and not member.requests]:
+            if not member.history.is_streaming():
+                return self._offer(member, ready, wants_other=member in done)
+            if now > member.last_used + STREAM_SECONDS:
+                member.history.stay(now)
+        if may_exchange and waits_for and self._policy.skips_waits:
+            best = max((it for it in movable if not it.requests and it.works), key=waits_for, default=None)
+            if best and waits_for(best) > now + LONG_WAIT and best.has_own_rate and not best.history.is_streaming():
+                best.history.is_leaving = True
+                return self._offer(best, ready, wants_other=True)
+        due = (it for it in movable if now > it.history.offered_at + SHORTEST_VISIT and not it.history.is_leaving)
+        if now >= self._ask_at and (first := min(due, key=lambda it: it.history.offered_at, default=None)):
+            self._offer(first, ready, wants_other=first in done)
+
+    def _offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
+        async def offer() -> None:
+            answer = await member.holding.offer_exit(exit, idle, only_if_needed=not wants_other, dry_run=is_dry_run)
+            now, self._offering = monotonic(), None
+            history.offered_at = now
+            has_use_for_extras = self.takes_extras and member.has_own_rate
+            if answer is not None:
+                with_extras = min(len(ready) + answer.free_exits, MAX_WITH_EXTRAS) if has_use_for_extras else 0
+                self.most_leases = max(self._max_leases, with_extras)
+            answer = answer or Answer(retry_after=ASK_SECONDS)
+            if wants_other:
+                self._finds_exits, self._exchange_at = not answer.retry_after, now + answer.retry_after
+            if answer.outcome == "Kept":
+                self._ask_at, history.is_leaving = now + ASK_SECONDS, False
+                for other in ready if answer.retry_after else ():
+                    other.history.is_leaving = False
+                if wants_other and not answer.retry_after:
+                    history.stay(now)
+            elif is_dry_run:
+                self._ask_at, history.is_leaving = now + LONG_WAIT, True
+            elif answer.outcome == "GaveWay":
+                self.gave_way_at = now
+            asyncio.get_running_loop().call_later(answer.retry_after, self._on_change)
+            self._on_change()
+
+        exit, history, is_dry_run = member.exit, member.history, not member.history.is_leaving
+        idle = monotonic() - member.pacer.keeper.last_start if member.pacer else 0
+        self._offering = _background.keep_running(offer())
+
+
+def _is_done(member: Member, now: float) -> bool:
+    """Whether its exit has had its part of the requests. One that is refused stays, until the server has judged it."""
+    least = SHORTEST_VISIT if member.history.requests >= VISIT_REQUESTS else LONGEST_VISIT
+    return now >= member.history.began + least and member.works

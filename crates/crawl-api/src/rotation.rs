@@ -1,0 +1,70 @@
+//! Rotation: a crawl exchanges its exits for others, so that it spreads its requests over the pool and shares the pool.
+//!
+//! A holder announces with `spec.crawl` that its lease rotates, and sends a [`RotationRequest`] in the subresource `report`
+//! every few seconds. docs/rotation.md describes what a holder has to do.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::lease::ProxyLeaseStatus;
+use crate::lease_report::Traffic;
+
+/// The crawl that a lease belongs to: the leases that one process has for one site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Crawl {
+    /// A random text that is the same in all leases of the crawl. Crawls get equal shares of a full pool.
+    #[schemars(length(min = 1, max = 64))]
+    pub id: String,
+    /// The crawl takes more than so many leases only while exits are free. These extra leases make no pool grow, and end
+    /// at a rotation if others need their exits or their quota. Default: the crawl needs all its leases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub needed_leases: Option<u32>,
+}
+
+/// Offers the exit of a lease between two requests. A dry run shows what would happen, so requests may go on meanwhile.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct RotationRequest {
+    /// If true, the lease keeps its exit unless others wait for it or its proxy is surplus.
+    pub only_if_needed: bool,
+    /// The time since the start of the last request. The next holder of the exit waits only for the rest of its interval.
+    pub idle_milliseconds: u32,
+    /// The requests since the last renewal. They count only if the lease leaves its exit.
+    pub traffic: Traffic,
+}
+
+/// What has happened at a rotation.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct Rotation {
+    /// Whether the lease has its exit, another one or none.
+    pub outcome: RotationOutcome,
+    /// The status of the lease after an exchange. For the holder, its `proxyURL` has the user name and the password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Box<ProxyLeaseStatus>>,
+    /// For this long, no lease of the crawl would get another exit just because it asks for one.
+    pub retry_after_milliseconds: u32,
+    /// How many further leases the crawl could get now, on exits that nobody uses for the site. It is at most 16.
+    pub free_exits: u32,
+}
+
+// The conditions of k8s-openapi lack this trait, although all their fields have it.
+impl Eq for Rotation {}
+
+/// What a lease has after a rotation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum RotationOutcome {
+    /// It keeps its exit.
+    #[default]
+    Kept,
+    /// It has another exit, and its time to live has begun again.
+    Exchanged,
+    /// It has ended, because others need its exit more. The holder should delete it, and may create one that waits.
+    GaveWay,
+}
