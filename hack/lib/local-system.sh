@@ -152,8 +152,10 @@ start_control_plane() {
     reset_dir
     KUBEBUILDER_ASSETS=$(hack/setup/prebuilt.sh)
     export KUBEBUILDER_ASSETS
-    step "Build"
-    run cargo build --locked --quiet --workspace --bins
+    if [ -z "${programs_dir:-}" ]; then
+        step "Build"
+        run cargo build --locked --quiet --workspace --bins
+    fi
     start_built_control_plane
 }
 

@@ -1,10 +1,14 @@
 #!/usr/bin/env bash
 # Runs Python in clients/python against a system of its own, which it stops afterwards: with-local-system.sh ARGUMENT ...
 # clients/python/tests/crawling/system.py describes the environment.
+#
+# LOCAL_SYSTEM_DIR is the folder for data and logs, which each run deletes first. If BENCH_PROGRAMS is set, nothing is
+# compiled, and the programs come from that folder. It needs devcluster beside those of the image.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-readonly dir=target/local-system
+dir=$(realpath --canonicalize-missing --relative-to=. "${LOCAL_SYSTEM_DIR:-target/local-system}")
+readonly dir programs_dir=${BENCH_PROGRAMS:-}
 . hack/lib/local-system.sh
 
 stop() {
@@ -15,6 +19,8 @@ stop() {
     stop_all
 }
 
+[ -d "$dir/pids" ] || [ -z "$(ls -A "$dir" 2>/dev/null)" ] || fail "$dir has other files; set LOCAL_SYSTEM_DIR to a new folder"
+[ -z "$programs_dir" ] || [ -x "$bin/devcluster" ] || fail "BENCH_PROGRAMS has no devcluster; copy target/debug/devcluster to $bin"
 python=$(hack/setup/python.sh)/python
 trap stop EXIT
 start_control_plane
