@@ -66,8 +66,8 @@ impl CoverageHistory {
             return;
         };
         let pods = coverage.pods.filter(|pods| pods.found >= FEWEST_TO_CONFIRM);
-        if pods.is_some_and(|pods| (pods.found - ready).abs() < ROUNDING_ERROR) {
-            self.confirmed = ready;
+        if pods.is_some_and(|pods| (pods.found - f64::from(ready)).abs() < ROUNDING_ERROR) {
+            self.confirmed = ready.into();
         }
         // The value describes the load of this period. A rate ends with the last sample, which VictoriaMetrics delays.
         let measured = if value.range.is_zero() {
@@ -92,14 +92,24 @@ impl CoverageHistory {
                 Err(problem) => return value.mark_incomplete(problem),
             }
         }
-        let load = self.correct(reading.load, factor, &coverage, metric);
+        let mut load = self.correct(reading.load, factor, &coverage, metric);
+        let replicas = metric.subject.target.replicas;
+        let capacity = |replicas| metric.policy.capacity(replicas);
+        // Traffic that nobody serves is in no total, so it would look like less load. A queue keeps its work.
+        let is_overloaded = coverage.kind == MetricKind::Total && reading.load > capacity(ready);
+        if is_overloaded && ready < replicas && load <= capacity(replicas - 1) {
+            load = capacity(replicas);
+            value.note = Some(format!(
+                "only {ready} of {replicas} replicas are ready, and the load needs more than these, so none is removed"
+            ));
+        }
         if let Ok(reading) = &mut value.sample {
             reading.load = load;
         }
     }
 
     /// Adds a poll, and returns the replicas that should be in its value.
-    fn record(&mut self, value: &MetricValue, metric: Metric<'_>, now: Duration) -> f64 {
+    fn record(&mut self, value: &MetricValue, metric: Metric<'_>, now: Duration) -> u32 {
         // A new replica needs this long to be scraped and to have a rate, and a removed one to leave the value.
         let settling = value.range + value.max_age;
         self.polls.retain(|poll| now <= poll.at + settling);
@@ -114,7 +124,7 @@ impl CoverageHistory {
             replicas: target.replicas.into(),
             ready: ready.into(),
         });
-        ready.into()
+        ready
     }
 
     /// The lowest and the highest number of all recent polls.

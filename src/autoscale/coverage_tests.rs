@@ -101,6 +101,21 @@ fn the_status_says_how_many_replicas_are_missing() {
 }
 
 #[test]
+fn no_replica_is_removed_while_the_ready_ones_are_overloaded() {
+    for (replicas, ready, load, expected) in [
+        (8, 3, 330.0, "800"),
+        // Pods that cannot be scheduled do not keep a workload with little load from shrinking.
+        (10, 4, 250.0, "250"),
+        (8, 3, 900.0, "900"),
+    ] {
+        let responses = responses(load, f64::from(ready), 1.0);
+        let value = counting("Total").poll(0, replicas, ready, responses);
+        assert_eq!(value.sample.unwrap().load.to_string(), expected);
+        assert_eq!(value.note.is_some(), load.to_string() != expected);
+    }
+}
+
+#[test]
 fn an_average_needs_no_correction_but_enough_replicas() {
     let average = || counting("PerReplicaAverage");
     check(average(), &[(0, 10, 50.0, 8.0, 1.0, Some(500.0))]);
