@@ -1,5 +1,5 @@
 # Crawler workers that scale from a queue in Redis, down to zero, and the pool of proxies that follows them.
-# See docs/autoscaling.md. Apply this file in the namespace `crawlers`, and then add URLs:
+# See docs/autoscaling.md. Build the worker's image as described below, apply this file in the namespace `crawlers`, and then add URLs:
 #
 #   kubectl exec -n crawlers deploy/crawler-queue -c redis -- redis-cli rpush crawler:waiting https://shop.example.com/
 #   kubectl exec -n crawlers deploy/crawler-queue -c redis -- redis-cli incr crawler:added
@@ -89,17 +89,18 @@ spec:
     matchLabels: {app: crawler}
   template:
     metadata:
-      labels:
-        app: crawler
-        # Adds the forwarder, and the proxy variables. Before Kubernetes 1.36, use the snippet in docs/sidecar.md instead.
-        crawl.example.com/connect: crawler
+      labels: {app: crawler}
     spec:
       serviceAccountName: crawler
       # Kubernetes may remove a busy pod and keep an idle one. So this must be longer than the slowest item.
       terminationGracePeriodSeconds: 300
       containers:
       - name: worker
-        image: python:3.13-alpine
+        # Build this image in a clone of the repository, from this Dockerfile:
+        #   FROM python:3.13-alpine
+        #   COPY clients/python /client
+        #   RUN pip install '/client[requests]'
+        image: registry.example.com/crawler
         env:
         - {name: QUEUE, value: "crawler-queue:6379"}
         # Replace this with your crawler. Like this one, it should finish its item after SIGTERM. If a worker is killed, its item
@@ -108,7 +109,9 @@ spec:
         - python3
         - -uc
         - |
-          import os, signal, socket, time, urllib.request
+          import os, signal, socket, time
+          from crawl_leases import ApiUnreachable, NoProxyAvailable
+          from crawl_leases.requests import LeaseSession
 
           def redis(*words):
               with socket.create_connection(os.environ["QUEUE"].split(":")) as server:
@@ -119,21 +122,31 @@ spec:
                   if head[:1] == b"$" and int(head[1:]) > 0:
                       return reply.read(int(head[1:])).decode()
 
+          def is_temporary(error):
+              if isinstance(error, NoProxyAvailable):
+                  return not error.causes.keys() & {"SiteBlocked", "TargetNotAllowed"}
+              return isinstance(error, ApiUnreachable)
+
           stop_signals = []
           signal.signal(signal.SIGTERM, lambda number, _: stop_signals.append(number))
-          while not stop_signals:
-              url = redis("BLMOVE", "crawler:waiting", "crawler:running", "LEFT", "RIGHT", "1")
-              if not url:
-                  continue
-              try:
-                  with urllib.request.urlopen(url, timeout=120) as page:
-                      print(url, len(page.read()))
-              except Exception as error:
-                  print(url, error)
-                  # The forwarder answers with 503 while the pool is still starting proxies.
-                  redis("RPUSH", "crawler:waiting" if " 503" in str(error) else "crawler:failed", url)
-                  time.sleep(1)
-              redis("LREM", "crawler:running", "1", url)
+          # The session keeps to the rate of each site, and repeats refused requests.
+          with LeaseSession("crawler", wait=120) as session:
+              while not stop_signals:
+                  url = redis("BLMOVE", "crawler:waiting", "crawler:running", "LEFT", "RIGHT", "1")
+                  if not url:
+                      continue
+                  try:
+                      page = session.get(url, timeout=120)
+                      page.raise_for_status()
+                      print("fetched", url, len(page.content))
+                  except Exception as error:
+                      print(url, error)
+                      if is_temporary(error):
+                          redis("RPUSH", "crawler:waiting", url)
+                          time.sleep(1)
+                      else:
+                          redis("RPUSH", "crawler:failed", url)
+                  redis("LREM", "crawler:running", "1", url)
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -154,7 +167,9 @@ kind: ProxyPool
 metadata:
   name: crawler
 spec:
-  maxLeasesPerTarget: 1
+  # Four workers share an exit and its rate. If the site limits each address, they take more leases, and the pool grows.
+  # Lower this for a site that bans busy addresses without a warning.
+  maxLeasesPerTarget: 4
   template:
     spec:
       provider: local

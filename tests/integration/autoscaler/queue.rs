@@ -1,33 +1,34 @@
 //! Runs examples/redis-workers.yaml with Debian's Redis, its exporter and Prometheus. The test is the kubelet: it runs the
-//! worker's command and a forwarder for each pod.
+//! worker's command for each pod.
+
+mod site;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::metric_profile::MetricProfile;
 use crawl_api::conditions;
+use crawl_api::site::ProxySite;
 use devcluster::{Cluster, Process, Signal};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
+use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
+use self::site::Site;
 use crate::support::crawler::python_folder;
 use crate::support::metrics_server::{Backend, MetricsServer};
 use crate::support::{
-    Environment, Operator, TIMEOUT, cluster_with_lease_apiserver, kubectl, patch, program,
-    record_replicas,
+    Environment, Operator, TIMEOUT, cluster_with_lease_apiserver, kubectl, patch, record_replicas,
+    repository,
 };
 
 const RECIPE: &str = "examples/redis-workers.yaml";
@@ -35,7 +36,7 @@ const NAMESPACE: &str = "redis-workers";
 const QUERIES: &str = r#"proxy_operator_metric_query_seconds_count{source="main"}"#;
 const QUERIES_PER_POLL: f64 = 5.0;
 
-/// The times that the AutoScalers and Prometheus work with.
+/// The times that the AutoScalers and Prometheus work with, and the size of the crawl.
 #[derive(Clone, Copy)]
 struct Pace {
     scrape_seconds: u32,
@@ -43,6 +44,11 @@ struct Pace {
     window_seconds: Option<u32>,
     /// The polls in a window, and some more.
     polls: u32,
+    workers: u8,
+    pages: usize,
+    /// The least that the crawl must reach. A worker gets its first page before the site has a limit.
+    pages_per_worker: usize,
+    exits: usize,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,6 +57,10 @@ async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
         scrape_seconds: 2,
         window_seconds: Some(10),
         polls: 4,
+        workers: 3,
+        pages: 30,
+        pages_per_worker: 1,
+        exits: 1,
     };
     Box::pin(run_recipe(pace)).await;
 }
@@ -62,6 +72,11 @@ async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
         scrape_seconds: 60,
         window_seconds: None,
         polls: 22,
+        workers: 8,
+        pages: 400,
+        pages_per_worker: 2,
+        // Two exits have room for all workers, so only the rate limit adds a third.
+        exits: 3,
     };
     Box::pin(run_recipe(pace)).await;
 }
@@ -89,31 +104,59 @@ async fn run_recipe(pace: Pace) {
     let _redis = recipe.start_redis().await;
     recipe.wait_until_all_are_gone().await;
 
-    let kubelet = Kubelet::new(&recipe).await;
+    let site = Site::start().await;
+    let kubelet = Kubelet::new(&recipe, &site).await;
+    let crawls = async {
+        crawl_blocked_site(&recipe, site.address.port()).await;
+        crawl(&recipe, &site, pace).await;
+    };
     tokio::select! {
         () = kubelet.run() => {},
-        () = crawl(&recipe, pace) => {},
+        () = crawls => {},
     }
+    let pages = kubelet.pages_by_worker();
+    let exits: BTreeSet<_> = site.requests.lock().iter().map(|(_, exit)| *exit).collect();
+    let (exits, refusals) = (exits.len(), site.refusals.load(Ordering::Relaxed));
+    println!("pages by worker: {pages:?}, exits: {exits}, refusals: {refusals}");
+    assert_eq!(pages.iter().sum::<usize>(), pace.pages);
+    let working = pages.iter().filter(|it| **it >= pace.pages_per_worker);
+    assert!(working.count() >= usize::from(pace.workers));
+    assert!(exits >= pace.exits);
+}
+
+/// The URL of a blocked site ends in the list of failures, and buys no proxy.
+async fn crawl_blocked_site(recipe: &Recipe, port: u16) {
+    let host = "127.0.0.2";
+    let block = serde_json::from_value(json!({"blocked": true})).unwrap();
+    let (sites, block) = (recipe.api::<ProxySite>(), ProxySite::new(host, block));
+    sites.create(&PostParams::default(), &block).await.unwrap();
+    let url = format!("https://{host}:{port}/");
+    recipe.redis(&["rpush", "crawler:waiting", &url]);
+    let has_failed = async || recipe.redis(&["lpop", "crawler:failed"]) == url;
+    wait("the end of the blocked URL", has_failed).await;
+    recipe.wait_for_polls(2).await;
+    let proxies = recipe.env.proxies().list(&ListParams::default()).await;
+    assert!(proxies.unwrap().items.is_empty());
 }
 
 /// Fills the queue, keeps the workers busy for a while, and lets them finish.
-async fn crawl(recipe: &Recipe, pace: Pace) {
+async fn crawl(recipe: &Recipe, site: &Site, pace: Pace) {
     let counts = record_replicas(recipe.api(), "crawler");
-    let site = Site::start().await;
-    let urls: Vec<_> = (0..30)
-        .map(|page| format!("http://{}/{page}", site.address))
+    let workers = pace.workers.into();
+    let urls: Vec<_> = (0..pace.pages)
+        .map(|page| format!("https://{}/{page}", site.address))
         .collect();
     let urls: Vec<_> = urls.iter().map(String::as_str).collect();
     recipe.redis(&[&["rpush", "crawler:waiting"], &urls[..]].concat());
-    recipe.redis(&["incrby", "crawler:added", "30"]);
-    wait("three busy workers", async || {
-        site.requests.lock().len() == 3
+    recipe.redis(&["incrby", "crawler:added", &pace.pages.to_string()]);
+    wait("a request of each worker", async || {
+        site.requests.lock().len() == usize::from(pace.workers)
     })
     .await;
-    wait("the watch", async || counts.lock().last() == Some(&3)).await;
+    wait("the watch", async || counts.lock().last() == Some(&workers)).await;
     let busy_since = counts.lock().len();
 
-    // As a load, three items in progress would need only one worker.
+    // As a load, the items in progress would need only one worker.
     recipe.redis(&["rename", "crawler:waiting", "later"]);
     recipe
         .wait_for_reason("ScalingLimited", "DesiredWithinRange")
@@ -125,10 +168,12 @@ async fn crawl(recipe: &Recipe, pace: Pace) {
     wait("an empty queue", is_quiet).await;
     recipe.wait_for_polls(pace.polls).await;
     recipe.wait_for_reason("Degraded", "SamplesValid").await;
-    assert_eq!(counts.lock()[busy_since - 1..], [3]);
+    assert_eq!(counts.lock()[busy_since - 1..], [workers]);
 
     recipe.redis(&["rename", "later", "crawler:waiting"]);
-    site.is_open.send_replace(true);
+    site.is_open.store(true, Ordering::Relaxed);
+    let is_empty = async || recipe.redis(&["llen", "crawler:waiting"]) == "0";
+    wait("the last page", is_empty).await;
     recipe.wait_until_all_are_gone().await;
     let lists = [
         "exists",
@@ -139,7 +184,7 @@ async fn crawl(recipe: &Recipe, pace: Pace) {
     assert_eq!(recipe.redis(&lists), "0");
     let requests = site.requests.lock().clone();
     let paths: BTreeSet<_> = requests.iter().map(|(path, _)| path).collect();
-    assert_eq!(paths.len(), 30, "{requests:?}");
+    assert_eq!(paths.len(), pace.pages, "{requests:?}");
     let is_direct = |(_, client): &(String, IpAddr)| *client == Ipv4Addr::LOCALHOST;
     assert!(!requests.iter().any(is_direct), "{requests:?}");
 }
@@ -215,8 +260,7 @@ impl Recipe {
         };
         let allowed = json!({"spec": {"allowedNamespaces": {"names": [NAMESPACE]}}});
         patch(&recipe.profiles(), "redis-queue", allowed).await;
-        // Each worker costs two processes.
-        let few = json!({"spec": {"maxReplicas": 3}});
+        let few = json!({"spec": {"maxReplicas": pace.workers}});
         patch(&recipe.api::<AutoScaler>(), "crawler", few).await;
         if let Some(seconds) = pace.window_seconds {
             recipe.shorten_times(seconds).await;
@@ -312,26 +356,30 @@ struct Kubelet {
     pods: Api<Pod>,
     redis: SocketAddr,
     kubeconfig: PathBuf,
-    plugin: PathBuf,
+    site_ca: PathBuf,
+    logs: Mutex<Vec<PathBuf>>,
     python: PathBuf,
 }
 
 impl Kubelet {
-    async fn new(recipe: &Recipe) -> Self {
+    async fn new(recipe: &Recipe, site: &Site) -> Self {
         let cluster = recipe.env.cluster;
+        let site_ca = cluster.dir().join("redis-site.crt");
+        std::fs::write(&site_ca, &site.certificate).unwrap();
         let kubeconfig = cluster.service_account_kubeconfig(NAMESPACE, "crawler");
         Self {
             cluster,
             pods: recipe.api(),
             redis: recipe.redis,
             kubeconfig: kubeconfig.await.unwrap(),
-            plugin: program("kubectl-px").await,
+            site_ca,
+            logs: Mutex::default(),
             python: python_folder(),
         }
     }
 
-    async fn run(self) {
-        let mut running: BTreeMap<String, [Process; 2]> = BTreeMap::new();
+    async fn run(&self) {
+        let mut running: BTreeMap<String, Process> = BTreeMap::new();
         let workers = ListParams::default().labels("app=crawler");
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -341,99 +389,39 @@ impl Kubelet {
             let is_gone =
                 |name: &String, _: &mut _| !pods.iter().any(|pod| pod.name_any() == *name);
             let gone: Vec<_> = running.extract_if(.., is_gone).collect();
-            // The sidecar stops after the worker.
-            for process in gone.iter().flat_map(|(_, processes)| processes) {
+            for (_, process) in gone {
                 process.signal(Signal::SIGTERM).unwrap();
                 let exit = process.wait(TIMEOUT * 5).await.unwrap();
                 assert!(exit.success(), "{}: {exit}", process.name());
             }
             for pod in pods {
                 if let Entry::Vacant(entry) = running.entry(pod.name_any()) {
-                    entry.insert(self.start(pod).await);
+                    entry.insert(self.start(pod));
                 }
             }
         }
     }
 
-    /// Returns the worker and its forwarder.
-    async fn start(&self, pod: Pod) -> [Process; 2] {
+    fn start(&self, pod: Pod) -> Process {
         let name = pod.name_any();
-        let proxy = free_address(self.cluster);
-        let mut command = Command::new(&self.plugin);
-        command
-            .args([
-                "connect",
-                "--pool",
-                &pod.labels()["crawl.example.com/connect"],
-            ])
-            .arg(format!("--listen={}", free_address(self.cluster)))
-            .arg(format!("--listen-without-auth={proxy}"))
-            .env("KUBECONFIG", &self.kubeconfig);
-        let forwarder = self
-            .cluster
-            .spawn(&format!("{name}-forwarder"), command)
-            .unwrap();
-        forwarder
-            .wait_for_log("Listening on", TIMEOUT)
-            .await
-            .unwrap();
-
         let words = pod.spec.unwrap().containers.remove(0).command.unwrap();
         let mut command = Command::new(self.python.join(&words[0]));
         command
             .args(&words[1..])
             .env_clear()
             .env("QUEUE", self.redis.to_string())
-            .env("http_proxy", format!("http://{proxy}"));
-        [self.cluster.spawn(&name, command).unwrap(), forwarder]
-    }
-}
-
-/// A site whose pages do not end before it opens.
-#[derive(Clone)]
-struct Site {
-    address: SocketAddr,
-    /// The first line and the client of each request.
-    requests: Arc<Mutex<Vec<(String, IpAddr)>>>,
-    is_open: watch::Sender<bool>,
-}
-
-impl Site {
-    async fn start() -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let site = Self {
-            address: listener.local_addr().unwrap(),
-            requests: Arc::default(),
-            is_open: watch::Sender::new(false),
-        };
-        let server = site.clone();
-        tokio::spawn(async move {
-            while let Ok((stream, client)) = listener.accept().await {
-                tokio::spawn(server.clone().serve(stream, client.ip()));
-            }
-        });
-        site
+            .env("KUBECONFIG", &self.kubeconfig)
+            .env("PYTHONPATH", repository().join("clients/python/src"))
+            .env("REQUESTS_CA_BUNDLE", &self.site_ca);
+        let worker = self.cluster.spawn(&name, command).unwrap();
+        self.logs.lock().push(worker.log_path().to_owned());
+        worker
     }
 
-    async fn serve(self, mut stream: TcpStream, client: IpAddr) -> std::io::Result<()> {
-        let mut lines = BufReader::new(&mut stream).lines();
-        let Some(request) = lines.next_line().await? else {
-            return Ok(());
-        };
-        while lines
-            .next_line()
-            .await?
-            .is_some_and(|line| !line.is_empty())
-        {}
-        self.requests.lock().push((request, client));
-        stream
-            .write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
-            .await?;
-        // A page that keeps growing runs into no timeout.
-        while !*self.is_open.borrow() {
-            stream.write_all(b".").await?;
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-        stream.shutdown().await
+    fn pages_by_worker(&self) -> Vec<usize> {
+        let paths = self.logs.lock().clone();
+        let logs = paths.iter().map(|it| std::fs::read_to_string(it).unwrap());
+        logs.map(|log| log.matches("fetched https://").count())
+            .collect()
     }
 }
