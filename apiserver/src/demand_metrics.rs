@@ -24,6 +24,7 @@ struct Gauges {
     largest_target: IntGaugeVec,
     scaling_leases: IntGaugeVec,
     scaling_largest_target: IntGaugeVec,
+    spare: IntGaugeVec,
     leasable: IntGaugeVec,
     capacity: IntGaugeVec,
     banned: IntGaugeVec,
@@ -58,13 +59,19 @@ pub fn register(
         scaling_leases: gauge(
             "scaling_leases",
             "Leases of a pool as an autoscaler should count them. Those that wait or were denied only because exits are in \
-             cooldown have the state denied_in_cooldown, and those that no further proxy would help are left out.",
+             cooldown have the state denied_in_cooldown, and those that no further proxy would help are left out. So are the \
+             extra leases of crawls.",
             &["state"],
         )?,
         scaling_largest_target: gauge(
             "scaling_largest_target_leases",
             "The same as lease_apiserver_pool_largest_target_leases, for the active, waiting and denied leases of \
              lease_apiserver_pool_scaling_leases.",
+            &[],
+        )?,
+        spare: gauge(
+            "spare_leases",
+            "Waiting leases of lease_apiserver_pool_scaling_leases whose crawl has other exits, and would only get faster.",
             &[],
         )?,
         leasable: gauge(
@@ -92,12 +99,13 @@ pub fn register(
 }
 
 impl Gauges {
-    fn all(&self) -> [&IntGaugeVec; 7] {
+    fn all(&self) -> [&IntGaugeVec; 8] {
         [
             &self.leases,
             &self.largest_target,
             &self.scaling_leases,
             &self.scaling_largest_target,
+            &self.spare,
             &self.leasable,
             &self.capacity,
             &self.banned,
@@ -107,9 +115,13 @@ impl Gauges {
     fn set(&self, namespace: &str, pool: &str, demand: &PoolDemand, banned: usize) {
         let number = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
         let (all, for_scaling) = (demand.all, demand.for_scaling);
-        for (gauge, unserved) in [(&self.leases, all), (&self.scaling_leases, for_scaling)] {
+        let needed = demand.active.saturating_sub(demand.extra);
+        for (gauge, active, unserved) in [
+            (&self.leases, demand.active, all),
+            (&self.scaling_leases, needed, for_scaling),
+        ] {
             for (state, leases) in [
-                ("active", demand.active),
+                ("active", active),
                 ("waiting", unserved.waiting),
                 ("denied", unserved.denied),
                 ("denied_in_cooldown", unserved.denied_in_cooldown),
@@ -124,6 +136,7 @@ impl Gauges {
                 &self.scaling_largest_target,
                 for_scaling.largest_target_wanted,
             ),
+            (&self.spare, demand.spare),
             (&self.leasable, demand.leasable),
             (&self.capacity, demand.capacity),
             (&self.banned, banned),

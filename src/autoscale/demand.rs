@@ -92,7 +92,8 @@ impl Demand {
 
     /// The proxies for the leases of all sites together, with the spare slots that `targetPerReplica` asks for.
     fn proxies_for_leases(&self) -> f64 {
-        let leases = f64::from(self.status.active) + f64::from(self.unserved());
+        let needed = (self.status.active - self.status.extra.unwrap_or(0)).max(0);
+        let leases = f64::from(needed) + f64::from(self.unserved());
         let with_spare_slots = leases / self.leases_per_proxy();
         let only_limited_wait = self.status.at_site_limit.is_some() && self.unserved() == 0;
         match self.leases_per_member {

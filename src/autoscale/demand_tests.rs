@@ -46,6 +46,11 @@ fn a_pool_has_enough_usable_proxies_for_all_leases_and_for_the_busiest_site() {
             json!({"active": 3, "waiting": 1, "leasable": 2, "duplicateExits": 1}),
             "2",
         ),
+        (json!({"active": 40, "extra": 24, "leasable": 40}), "8"),
+        (
+            json!({"active": 2, "waiting": 1, "spare": 1, "leasable": 2}),
+            "3",
+        ),
         (json!({"needOwnExit": 9, "fitNoProxy": 9}), "0"),
     ] {
         assert_eq!(proxies(&demand(&fields)), expected, "{fields}");

@@ -108,8 +108,8 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
         need_own_exit: unless_zero(demand.need_own_exit),
         fit_no_proxy: unless_zero(demand.fit_no_proxy),
         at_site_limit: unless_zero(demand.at_site_limit),
-        extra: None,
-        spare: None,
+        extra: unless_zero(demand.extra),
+        spare: unless_zero(demand.spare),
         for_scaling: Some(for_scaling),
         bans: None,
     }

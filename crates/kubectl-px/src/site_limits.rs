@@ -26,6 +26,8 @@ pub(crate) struct SiteLimits {
     sites: Vec<ProxySite>,
     /// A sentence for each object that could not be read.
     unknown: Vec<String>,
+    /// The proxies that the lease could get now.
+    free: i32,
 }
 
 /// What is known about the limits of a site, in sentences.
@@ -39,9 +41,13 @@ pub(crate) struct Explanation {
 
 impl SiteLimits {
     /// Reads the objects for a lease in the session's namespace. What cannot be read is explained, and is no error.
-    pub(crate) async fn read(session: &Session, lease: &LeaseReviewSpec) -> Self {
+    pub(crate) async fn read(session: &Session, lease: &LeaseReviewSpec, free: i32) -> Self {
+        let without_sites = || Self {
+            free,
+            ..Self::default()
+        };
         let Some(Ok(domain)) = lease.target.as_deref().map(target::registrable) else {
-            return Self::default();
+            return without_sites();
         };
         let name = site::name_of(&domain);
         let pool = lease.pool_ref.as_ref();
@@ -49,12 +55,12 @@ impl SiteLimits {
         let namespaces: BTreeSet<_> = of_pool.into_iter().chain([&session.namespace]).collect();
         let mut limits = Self {
             domain: Some(domain),
-            ..Self::default()
+            ..without_sites()
         };
         for namespace in namespaces {
             match session.in_namespace(namespace).find(&name).await {
                 Ok(site) => limits.sites.extend(site),
-                Err(error) if error.is_resource_missing() => return Self::default(),
+                Err(error) if error.is_resource_missing() => return without_sites(),
                 Err(error) => limits.unknown.push(unknown(namespace, &name, &error)),
             }
         }
@@ -63,7 +69,7 @@ impl SiteLimits {
 
     pub(crate) fn explain(&self) -> Explanation {
         let verdict = match &self.domain {
-            Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites)),
+            Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites, Some(self.free))),
             Some(domain) if self.unknown.is_empty() => Some(format!(
                 "No limit is known for {domain}, because it has no ProxySite."
             )),
@@ -79,6 +85,9 @@ impl SiteLimits {
     /// The remedy that replaces [`Reason::remedy`] where that would advise more proxies or slots in vain.
     pub(crate) fn remedy(&self, reason: Reason) -> Option<&'static str> {
         let asks_for_more = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
+        if asks_for_more && self.free > 0 {
+            return Some("This needs no remedy while other proxies are free");
+        }
         let is_in_vain = limit(&self.sites).is_some_and(|limit| !limit.yields_to_more_exits());
         (asks_for_more && is_in_vain)
             .then_some("Wait for a lease to end. More proxies would not make this crawl faster")
@@ -91,7 +100,7 @@ impl SiteLimits {
         Self {
             domain: Some("example.com".to_owned()),
             sites,
-            unknown: Vec::new(),
+            ..Self::default()
         }
     }
 }
@@ -122,8 +131,12 @@ pub(crate) fn limit<'a>(sites: impl IntoIterator<Item = &'a ProxySite>) -> Optio
     limits.min_by_key(|limit| limit.yields_to_more_exits())
 }
 
-/// Says what holds the crawl back, and whether more exits would help.
-pub(crate) fn verdict<'a>(sites: impl IntoIterator<Item = &'a ProxySite> + Copy) -> String {
+/// Says what holds the crawl back, and whether more exits would help. `free` is the number of proxies that a further lease
+/// could get, if that is known.
+pub(crate) fn verdict<'a>(
+    sites: impl IntoIterator<Item = &'a ProxySite> + Copy,
+    free: Option<i32>,
+) -> String {
     if sites.into_iter().any(is_blocked) {
         return "No lease is granted while the site is blocked, so more exits would not help."
             .to_owned();
@@ -146,6 +159,10 @@ pub(crate) fn verdict<'a>(sites: impl IntoIterator<Item = &'a ProxySite> + Copy)
     let has_ceiling = |site: &ProxySite| site.spec.max_requests_per_second.is_some();
     let advice = if !limit.yields_to_more_exits() {
         "More exits would not help"
+    } else if free.is_none() {
+        "\"Why no proxy?\" shows whether the pool still has free exits for it"
+    } else if free > Some(0) {
+        "The pool still has room for this site. If the crawl leaves exits unused, raise its concurrency or its limit of leases"
     } else if sites.into_iter().any(has_ceiling) {
         "More exits would help, up to the ceiling for the whole fleet"
     } else {
@@ -323,7 +340,7 @@ pub(crate) mod tests {
                 "The rate of api.example.com last changed at 2026-03-02T09:00:00Z, because a lower rate did not prevent the refusals.",
             ]
         );
-        assert!(verdict([&site]).starts_with("The site is down"));
+        assert!(verdict([&site], None).starts_with("The site is down"));
     }
 
     #[test]
@@ -331,7 +348,7 @@ pub(crate) mod tests {
         let limited = |limit: Option<&str>| site("a", &json!({}), &json!({"limitedBy": limit}));
         let set = |spec: Value| site("b", &spec, &Value::Null);
         let refusing = site("a", &json!({}), &json!({"leases": 2, "refusedPercent": 19}));
-        assert!(verdict([&refusing]).starts_with("The site refuses many requests"));
+        assert!(verdict([&refusing], None).starts_with("The site refuses many requests"));
         let per_exit = || limited(Some("SitePerExit"));
         for (sites, end, is_in_vain) in [
             (vec![limited(None)], "holds the crawl back now.", false),
@@ -357,7 +374,7 @@ pub(crate) mod tests {
                 false,
             ),
         ] {
-            let verdict = verdict(&sites);
+            let verdict = verdict(&sites, Some(0));
             assert!(verdict.ends_with(end), "{verdict}");
             let limits = SiteLimits::of(sites);
             for reason in Reason::ALL {
@@ -368,6 +385,19 @@ pub(crate) mod tests {
                 assert_eq!(is_replaced, asks_for_more && is_in_vain, "{reason:?}");
             }
         }
+    }
+
+    #[test]
+    fn more_exits_are_not_advised_while_some_may_be_free() {
+        let site = site("a", &json!({}), &json!({"limitedBy": "SitePerExit"}));
+        assert!(!verdict([&site], None).contains("More exits"));
+        let limits = SiteLimits {
+            free: 84,
+            ..SiteLimits::of(vec![site])
+        };
+        assert!(limits.explain().conclusions[0].contains("still has room"));
+        let remedy = limits.remedy(Reason::AtTargetCapacity).unwrap();
+        assert!(remedy.contains("needs no remedy"), "{remedy}");
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Why {
             Ok(status) => status,
             Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
         };
-        let limits = SiteLimits::read(&session, &spec).await;
+        let limits = SiteLimits::read(&session, &spec, status.free).await;
         let group = pool.map(|pool| {
             let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
             Scope::group_of(namespace, Some(&pool.name))

@@ -103,6 +103,21 @@ tests:
     exp_samples:
     - {labels: '{alertname="ProxyPoolExhausted", namespace="a", pool="small"}', value: 1}
 
+- name: spare leases of crawlers that have exits are fine, but hide no other lease
+  interval: 1m
+  input_series:
+  - *operator
+  - *lease-api
+  - {series: 'lease_apiserver_pool_scaling_leases{namespace="a", pool="busy", state="waiting"}', values: 2x20}
+  - {series: 'lease_apiserver_pool_spare_leases{namespace="a", pool="busy"}', values: 2x20}
+  - {series: 'lease_apiserver_pool_scaling_leases{namespace="a", pool="small", state="waiting"}', values: 3x20}
+  - {series: 'lease_apiserver_pool_spare_leases{namespace="a", pool="small"}', values: 2x20}
+  promql_expr_test:
+  - expr: *firing
+    eval_time: 18m
+    exp_samples:
+    - {labels: '{alertname="ProxyPoolExhausted", namespace="a", pool="small"}', value: 1}
+
 - name: a site bans most exits, or the crawlers of another namespace; half of a pool and an empty pool are fine
   interval: 1m
   input_series:

@@ -1,10 +1,13 @@
 //! How many leases of a pool are in use and wanted.
 
+mod crawls;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use crawl_api::lease_demand::{DELETING, STARTING};
 
+use self::crawls::Crawls;
 use super::{LockedState, PROXIES_PER_LOCK, State, explain};
 use crate::allocator::index::denied_leases::DeniedLease;
 use crate::allocator::index::recent_denials;
@@ -22,6 +25,10 @@ use crate::allocator::rules::{Reason, Shortage, limits_leases_per_target};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolDemand {
     pub active: usize,
+    /// The active leases that crawls have beyond their need.
+    pub extra: usize,
+    /// The waiting leases of `for_scaling` whose crawl has other exits.
+    pub spare: usize,
     /// Every waiting lease counts as waiting here, whatever it waits for.
     pub all: UnservedLeases,
     /// Only the leases that a larger pool would help. Those that wait for a cooldown count like those denied for it.
@@ -107,6 +114,9 @@ struct Site {
     namespaces: HashSet<Arc<str>>,
     /// Proxies that are in cooldown for this site, but not for all.
     resting: usize,
+    /// The parts of `leases` and `visitors` that crawls have beyond their need.
+    extra_leases: usize,
+    extra_visitors: usize,
 }
 
 impl Site {
@@ -136,12 +146,28 @@ impl Sites {
         namespace: &Arc<str>,
         session: Option<Arc<SessionKey>>,
         proxy: &TrackedProxy,
+        is_extra: bool,
     ) {
         let site = self.by_target.entry(target.cloned()).or_default();
+        let visitors = site.visitors;
         site.add(namespace, 1);
         if proxy.info().is_none_or(limits_leases_per_target) {
             site.add_visitors(session, Some(proxy.exit()), 1);
         }
+        if is_extra {
+            site.extra_leases += 1;
+            site.extra_visitors += site.visitors - visitors;
+        }
+    }
+
+    /// Returns how many leases were removed.
+    fn remove_extras(&mut self) -> usize {
+        let before = self.leases();
+        for site in self.by_target.values_mut() {
+            site.leases -= site.extra_leases;
+            site.visitors -= site.extra_visitors;
+        }
+        before - self.leases()
     }
 
     /// Adds the groups for which `field_of` names a field, and counts them.
@@ -201,7 +227,7 @@ pub(crate) fn of_pool(
         .map(|(request, leases)| (request.clone(), leases))
         .collect();
     let members = state.proxies.candidates(&candidates);
-    let mut sites = count_active(state, &members, &mut demand);
+    let (mut sites, crawls) = count_active(state, &members, &mut demand);
 
     let mut groups = Vec::new();
     let mut verdicts = HashMap::new();
@@ -259,24 +285,56 @@ pub(crate) fn of_pool(
     demand.at_site_limit = at_site_limit.map(|group| group.leases).sum();
     demand.all = sites.clone().add_unserved(&groups, Group::field);
     state.pause();
+    demand.extra = sites.remove_extras();
+    keep_needed(state, &mut groups, crawls, &mut demand);
     demand.for_scaling = sites.add_unserved(&groups, Group::field_for_scaling);
     demand.proxies_wanted_with_cooldown = proxies_with_cooldown(state, &members, &demand, sites);
     demand
 }
 
-/// Counts the members and their leases, and returns the sites of these leases. `members` is sorted.
+/// Removes the leases that their crawl does not need, and those to which an extra lease will give way. Counts the spare ones
+/// among the rest.
+fn keep_needed(
+    state: &mut impl LockedState,
+    groups: &mut Vec<Group<'_>>,
+    mut crawls: Crawls,
+    demand: &mut PoolDemand,
+) {
+    let mut unclaimed = demand.extra;
+    groups.retain_mut(|group| {
+        let request = group.request;
+        group.leases = crawls.count_needed(request.crawl.as_ref(), group.leases);
+        if group.field_for_scaling() == Some(Field::Waiting) {
+            let heirs = group.leases.min(unclaimed);
+            if heirs > 0 {
+                if crawls.would_give_way(state, request) {
+                    group.leases -= heirs;
+                    unclaimed -= heirs;
+                }
+                state.pause();
+            }
+            if state.leases.held_by(request.crawl.as_deref()) > 0 {
+                demand.spare += group.leases;
+            }
+        }
+        group.leases > 0
+    });
+}
+
+/// Counts the members and their leases, and returns the sites and the crawls of these leases. `members` is sorted.
 fn count_active(
     state: &mut impl LockedState,
     members: &[ProxyId],
     demand: &mut PoolDemand,
-) -> Sites {
-    let mut sites = Sites::default();
+) -> (Sites, Crawls) {
+    let (mut sites, mut crawls) = (Sites::default(), Crawls::default());
     for (request, id) in state.waiting.reserved() {
         if members.binary_search(&id).is_ok()
             && let Some(proxy) = state.proxies.get(id)
         {
-            let target = request.target.as_ref();
-            sites.add_active(target, &request.namespace, request.session_key(), proxy);
+            let (target, session) = (request.target.as_ref(), request.session_key());
+            let is_extra = crawls.count_needed(request.crawl.as_ref(), 1) == 0;
+            sites.add_active(target, &request.namespace, session, proxy, is_extra);
         }
     }
     let mut exits = HashSet::new();
@@ -289,8 +347,12 @@ fn count_active(
             demand.active += proxy.usage().used_slots();
             let leases = state.leases.on_proxy(*id, None);
             for lease in leases.filter_map(|(uid, _)| state.leases.get(uid)) {
-                let target = lease.target.as_ref();
-                sites.add_active(target, &lease.key.namespace, lease.session.clone(), proxy);
+                let (target, session) = (lease.target.as_ref(), lease.session.clone());
+                let is_extra = crawls.count_needed(lease.crawl.as_ref(), 1) == 0;
+                sites.add_active(target, &lease.key.namespace, session, proxy, is_extra);
+                if state.leases.is_extra(lease) {
+                    crawls.add_yielding(*id, target);
+                }
             }
             let Some(info) = proxy.info() else {
                 continue;
@@ -314,11 +376,14 @@ fn count_active(
         state.pause();
     }
     sites.limits_new_leases = has_limited || !has_unlimited;
-    sites
+    (sites, crawls)
 }
 
 /// What [`main_reason`] would mean if the lease were denied now.
 fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> Shortage {
+    if state.session_facts(request).is_blocked {
+        return Reason::SiteBlocked.shortage();
+    }
     let mut shortage = Shortage::Unusable;
     // In a busy pool, the first candidates decide. Collecting all of them for each waiting lease would take long.
     for limit in [PROXIES_PER_LOCK, usize::MAX] {

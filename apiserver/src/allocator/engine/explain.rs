@@ -122,6 +122,9 @@ pub(crate) fn denial(
         },
         Some(_) | None => count_all_reasons(state, request)?,
     };
+    if denial.candidates == 0 && state.session_facts(request).is_blocked {
+        denial.counts.insert(Reason::SiteBlocked.name(), 0);
+    }
     denial.expected_at = state.expected_at(request, &denial);
     Ok(denial)
 }

@@ -21,7 +21,11 @@ impl Denial {
     ) -> ApiError {
         let candidates = &constraints.candidates;
         let retry = self.retry_seconds(now);
-        let mut message = if self.candidates == 0 {
+        let is_blocked = self.reasons().any(|reason| reason == Reason::SiteBlocked);
+        let mut message = if self.candidates == 0 && is_blocked {
+            let (name, meaning) = (Reason::SiteBlocked.name(), Reason::SiteBlocked.meaning());
+            format!("no proxy can be leased: {meaning} ({name})")
+        } else if self.candidates == 0 {
             format!("no proxy can be leased: there are no proxies {candidates}")
         } else {
             let counts: Vec<_> = self
@@ -29,7 +33,6 @@ impl Denial {
                 .iter()
                 .map(|(reason, count)| format!("{count} {reason}"))
                 .collect();
-            let is_blocked = self.reasons().any(|reason| reason == Reason::SiteBlocked);
             let advice = (!is_blocked).then(|| format!("; try again in {retry} s"));
             format!(
                 "no proxy can be leased: of {} {candidates}, {}{}",

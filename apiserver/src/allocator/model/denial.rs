@@ -14,7 +14,7 @@ pub(crate) const NO_CANDIDATES: &str = "NoCandidates";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Denial {
     pub candidates: usize,
-    /// Candidates by the reason that excludes them; adds up to `candidates`.
+    /// Candidates by the reason that excludes them; adds up to `candidates`. A block is named even without candidates.
     pub counts: BTreeMap<&'static str, usize>,
     /// Monotonic time at which a slot becomes free if no lease is renewed, if known.
     pub free_at: Option<Duration>,
@@ -54,7 +54,7 @@ impl Denial {
         u32::try_from(rounded_up).unwrap_or(u32::MAX).max(1)
     }
 
-    /// The reasons that exclude at least one candidate.
+    /// The reasons that exclude the candidates.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = Reason> {
         self.counts.keys().filter_map(|name| Reason::named(name))
     }

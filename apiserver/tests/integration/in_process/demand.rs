@@ -1,6 +1,7 @@
 //! `leasedemands`, `leasereviews` and `proxymetrics`, and the metrics for autoscalers.
 
 mod released_queries;
+mod unneeded;
 
 use std::time::Duration;
 

@@ -174,7 +174,7 @@ impl Cluster {
         session.namespace.clone_from(&question.namespace);
         match why::review(&session, question.spec.clone()).await {
             Ok(review) => {
-                let limits = SiteLimits::read(&session, &question.spec).await;
+                let limits = SiteLimits::read(&session, &question.spec, review.free).await;
                 let remedies = remedies(&question, &review, &limits);
                 json!({"review": review, "limits": limits.explain(), "remedies": remedies})
             },

@@ -27,7 +27,8 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
     let unusable: i32 = demand.not_leasable.values().sum();
     let mut held_by_cooldowns = demand.scaling().denied_in_cooldown;
     let shortage = match reached_limit(demand, 0) {
-        _ if unserved == 0 => None,
+        // A crawler that has exits keeps a lease waiting for as long as it could be faster.
+        _ if unserved <= demand.spare.unwrap_or(0) => None,
         Some(limit)
             if unusable > 0
                 && (demand.leasable == 0 || reached_limit(demand, unusable).is_none()) =>

@@ -497,6 +497,15 @@ fn pools_that_one_command_mends_are_one_problem() {
 }
 
 #[test]
+fn spare_leases_of_crawlers_that_have_exits_are_no_problem() {
+    let mut snapshot = fleet();
+    for (spare, cards) in [(2, 0), (1, 1)] {
+        snapshot.demands = part([demand(&json!({"active": 8, "waiting": 2, "spare": spare}))]);
+        assert_eq!(problems(&snapshot).len(), cards);
+    }
+}
+
+#[test]
 fn the_reserve_of_a_shared_pool_is_named_and_the_remedy_allows_for_it() {
     let template = json!({"spec": {"provider": "local", "maxLeases": 2}});
     let spec =

@@ -78,17 +78,18 @@ function pools(data) {
   const { proxypools, leasedemands, autoscalers } = data.access;
   if (!data.pools.length) return empty("There are no pools", proxypools, leasedemands);
   const ofDemand = (cell) => (pool) => (pool.demand ? cell(pool.demand, pool) : missing(leasedemands, pool.namespace));
-  const unserved = ({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, ...older }) => {
+  const unserved = ({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...older }) => {
     // Servers before version 0.3.0 have these numbers at the top level.
     const { waiting, denied, deniedInCooldown } = forScaling ?? older;
     const groups = [
-      [waiting, "waiting"],
+      [waiting - spare, "waiting"],
+      [spare, "spare", "plain"],
       [denied, "denied"],
       [deniedInCooldown, "waiting for cooldowns"],
       [atSiteLimit, "at the limit of their site"],
       [needOwnExit + fitNoProxy, "without a suitable proxy"],
     ].filter(([leases]) => leases > 0);
-    return groups.length ? h("div.chips", groups.map(([leases, text]) => badge("bad", `${number(leases)} ${text}`))) : h("span.muted", "0");
+    return groups.length ? h("div.chips", groups.map(([leases, text, tone = "bad"]) => badge(tone, `${number(leases)} ${text}`))) : h("span.muted", "0");
   };
   const members = ({ members, demand, namespace }) => [
     members ? `${number(members.ready)} of ${number(members.desired)}` : missing(proxypools, namespace),
