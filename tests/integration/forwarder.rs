@@ -5,6 +5,7 @@ mod failures;
 mod full_pool;
 mod new_addresses;
 mod pacing;
+mod rotation;
 mod rust_client;
 mod scaling;
 mod setup;

@@ -27,6 +27,10 @@ pub struct Config {
     pub leases_per_site: usize,
     /// The same while connections wait for the pace of the site, and more exits would help.
     pub leases_per_paced_site: usize,
+    /// The same with extra leases, which take only free exits and make no pool grow.
+    pub leases_with_extras: usize,
+    /// Whether no lease offers its exit to the server for an exchange.
+    pub keeps_exits: bool,
     /// Whether each connection without a session gets the next exit of its site, instead of the least busy one.
     pub rotates: bool,
     /// A lease without connections is released after this time.
@@ -55,6 +59,8 @@ impl Config {
             password: None,
             leases_per_site: 4,
             leases_per_paced_site: 16,
+            leases_with_extras: 128,
+            keeps_exits: false,
             rotates: false,
             release_after: Duration::from_secs(30),
             max_connections: 16_384,

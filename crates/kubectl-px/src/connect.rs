@@ -81,8 +81,8 @@ pub(crate) struct Connect {
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, value_parser = parse_limit)]
     release_after: Option<Duration>,
 
-    /// Leases for each site at most, for clients without session and site. Default: 4, and 16 with --rotate or while
-    /// connections wait for the pace of the site.
+    /// Leases for each site at most, for clients without session and site. Default: 4, and 16 with --rotate. While
+    /// connections wait for the pace of the site, it is 16, or up to 128 if exits are free.
     #[arg(long, value_name = "COUNT", value_parser = parse_count)]
     leases_per_site: Option<usize>,
 
@@ -120,6 +120,10 @@ pub(crate) struct ForwardingFlags {
     #[arg(long)]
     rotate: bool,
 
+    /// Do not exchange the exits of a site every few seconds, and take no more than 16 leases for its pace.
+    #[arg(long)]
+    keep_exits: bool,
+
     /// Whether a session may get another exit while its own is drained, dead or banned. Default: preferred.
     #[arg(long, value_enum, value_name = "POLICY", ignore_case = true)]
     session_policy: Option<SessionPolicyFlag>,
@@ -146,6 +150,7 @@ enum SessionPolicyFlag {
 impl ForwardingFlags {
     pub(crate) fn apply_to(&self, config: &mut Config) {
         config.rotates = self.rotate;
+        config.keeps_exits = self.keep_exits;
         if self.rotate {
             config.leases_per_site = LEASES_FOR_ROTATION;
         }
@@ -320,6 +325,7 @@ impl Connect {
         config.release_after = self.release_after.unwrap_or(config.release_after);
         if let Some(count) = self.leases_per_site {
             (config.leases_per_site, config.leases_per_paced_site) = (count, count);
+            config.leases_with_extras = count;
         }
         config.max_connections = self.max_connections.unwrap_or(config.max_connections);
         config.max_sessions = self.max_sessions.unwrap_or(config.max_sessions);

@@ -255,11 +255,23 @@ impl LeaseClient {
         name: &str,
         spec: LeaseReportSpec,
     ) -> Result<LeaseReportStatus, Error> {
+        self.post_report(name, spec, false).await
+    }
+
+    pub(crate) async fn post_report(
+        &self,
+        name: &str,
+        spec: LeaseReportSpec,
+        dry_run: bool,
+    ) -> Result<LeaseReportStatus, Error> {
         let report = LeaseReport {
             spec,
             ..LeaseReport::new(ReportResult::Ok, None)
         };
-        let params = PostParams::default();
+        let params = PostParams {
+            dry_run,
+            ..PostParams::default()
+        };
         let call = self
             .api
             .create_subresource("report", name, &params, &report);

@@ -28,6 +28,8 @@ pub struct Grant {
     pub credentials: Option<Credentials>,
     /// Address that sites see, if known.
     pub exit_ip: Option<String>,
+    /// Whether the server has accepted `spec.crawl`, and the proxy is no gateway.
+    pub can_rotate: bool,
     allowed_targets: Vec<String>,
     denied_targets: Vec<String>,
     pacing: Pacing,
@@ -64,11 +66,11 @@ impl Grant {
             .target
             .as_deref()
             .filter(|_| spec.keeps_pace == Some(true));
+        let is_fixed = status.exit_ip.is_some() || status.fixed_exit == Some(true);
         let pacer = host.and_then(|text| target::host(text).ok()).map(|host| {
-            let can_pause = status.exit_ip.is_some() || status.fixed_exit == Some(true);
             let clock = Arc::clone(&client.clock);
             let domain = target::domain_of(&host);
-            let pacer = client.sites.lock().add(domain, clock, can_pause);
+            let pacer = client.sites.lock().add(domain, clock, is_fixed);
             pacer.adopt(status.pace);
             pacer
         });
@@ -83,6 +85,7 @@ impl Grant {
             endpoint,
             credentials,
             exit_ip: status.exit_ip,
+            can_rotate: is_fixed && spec.crawl.is_some(),
             allowed_targets: status.allowed_targets,
             denied_targets: status.denied_targets,
         })

@@ -51,7 +51,7 @@ impl LeaseState {
 /// A lease that is renewed and watched. If it is dropped, it is released in the background.
 #[derive(Debug)]
 pub struct HeldLease {
-    keeper: Arc<Keeper>,
+    pub(crate) keeper: Arc<Keeper>,
     task: JoinHandle<()>,
     stop: CancellationToken,
 }

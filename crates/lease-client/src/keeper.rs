@@ -70,6 +70,12 @@ pub(crate) struct Keeper {
     read_now: Notify,
     /// When the credentials were last fetched again. Locked while that happens.
     refreshed_at: Mutex<Option<Duration>>,
+    /// Locked while a report with `spec.pace` is on its way, so that paces are adopted in their order.
+    pub(crate) reporting: Mutex<()>,
+    /// The lease as it was at first, if it has `spec.crawl`.
+    pub(crate) crawl_lease: Option<Box<Lease>>,
+    /// The bindings that rotations have ended, and that the watch may still show. Locked during a rotation.
+    pub(crate) left_bindings: Mutex<Vec<LeaseBinding>>,
 }
 
 impl Keeper {
@@ -90,6 +96,14 @@ impl Keeper {
             renew_now: Notify::new(),
             read_now: Notify::new(),
             refreshed_at: Mutex::new(None),
+            reporting: Mutex::default(),
+            crawl_lease: lease
+                .typed
+                .spec
+                .crawl
+                .as_ref()
+                .map(|_| lease.clone().into()),
+            left_bindings: Mutex::default(),
         })
     }
 
@@ -137,14 +151,14 @@ impl Keeper {
         let sent = self.client.clock.elapsed();
         let status = self.client.report(&self.name, spec).await?;
         if status.phase == Some(LeasePhase::Pending) {
-            self.record_pending(sent);
+            self.restart_ttl(sent);
         }
         Ok(status)
     }
 
-    /// Records that the server has called the lease Pending, in its answer to a request that was sent at this time. The
-    /// server decides how long the lease waits, and its whole ttl begins when it gets a proxy.
-    fn record_pending(&self, sent: Duration) {
+    /// Records that the server has exchanged the exit or called the lease Pending, in its answer to a request that was sent
+    /// at this time. The server decides how long the lease waits, and its whole ttl begins when it gets a proxy.
+    pub(crate) fn restart_ttl(&self, sent: Duration) {
         let mut expires = self.expires.lock();
         *expires = sent.saturating_add(self.ttl).max(*expires);
     }
@@ -168,7 +182,7 @@ impl Keeper {
                 Ok(status) => status,
                 Err(error) if is_final(&error) => return Loss::Refused(error),
                 Err(error) if is_pending(&error) => {
-                    self.record_pending(sent);
+                    self.restart_ttl(sent);
                     failures = 0;
                     continue;
                 },
@@ -229,6 +243,7 @@ impl Keeper {
                     if !self.observe(&changed, &mut known).await? {
                         break;
                     }
+                    lease = changed;
                 }
                 let lasted = self.client.clock.elapsed().saturating_sub(started);
                 short_watches = if lasted > WATCH_PAUSE.max {
@@ -276,6 +291,15 @@ impl Keeper {
             LeasePhase::Pending => None,
             LeasePhase::Bound => lease.typed.binding(),
         };
+        {
+            let mut left = self.left_bindings.lock().await;
+            if binding.as_ref().is_some_and(|it| left.contains(it)) {
+                return Ok(true);
+            }
+            if !std::mem::take(&mut *left).is_empty() {
+                *known = self.grant().map(|grant| grant.binding.clone());
+            }
+        }
         if binding.is_some() && binding == *known {
             // A grant that was given up does not come back with an older event.
             self.update(|state| Some(state_of(lease, state.grant()?.updated(lease))));
@@ -306,7 +330,7 @@ impl Keeper {
     }
 
     /// Changes the state, unless the lease is lost or `change` returns `None`.
-    fn update(&self, change: impl FnOnce(&LeaseState) -> Option<LeaseState>) {
+    pub(crate) fn update(&self, change: impl FnOnce(&LeaseState) -> Option<LeaseState>) {
         self.state.send_if_modified(|state| match change(state) {
             Some(new) if new != *state && !matches!(state, LeaseState::Lost(_)) => {
                 if matches!(
@@ -369,7 +393,7 @@ impl Keeper {
     }
 }
 
-fn state_of(lease: &Lease, grant: Grant) -> LeaseState {
+pub(crate) fn state_of(lease: &Lease, grant: Grant) -> LeaseState {
     match lease.condition(DRAINING) {
         Some(_) => LeaseState::Draining(Arc::new(grant)),
         None => LeaseState::Bound(Arc::new(grant)),
@@ -441,7 +465,7 @@ impl Counters {
     }
 
     /// Within the limits of the API, because a refused renewal would end the lease.
-    fn take(&self) -> Option<Traffic> {
+    pub(crate) fn take(&self) -> Option<Traffic> {
         let take = |counter: &AtomicI64, max| counter.swap(0, Ordering::Relaxed).clamp(0, max);
         let requests = |counter| take(counter, 1_000_000_000).try_into().unwrap_or_default();
         let traffic = Traffic {

@@ -41,6 +41,7 @@ mod notice;
 mod pace;
 mod pace_reports;
 mod release;
+mod rotation;
 
 pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec, denial};
 pub use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, Traffic};

@@ -23,6 +23,11 @@ pub enum Notice {
     NotReleased { lease: String, problem: String },
     /// The program has counted far more responses than it has asked for turns, so its requests do not keep the pace.
     SkipsTurns { lease: String },
+    /// All leases for a site have had the rate 0 for 30 seconds, because others have its whole ceiling.
+    NoShare {
+        site: String,
+        held_by: Option<String>,
+    },
 }
 
 impl fmt::Display for Notice {
@@ -34,6 +39,15 @@ impl fmt::Display for Notice {
                 "the requests through lease {lease} do not keep the pace of the site: call proxy() before each request, or \
                  set keeps_pace to Some(false)"
             ),
+            Self::NoShare { site, held_by } => {
+                let holder = held_by.as_ref().map(|name| format!("lease {name}"));
+                write!(
+                    f,
+                    "waiting for a share of the ceiling of {site}, most of which {} has. If its crawler is dead, delete that \
+                     lease, or set shareTimeoutSeconds in the ProxySite",
+                    holder.as_deref().unwrap_or("a lease of another namespace")
+                )
+            },
             Self::SessionMoved { message } => write!(f, "SessionMoved: {message}"),
             Self::NotRenewed { lease, problem } => {
                 write!(f, "cannot renew lease {lease}, retrying: {problem}")

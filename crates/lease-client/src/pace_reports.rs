@@ -1,4 +1,4 @@
-//! Sends the reports that keep the pace of a held lease up to date. One task sends all of them, so at most one is on its way.
+//! Sends the reports that keep the pace of a held lease up to date. At most one is on its way.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -32,6 +32,10 @@ impl Keeper {
     async fn report_until_closed(&self, grant: &Grant, pacer: &Pacer) {
         let mut failures = 0;
         while pacer.wait_for_report_time().await {
+            let _only_report = self.reporting.lock().await;
+            if pacer.is_closed() {
+                return;
+            }
             let mut report = pacer.begin_report();
             let exchange = Box::pin(self.exchange(grant, pacer, &report));
             let answer = self.client.within(REPORT_TIMEOUT, exchange).await;
@@ -65,6 +69,9 @@ impl Keeper {
             return Ok(status);
         }
         pacer.adopt(status.pace.clone());
+        if let Some(notice) = pacer.check_share(status.pace.as_ref()) {
+            self.client.tell(notice);
+        }
         let outlasting = report
             .refusal
             .filter(|refusal| status.rest_until.is_some() && !refusal.keeps_exit);
@@ -94,7 +101,7 @@ impl Keeper {
     }
 }
 
-fn build_report(report: &PendingReport<'_>) -> LeaseReportSpec {
+pub(crate) fn build_report(report: &PendingReport<'_>) -> LeaseReportSpec {
     LeaseReportSpec {
         pace: Some(report.counts.clone()),
         ..report

@@ -144,6 +144,7 @@ fn build_status(
         scheme: grant.endpoint.scheme,
         allows: Arc::new(move |host| lists.allows(host)),
         is_draining,
+        can_rotate: grant.can_rotate,
         cooldowns: cooldowns.collect(),
     }
 }

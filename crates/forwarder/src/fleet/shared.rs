@@ -64,6 +64,8 @@ impl Fleet {
             release_after: config.release_after,
             leases_per_site: config.leases_per_site,
             leases_per_paced_site: config.leases_per_paced_site,
+            leases_with_extras: config.leases_with_extras,
+            crawl_prefix: (!config.keeps_exits).then(LeaseClient::new_name),
             max_sessions: config.max_sessions,
             rotates: config.rotates,
         };

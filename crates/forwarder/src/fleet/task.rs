@@ -4,12 +4,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::rotation::RotationOutcome;
 use tokio::sync::Notify;
 
+use super::exit::Exit;
 use super::leases::start_create;
 use super::shared::{Fleet, Reply, Table};
 use super::waiters::{poll_demand, watch_waiting_leases};
-use crate::plan::{ConnectionId, Effect};
+use crate::plan::{ConnectionId, Effect, Offer};
 use crate::refusal::Refusal;
 
 /// The plan also depends on the time, so it runs at least this often: while somebody waits, and otherwise.
@@ -74,6 +76,11 @@ fn carry_out(fleet: &Arc<Fleet>, table: &mut Table, effect: Effect, now: Duratio
                 fleet.update(|table, now| table.state.record_check(&waiter, refusal, now));
             });
         },
+        Effect::Offer(offer) => {
+            if let Some(exit) = table.exits.get(&offer.lease) {
+                tokio::spawn(send_offer(Arc::clone(fleet), Arc::clone(exit), offer));
+            }
+        },
         Effect::Cancel(request) => drop(table.requests.remove(&request)),
         Effect::Release { lease, gives_way } => {
             if let Some(exit) = table.exits.get(&lease) {
@@ -85,6 +92,22 @@ fn carry_out(fleet: &Arc<Fleet>, table: &mut Table, effect: Effect, now: Duratio
             }
         },
     }
+}
+
+/// If the lease leaves its exit, the task that follows the lease tells the plan.
+async fn send_offer(fleet: Arc<Fleet>, exit: Arc<Exit>, offer: Offer) {
+    let (lease, grant) = (&exit.lease, exit.grant());
+    let answer = if offer.is_dry_run {
+        lease.preview_offer(&grant, offer.only_if_needed).await
+    } else {
+        lease.offer_exit(&grant, offer.only_if_needed).await
+    };
+    // After an error the lease keeps its exit. Its renewals warn of an outage.
+    let answer = answer.as_ref().ok();
+    if !offer.is_dry_run && answer.is_some_and(|it| it.outcome == RotationOutcome::GaveWay) {
+        fleet.monitor.count_lease_given_way();
+    }
+    fleet.update(|table, now| table.state.record_answer(offer, answer, now));
 }
 
 fn reply(table: &mut Table, connection: ConnectionId, reply: Reply, now: Duration) {

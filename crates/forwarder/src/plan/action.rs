@@ -1,5 +1,7 @@
 //! What a plan can ask for.
 
+use std::time::Duration;
+
 use super::lease::LeaseId;
 use super::request::{ConnectionId, Purpose, WaiterId};
 use super::route::{RequestId, RouteId};
@@ -26,7 +28,19 @@ pub(super) enum Action {
     Resume(LeaseId),
     /// Releases a lease, so that the waiter gets its slot.
     GiveWay(LeaseId, WaiterId),
+    Offer(Offer),
+    /// A lease whose connections have not ended in time is used again, and makes no offer for this long.
+    Stay(LeaseId, Duration),
     Retire(LeaseId),
     Release(LeaseId),
     Forget(RouteId),
+}
+
+/// A lease offers its exit to the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Offer {
+    pub(super) route: RouteId,
+    pub(crate) lease: LeaseId,
+    pub(crate) only_if_needed: bool,
+    pub(crate) is_dry_run: bool,
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::lease::{Lease, LeaseId};
+use super::lease::{Lease, LeaseId, OfferStep};
 use super::request::Purpose;
 use super::route::Route;
 use super::state::State;
@@ -17,7 +17,9 @@ pub(super) enum Fitness {
     Good,
     /// The lease works, but was taken for another site, so `maxLeasesPerTarget` counts it for that site.
     Borrowed,
-    /// It is about to give way to somebody who waits.
+    /// It may have lost its exit already, so connections wait for the answer to its offer.
+    Offered,
+    /// It is about to give way to somebody who waits, or to offer its exit.
     Paused,
     /// Its proxy is unhealthy or being drained. This and the worse ones are *fallbacks*, which serve while no other is free.
     Draining,
@@ -47,13 +49,15 @@ pub(super) fn compute_fitness(
         || !(lease.status.allows)(&to.host);
     if is_excluded {
         None
+    } else if lease.offer == Some(OfferStep::Sent) {
+        Some(Fitness::Offered)
     } else if lease.has_failed {
         Some(Fitness::Failed)
     } else if route.avoids(&lease.exit.proxy.uid, Some(&to.target), now) {
         Some(Fitness::Avoided)
     } else if lease.status.is_draining {
         Some(Fitness::Draining)
-    } else if lease.paused_at.is_some() {
+    } else if lease.paused_at.is_some() || lease.is_emptying() {
         Some(Fitness::Paused)
     } else {
         Some(Fitness::Good)
@@ -118,7 +122,29 @@ pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool 
         && paces().any(|pace| now + pace.interval < pace.next_turn)
 }
 
-/// A route gets one lease for each connection that it has had, up to a limit that depends on the pace of its site.
+/// How many leases a route needs for a new connection and its present ones. A lease that waits for its next turn is in use.
+pub(super) fn count_present_need(state: &State, route: &Route, now: Duration) -> usize {
+    let in_use = state.leases_in(&route.leases).map(|(_, lease)| {
+        let awaits_turn = lease.pace.is_some_and(|pace| now < pace.next_turn);
+        lease.open_connections.max(awaits_turn.into())
+    });
+    let most = state.settings.leases_with_extras;
+    most.min(1 + in_use.sum::<usize>() + state.waiting_in(route.id).take(most).count())
+}
+
+/// The most leases that a route has needed at once during `--release-after`. With `--rotate`, or if its leases cannot
+/// exchange their exits, it needs one for each connection that it has had.
+pub(super) fn count_recent_need(state: &State, route: &Route, now: Duration) -> usize {
+    let mut leases = state.leases_in(&route.leases);
+    if state.settings.rotates || !leases.any(|(_, lease)| lease.status.can_rotate) {
+        return route.total_connections;
+    }
+    route
+        .needed_at
+        .partition_point(|at| now < *at + state.settings.release_after)
+}
+
+/// A route gets the leases that it needs, up to a limit that depends on the pace of its site.
 fn count_wanted_leases(state: &State, route: &Route, now: Duration) -> usize {
     let settings = &state.settings;
     let has_limit_for_all_exits = || {
@@ -126,13 +152,14 @@ fn count_wanted_leases(state: &State, route: &Route, now: Duration) -> usize {
         leases.any(|(_, lease)| lease.pace.is_some_and(|pace| pace.is_shared_by_exits))
     };
     let limit = if is_held_back(state, route, now) {
-        settings.leases_per_paced_site.max(settings.leases_per_site)
+        let with_extras = route.available_exits.min(settings.leases_with_extras);
+        settings.leases_without_extras().max(with_extras)
     } else if route.is_paced && !settings.rotates && has_limit_for_all_exits() {
         1
     } else {
         settings.leases_per_site
     };
-    route.total_connections.min(limit)
+    count_recent_need(state, route, now).min(limit)
 }
 
 /// Whether a route should ask for a spare lease now.

@@ -70,6 +70,7 @@ fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Dura
                 (true, _) => Verdict::Wait,
             };
         },
+        Some(choice) if choice.fitness == Fitness::Offered => return Verdict::Wait,
         Some(choice) if choice.fitness == Fitness::Paused && waited < settings.wait => {
             return Verdict::Wait;
         },

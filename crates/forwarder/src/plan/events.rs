@@ -7,7 +7,7 @@ use crawl_api::lease::denial::{LeaseDenial, Reason};
 use crawl_api::lease::{PoolRef, ProxyLeaseSpec};
 use crawl_api::target;
 
-use super::choice::{choose, expects_spare_lease, is_growth_due};
+use super::choice::{choose, count_present_need, expects_spare_lease, is_growth_due};
 use super::lease::{ExitIdentity, ExitStatus, Lease, LeaseId, SiteCooldown};
 use super::request::{
     Connection, ConnectionId, OtherWaiter, Purpose, Request, Step, Wait, WaiterId,
@@ -19,7 +19,8 @@ use crate::destination::Destination;
 use crate::refusal::{Kind, Refusal};
 
 /// How many pairs of site and exit a route remembers for reports, and how many paths that have failed.
-const MAX_RECORDS: usize = 128;
+const MAX_VISITS: usize = 1024;
+const MAX_FAILED_PATHS: usize = 128;
 /// How long a failed proxy or path is avoided. By then the probes of a dead proxy have usually failed, too.
 const AVOID_FOR: Duration = Duration::from_mins(1);
 /// How long a route does not ask for spare leases after it has been denied one, or has had to give one up.
@@ -66,9 +67,12 @@ impl State {
         now: Duration,
     ) -> Result<Arrival, Refusal> {
         let route_id = self.find_or_add_route(key, now)?;
+        let route = self.routes.get(&route_id);
+        let need = route.map_or(0, |route| count_present_need(self, route, now));
         if let Some(route) = self.routes.get_mut(&route_id) {
             route.total_connections += usize::from(connection.retry.is_none());
             route.used_at = now;
+            route.record_need(need, now);
         }
         // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
         let allowance = if self.settings.rotates { 1 } else { 2 };
@@ -164,11 +168,12 @@ impl State {
             open_connections: 0,
             began_at: now,
             ended_at: now,
+            has_rotated: false,
         });
         record.open_connections += 1;
         record.began_at = now;
         let visit = Arc::clone(&record.visit);
-        route.visits.truncate(MAX_RECORDS - 1);
+        route.visits.truncate(MAX_VISITS - 1);
         route.visits.push_front(record);
         self.client_ports
             .insert(connection.client_port, Arc::clone(&visit));
@@ -225,7 +230,7 @@ impl State {
             return false;
         };
         route.failed_paths.retain(|path| now < path.until);
-        route.failed_paths.truncate(MAX_RECORDS - 1);
+        route.failed_paths.truncate(MAX_FAILED_PATHS - 1);
         route.failed_paths.push_front(FailedPath {
             proxy_uid: visit.exit.proxy.uid.clone(),
             target: to.target.clone(),
@@ -271,10 +276,13 @@ impl State {
             site: site.map(str::to_owned),
             pace: None,
             is_detour: request.purpose == Purpose::Detour,
+            began_as_spare: request.purpose == Purpose::Spare,
             is_in_contact: true,
             is_retired: false,
             paused_at: None,
             next_pause: now,
+            offer: None,
+            next_offer: now,
             open_connections: 0,
             total_connections: 0,
             last_turn: 0,
@@ -288,6 +296,9 @@ impl State {
             route.next_growth = Some(now + GROWTH_PAUSE);
         }
         route.leases.push(lease_id);
+        if request.purpose == Purpose::Needed {
+            route.record_need(route.leases.len(), now);
+        }
         self.leases.insert(lease_id, (route.id, lease));
         Some(lease_id)
     }

@@ -61,7 +61,20 @@ pub(crate) struct ExitStatus {
     pub(crate) allows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
     /// The proxy is unhealthy or being drained.
     pub(crate) is_draining: bool,
+    pub(crate) can_rotate: bool,
     pub(crate) cooldowns: Vec<SiteCooldown>,
+}
+
+/// How far a lease has got with the offer of its exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OfferStep {
+    DryRun,
+    /// New connections avoid the lease, so that it becomes idle.
+    Emptying {
+        until: Duration,
+        only_if_needed: bool,
+    },
+    Sent,
 }
 
 pub(super) struct Lease {
@@ -73,6 +86,7 @@ pub(super) struct Lease {
     pub(super) pace: Option<Outlook>,
     /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
     pub(super) is_detour: bool,
+    pub(super) began_as_spare: bool,
     /// Whether the last request to the API about this lease has succeeded.
     pub(super) is_in_contact: bool,
     /// The last attempt to connect to its proxy has failed.
@@ -83,6 +97,9 @@ pub(super) struct Lease {
     pub(super) paused_at: Option<Duration>,
     /// It is not paused again before this time.
     pub(super) next_pause: Duration,
+    pub(super) offer: Option<OfferStep>,
+    /// It begins no offer before this time.
+    pub(super) next_offer: Duration,
     pub(super) open_connections: usize,
     pub(super) total_connections: u64,
     /// The number of its latest connection among all connections of the forwarder, so that equal leases are used in turn.
@@ -96,6 +113,10 @@ impl Lease {
     /// Whether nothing is wrong with the lease or its proxy.
     pub(super) fn is_healthy(&self) -> bool {
         !(self.is_retired || self.has_failed || self.status.is_draining)
+    }
+
+    pub(super) fn is_emptying(&self) -> bool {
+        matches!(self.offer, Some(OfferStep::Emptying { .. }))
     }
 
     /// The site of a detour. Other leases serve all sites of their route.

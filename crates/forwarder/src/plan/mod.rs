@@ -13,6 +13,7 @@
 //! | [`requests`] | the next step of a request for a lease |
 //! | [`upkeep`] | releases leases that are no longer needed |
 //! | [`events`], [`reports`], [`pace`] | what happens outside, and how it changes the state |
+//! | [`rotation`] | when a lease offers its exit to the server |
 //! | [`settle`] | `plan` itself, and how its actions change the state |
 
 mod action;
@@ -25,6 +26,7 @@ mod reports;
 mod request;
 mod requests;
 mod room;
+mod rotation;
 mod route;
 mod settle;
 #[cfg(test)]
@@ -32,6 +34,7 @@ mod simulation;
 mod state;
 mod upkeep;
 
+pub(crate) use self::action::Offer;
 pub(crate) use self::events::{Admission, Arrival, Demand};
 pub(crate) use self::lease::{ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
 pub(crate) use self::reports::ReportedConnection;

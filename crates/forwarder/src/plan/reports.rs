@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::lease::LeaseId;
+use super::lease::{LeaseId, OfferStep};
 use super::route::{Route, RouteKey, Visit, VisitRecord};
 use super::state::State;
 use crate::refusal::{Kind, Refusal};
@@ -91,7 +91,7 @@ impl State {
     fn refuse_if_ambiguous(&self, route: &Route, latest: &VisitRecord) -> Result<(), Refusal> {
         let overlaps = |record: &&VisitRecord| {
             record.visit.lease != latest.visit.lease
-                && self.leases.contains_key(&record.visit.lease)
+                && (record.has_rotated || self.leases.contains_key(&record.visit.lease))
                 && (record.open_connections > 0 || record.ended_at > latest.began_at + CLOSE_DELAY)
         };
         let others = route.visits.iter().filter(overlaps);
@@ -110,8 +110,8 @@ impl State {
     /// The lease that has the exit of a visit now. If the lease of the visit has given way, its route may have a later one
     /// on the same exit.
     pub(crate) fn find_present_lease(&self, visit: &Visit) -> Option<LeaseId> {
-        if self.leases.contains_key(&visit.lease) {
-            return Some(visit.lease);
+        if let Some((_, lease)) = self.leases.get(&visit.lease) {
+            return (lease.offer != Some(OfferStep::Sent)).then_some(visit.lease);
         }
         let route = self.routes.get(&visit.route)?;
         // Two leases on a gateway have the same exit only if they have the same session.

@@ -114,7 +114,7 @@ fn is_wanted(state: &State, route: &Route, request: &Request, now: Duration) -> 
     }
     match choose(state, route, &request.to, now).map(|choice| choice.fitness) {
         // The server may have a proxy for a replacement at once. Only if it has none, the other leases are enough.
-        Some(Fitness::Good | Fitness::Borrowed | Fitness::Paused) => {
+        Some(Fitness::Good | Fitness::Borrowed | Fitness::Offered | Fitness::Paused) => {
             request.purpose == Purpose::Replacement
                 && request.refusal.is_none()
                 && now < request.wanted_until

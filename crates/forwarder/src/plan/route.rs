@@ -69,6 +69,8 @@ pub(super) struct VisitRecord {
     pub(super) began_at: Duration,
     /// When a connection of it last ended.
     pub(super) ended_at: Duration,
+    /// Its lease has left the exit at a rotation.
+    pub(super) has_rotated: bool,
 }
 
 /// A proxy could not reach a destination, so the route prefers other exits for it.
@@ -102,6 +104,12 @@ pub(super) struct Route {
     /// Its latest lease that has given up its exit.
     pub(super) last_replaced: Option<LeaseId>,
     pub(super) total_connections: usize,
+    /// When it last needed one lease, two leases, and so on.
+    pub(super) needed_at: Vec<Duration>,
+    /// The number of its leases and of the free exits, at its last offer.
+    pub(super) available_exits: usize,
+    /// None of its leases begins an offer before this time.
+    pub(super) next_offer: Duration,
     /// When its latest connection arrived.
     pub(super) used_at: Duration,
     /// Set while the pool seems to have no spare lease for it. It asks again at this time.
@@ -125,9 +133,17 @@ impl Route {
             session_exit: None,
             last_replaced: None,
             total_connections: 0,
+            needed_at: Vec::new(),
+            available_exits: 0,
+            next_offer: now,
             used_at: now,
             next_growth: None,
         }
+    }
+
+    pub(super) fn record_need(&mut self, leases: usize, now: Duration) {
+        self.needed_at.resize(leases.max(self.needed_at.len()), now);
+        self.needed_at[..leases].fill(now);
     }
 
     pub(super) fn has_session(&self) -> bool {

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use crawl_api::lease::ProxyLeaseSpec;
 
-use super::action::Action;
+use super::action::{Action, Offer};
 use super::choice::{choose, is_held_back};
 use super::connections::plan_connections;
 use super::events::{Admission, LINGER};
-use super::lease::LeaseId;
+use super::lease::{LeaseId, OfferStep};
 use super::request::{Connection, ConnectionId, Purpose, Request, Step, Wait, WaiterId};
 use super::requests::plan_requests;
 use super::room::{NEEDED_PAUSE, plan_room};
+use super::rotation::plan_rotation;
 use super::route::{RequestId, Route, RouteId};
 use super::state::State;
 use super::upkeep::plan_upkeep;
@@ -40,6 +41,8 @@ pub(crate) enum Effect {
     Create(RequestId, Box<LeaseOrder>),
     /// Make a dry run, and then call [`State::record_check`].
     Check(WaiterId, Box<ProxyLeaseSpec>),
+    /// Send the offer, and then call [`State::record_answer`].
+    Offer(Offer),
     /// Stop the create of a request, and delete its lease.
     Cancel(RequestId),
     /// `gives_way` says that somebody waits for the slot.
@@ -79,6 +82,9 @@ pub(super) fn plan(state: &State, now: Duration) -> Vec<Action> {
     }
     if actions.is_empty() {
         actions = plan_upkeep(state, now);
+    }
+    if actions.is_empty() {
+        actions = plan_rotation(state, now);
     }
     actions
 }
@@ -154,6 +160,20 @@ impl State {
                     lease: id,
                     gives_way: true,
                 })
+            },
+            Action::Offer(offer) => {
+                let step = if offer.is_dry_run {
+                    OfferStep::DryRun
+                } else {
+                    OfferStep::Sent
+                };
+                self.lease_mut(offer.lease)?.offer = Some(step);
+                Some(Effect::Offer(offer))
+            },
+            Action::Stay(id, time) => {
+                let lease = self.lease_mut(id)?;
+                (lease.offer, lease.next_offer) = (None, now + time);
+                None
             },
             Action::Retire(id) => {
                 self.lease_mut(id)?.is_retired = true;
@@ -251,6 +271,13 @@ impl State {
             (spec.session_policy, spec.session_ttl_seconds) = (None, None);
         }
         spec.session_waits = (spec.session.is_some() && !is_required).then_some(true);
+        if let Some(prefix) = &self.settings.crawl_prefix
+            && self.settings.spreads(&route.key)
+        {
+            let crawl = spec.crawl.get_or_insert_default();
+            crawl.id = format!("{prefix}-{}", route.id.0);
+            crawl.needed_leases = self.settings.leases_without_extras().try_into().ok();
+        }
         spec
     }
 
@@ -260,12 +287,14 @@ impl State {
         // The first lease of a route takes any proxy, because a failed one is better than none.
         let is_choosy = !route.leases.is_empty() && request.spec.session.is_none();
         let unwanted = self.failed_proxies.keys().filter(|_| is_choosy);
+        let is_extra = route.leases.len() >= self.settings.leases_without_extras();
         let order = LeaseOrder {
             spec: ProxyLeaseSpec {
                 wait_seconds,
                 ..request.spec.clone()
             },
-            is_spare: request.purpose == Purpose::Spare && !is_held_back(self, route, now),
+            is_spare: request.purpose == Purpose::Spare
+                && (is_extra || !is_held_back(self, route, now)),
             session_proxy: request.wait.session_proxy.clone(),
             unwanted_proxies: unwanted.cloned().collect(),
         };

@@ -21,6 +21,9 @@ pub(crate) struct Settings {
     pub(crate) release_after: Duration,
     pub(crate) leases_per_site: usize,
     pub(crate) leases_per_paced_site: usize,
+    pub(crate) leases_with_extras: usize,
+    /// The random beginning of each `spec.crawl.id`. Without it, no lease offers its exit.
+    pub(crate) crawl_prefix: Option<String>,
     pub(crate) max_sessions: usize,
     pub(crate) rotates: bool,
 }
@@ -29,6 +32,10 @@ impl Settings {
     /// Whether a route has several equal leases, and spreads its connections over them.
     pub(super) fn spreads(&self, key: &RouteKey) -> bool {
         key.is_shared() || (self.rotates && key.selection.session.is_none())
+    }
+
+    pub(super) fn leases_without_extras(&self) -> usize {
+        self.leases_per_paced_site.max(self.leases_per_site)
     }
 
     /// Whether the session of a route accepts no other exit than its own.
@@ -141,6 +148,7 @@ impl State {
     /// Whether the next decision may be due soon, because somebody waits.
     pub(crate) fn has_waiters(&self) -> bool {
         !(self.requests.is_empty() && self.waiting.is_empty() && self.other_waiters.is_empty())
+            || self.leases.values().any(|(_, lease)| lease.is_emptying())
     }
 
     pub(crate) fn held_leases(&self) -> usize {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::action::Action;
+use super::choice::count_recent_need;
 use super::lease::{Lease, LeaseId};
 use super::room::is_spare;
 use super::route::Route;
@@ -57,6 +58,17 @@ fn should_retire(state: &State, route: &Route, id: LeaseId, lease: &Lease, now: 
         let mut others = state.leases_in(&route.leases);
         return others
             .any(|(_, other)| other.is_healthy() && other.only_site() == lease.only_site());
+    }
+    let healthy = state
+        .leases_in(&route.leases)
+        .filter(|(_, it)| it.is_healthy());
+    // Leases are used in turn, so none of too many would stay idle for long.
+    if lease.status.can_rotate
+        && lease.is_in_contact
+        && lease.open_connections == 0
+        && healthy.count() > count_recent_need(state, route, now)
+    {
+        return is_spare(state, id, route, now);
     }
     let pool = route.key.selection.pool.as_ref();
     pool.is_some_and(|pool| state.hidden_pools.contains(pool))

@@ -7,13 +7,17 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crawl_api::lease_report::LeaseReportStatus;
-use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 use tokio::sync::{Notify, watch};
 
 use super::gate::Gate;
 use super::timekeeper::{Outlook, RateRefusal, Timekeeper, Turn};
+use crate::Notice;
+
+/// A client that has had the rate 0 for this long says why.
+const NO_SHARE_TIME: Duration = Duration::from_secs(30);
 
 /// The sites for which a client and its clones hold leases, by their registrable domain.
 #[derive(Default)]
@@ -32,6 +36,8 @@ struct Site {
     gate_changed: Notify,
     /// When a request has last worked through any of them.
     worked_at: Mutex<Duration>,
+    /// Since when all their paces have had the rate 0, without a notice.
+    no_share_since: Mutex<Option<Duration>>,
 }
 
 impl Sites {
@@ -305,6 +311,29 @@ impl Pacer {
         }
     }
 
+    /// Returns a notice each time that the site has had only the rate 0 for [`NO_SHARE_TIME`].
+    pub(crate) fn check_share(&self, pace: Option<&Pace>) -> Option<Notice> {
+        let (now, mut since) = (self.clock.elapsed(), self.site.no_share_since.lock());
+        let stopped = pace.filter(|pace| pace.requests_per_second == Some(Rate(0.0)));
+        *since = stopped.map(|_| since.unwrap_or(now));
+        since.take_if(|since| now >= *since + NO_SHARE_TIME)?;
+        let (site, held_by) = (self.domain.clone(), stopped?.held_by.clone());
+        Some(Notice::NoShare { site, held_by })
+    }
+
+    pub(crate) fn last_start(&self) -> Option<Duration> {
+        self.timekeeper.lock().last_start
+    }
+
+    /// Under a ceiling, the first interval begins with the last request through the lease's previous exit.
+    pub(crate) fn continue_from(&self, last_start: Duration) {
+        self.timekeeper.lock().granted_at = last_start;
+    }
+
+    pub(crate) fn has_unreported_refusal(&self) -> bool {
+        self.timekeeper.lock().refusal.is_some()
+    }
+
     fn update_gate(&self, timekeeper: &Timekeeper) {
         let share = timekeeper.share_of_ceiling().filter(|_| !self.is_closed());
         self.site.gate.lock().set_share(self.number, share);
@@ -357,7 +386,7 @@ impl Pacer {
             .record_failed_report(refusal, retry_at);
     }
 
-    fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }
 
@@ -380,7 +409,6 @@ impl fmt::Debug for Pacer {
 mod tests {
     use std::pin::pin;
 
-    use crawl_api::pace::Rate;
     use futures::FutureExt;
     use jiff::Timestamp;
     use runtime_kit::SteppedClock;
@@ -412,6 +440,38 @@ mod tests {
         assert_eq!((&mut second).now_or_never(), None);
         clock.advance(Duration::from_millis(500));
         assert!(second.await.is_some());
+    }
+
+    #[test]
+    fn a_new_exit_waits_for_the_rest_of_its_last_holders_interval() {
+        let (clock, [pacer]) = pacers(["a.example"]);
+        let mut pace = Pace::default();
+        pace.wait_milliseconds = Some(700);
+        pacer.adopt(Some(pace));
+        pacer.adopt(Some(Pace::default()));
+        clock.advance(Duration::from_millis(699));
+        assert_eq!(pacer.try_turn(), None);
+        clock.advance(Duration::from_millis(1));
+        assert!(pacer.try_turn().is_some());
+    }
+
+    #[test]
+    fn after_30_seconds_without_a_share_a_notice_names_its_holder() {
+        let (clock, [pacer]) = pacers(["a.example"]);
+        let notices = [0.0, 1.0, 0.0, 0.0, 0.0, 0.0].map(|rate| {
+            let mut pace = share_of_ceiling(rate);
+            pace.held_by = Some("px-7".to_owned());
+            clock.advance(Duration::from_secs(15));
+            pacer.check_share(Some(&pace))
+        });
+        let [None, None, None, None, Some(notice), None] = &notices else {
+            panic!("{notices:?}");
+        };
+        assert!(
+            notice
+                .to_string()
+                .contains("a.example, most of which lease px-7 has")
+        );
     }
 
     #[tokio::test]

@@ -109,13 +109,17 @@ pub struct Outlook {
     pub interval: Duration,
     /// The limit is one for all exits together, so more leases would not be faster.
     pub is_shared_by_exits: bool,
+    /// The site has refused a request, and none has worked since.
+    pub is_refused: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Timekeeper {
     pace: Option<Pace>,
-    granted_at: Duration,
-    last_start: Option<Duration>,
+    pub(super) granted_at: Duration,
+    /// When the interval of the exit's last holder ends.
+    first_turn: Duration,
+    pub(super) last_start: Option<Duration>,
     latest_turn: Turn,
     waiting: u32,
 
@@ -133,7 +137,7 @@ pub(super) struct Timekeeper {
     since: Option<Duration>,
     successes: u32,
     held_back: bool,
-    refusal: Option<RateRefusal>,
+    pub(super) refusal: Option<RateRefusal>,
     /// Requests go through this exit that nobody counts, so the server must not learn a rate from our numbers.
     has_uncounted_requests: bool,
 
@@ -162,6 +166,7 @@ impl Timekeeper {
         if let Some(pace) = &pace {
             let due = after(pace.report_after_milliseconds);
             self.report_by(due);
+            self.first_turn = pace.wait_milliseconds.map_or(self.first_turn, after);
             if pace.pause_milliseconds > 0 {
                 self.paused_until = self.paused_until.max(after(pace.pause_milliseconds));
             }
@@ -190,6 +195,7 @@ impl Timekeeper {
             .last_start
             .or_else(|| waits_at_first.then_some(self.granted_at));
         let spaced = previous.map_or(Duration::ZERO, |previous| previous + interval);
+        let spaced = spaced.max(self.first_turn);
         spaced.max(self.paused_until).max(self.probed_until)
     }
 
@@ -217,6 +223,7 @@ impl Timekeeper {
             next_turn: next_start.max(now) + interval * self.waiting,
             interval,
             is_shared_by_exits: !limit.is_none_or(RateLimit::yields_to_more_exits),
+            is_refused: self.refusals_in_a_row > 0,
         })
     }
 

@@ -3,6 +3,7 @@
 //! [`World`] checks in every scenario that no connection is refused, that a session leaves only an exit which is drained or
 //! banned, that it is told so, and that no lease is left in the end. `FORWARDER_SEEDS` sets the number of seeds.
 
+mod rotation;
 mod server;
 mod world;
 
@@ -245,6 +246,8 @@ fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
     for seed in seeds() {
         for (clients, seconds) in [(20, 3), (1, 10)] {
             let mut world = World::new(seed, Server::new(4, 2), &[settings()]);
+            // With rotation, a sequence has one exit at a time.
+            world.server.knows_rotation &= clients > 1;
             let habit = if clients > 1 {
                 keep_alive(shop_crawler())
             } else {

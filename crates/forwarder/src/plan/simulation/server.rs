@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use crawl_api::lease::ProxyLeaseSpec;
 use crawl_api::lease::denial::{LeaseDenial, Reason};
+use crawl_api::rotation::{Rotation, RotationOutcome};
 use crawl_api::target;
+
+use crate::plan::Offer;
 
 #[derive(Clone, Default)]
 pub(super) struct Proxy {
@@ -14,6 +17,8 @@ pub(super) struct Proxy {
     pub(super) banned_by: Vec<String>,
     /// The registrable domains that it cannot reach. The server does not know that.
     pub(super) blocked: Vec<String>,
+    /// It is greater for a proxy that a rotation has left later.
+    left: u64,
 }
 
 pub(super) struct Lease {
@@ -29,6 +34,8 @@ pub(super) struct Server {
     pub(super) proxies: Vec<Proxy>,
     pub(super) max_leases: usize,
     pub(super) quota: usize,
+    /// An older server drops `spec.crawl`.
+    pub(super) knows_rotation: bool,
     /// By their number, so the oldest comes first.
     pub(super) leases: BTreeMap<u64, Lease>,
     /// The own proxy of each session, and its substitute.
@@ -46,6 +53,7 @@ impl Server {
             proxies: vec![Proxy::default(); proxies],
             max_leases,
             quota: usize::MAX,
+            knows_rotation: false,
             leases: BTreeMap::new(),
             sessions: BTreeMap::new(),
             last_number: 0,
@@ -111,7 +119,8 @@ impl Server {
             .and_then(|name| self.sessions.get(name));
         let rank = |proxy: &usize| {
             let is_own = own.is_some_and(|(own, _)| own == proxy);
-            (!is_own, self.leases_on(*proxy).count())
+            let left = spec.crawl.as_ref().map(|_| self.proxies[*proxy].left);
+            (!is_own, left, self.leases_on(*proxy).count())
         };
         let best = all()
             .filter(|proxy| check(*proxy).is_none())
@@ -127,7 +136,8 @@ impl Server {
     }
 
     /// Returns the number of the lease.
-    pub(super) fn create(&mut self, lease: Lease) -> Result<u64, LeaseDenial> {
+    pub(super) fn create(&mut self, mut lease: Lease) -> Result<u64, LeaseDenial> {
+        lease.spec.crawl.take_if(|_| !self.knows_rotation);
         match self.dry_run(&lease.spec) {
             Err(denial) if lease.spec.wait_seconds == 0 || denial.has(Reason::QuotaExceeded) => {
                 return Err(denial);
@@ -138,6 +148,38 @@ impl Server {
         self.leases.insert(self.last_number, lease);
         self.serve_waiting();
         Ok(self.last_number)
+    }
+
+    /// Follows the table in docs/rotation.md. A lease gives way only to crawls of its own site.
+    pub(super) fn rotate(&mut self, number: u64, offer: Offer) -> Rotation {
+        let Lease { spec, proxy, .. } = &self.leases[&number];
+        let (own, mut answer) = (proxy.unwrap(), Rotation::default());
+        let held = |spec: &ProxyLeaseSpec| {
+            self.leases
+                .values()
+                .filter(|it| it.proxy.is_some() && it.spec.crawl == spec.crawl)
+                .count()
+        };
+        let has_heir = self.leases.values().any(|it| {
+            it.proxy.is_none()
+                && it.spec.crawl.is_some()
+                && site_of(&it.spec) == site_of(spec)
+                && held(&it.spec) < held(spec)
+        });
+        let free = (0..self.proxies.len()).filter(|it| self.leases_on(*it).count() == 0);
+        answer.free_exits = free.take(16).count().try_into().unwrap();
+        let moves = !offer.only_if_needed || self.proxies[own].closed.is_some();
+        if has_heir {
+            answer.outcome = RotationOutcome::GaveWay;
+        } else if let Some(next) = self.choose(spec).ok().filter(|_| moves) {
+            answer.outcome = RotationOutcome::Exchanged;
+            if !offer.is_dry_run {
+                self.last_number += 1;
+                self.proxies[own].left = self.last_number;
+                self.leases.get_mut(&number).unwrap().proxy = Some(next);
+            }
+        }
+        answer
     }
 
     pub(super) fn delete(&mut self, number: u64) {

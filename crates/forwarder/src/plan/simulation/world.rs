@@ -9,6 +9,7 @@ use crawl_api::endpoint::Scheme;
 use crawl_api::lease::denial::Reason;
 use crawl_api::lease::{LeasedProxy, PoolRef, ProxyLeaseSpec};
 use crawl_api::lease_report::LeaseBinding;
+use crawl_api::rotation::RotationOutcome;
 use lease_client::Outlook;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -17,7 +18,7 @@ use super::server::{Lease, Server};
 use crate::destination::Destination;
 use crate::plan::settle::plan;
 use crate::plan::{
-    Admission, Arrival, Connection, ConnectionId, Effect, ExitIdentity, ExitStatus, LeaseId,
+    Admission, Arrival, Connection, ConnectionId, Effect, ExitIdentity, ExitStatus, LeaseId, Offer,
     RequestId, Retry, RouteKey, Settings, SiteCooldown, State, Visit,
 };
 use crate::refusal::{Kind, Refusal};
@@ -42,6 +43,8 @@ pub(super) fn settings() -> Settings {
         release_after: Duration::from_secs(30),
         leases_per_site: 4,
         leases_per_paced_site: 16,
+        leases_with_extras: 128,
+        crawl_prefix: None,
         max_sessions: 1000,
         rotates: false,
     }
@@ -82,6 +85,32 @@ pub(super) struct Forwarder {
     held: BTreeMap<LeaseId, u64>,
 }
 
+impl Forwarder {
+    fn send_offer(&mut self, server: &mut Server, offer: Offer, now: Duration) {
+        let Some((_, lease)) = self.state.leases.get(&offer.lease) else {
+            return;
+        };
+        assert!(
+            offer.is_dry_run || lease.open_connections == 0,
+            "a tunnel would be cut"
+        );
+        let number = self.held[&offer.lease];
+        let answer = server.rotate(number, offer);
+        self.state.record_answer(offer, Some(&answer), now);
+        if offer.is_dry_run || answer.outcome == RotationOutcome::Kept {
+            return;
+        }
+        self.held.remove(&offer.lease);
+        if answer.outcome == RotationOutcome::GaveWay {
+            self.state.record_loss(offer.lease);
+            return server.delete(number);
+        }
+        let spec = server.leases[&number].spec.clone();
+        let request = self.state.record_replacement(offer.lease, spec, now);
+        self.requested.insert(request.unwrap(), number);
+    }
+}
+
 pub(super) struct World {
     seed: u64,
     pub(super) rng: StdRng,
@@ -97,14 +126,22 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, server: Server, forwarders: &[Settings]) -> Self {
+    /// With an odd seed, the server knows rotation in any case.
+    pub(super) fn new(seed: u64, mut server: Server, forwarders: &[Settings]) -> Self {
+        server.knows_rotation |= seed % 2 == 1;
         let mut rng = StdRng::seed_from_u64(seed);
-        let forwarders = forwarders.iter().map(|settings| Forwarder {
-            state: State::new(settings.clone()),
-            calls: VecDeque::new(),
-            requested: BTreeMap::new(),
-            held: BTreeMap::new(),
-        });
+        let forwarders = forwarders
+            .iter()
+            .enumerate()
+            .map(|(index, settings)| Forwarder {
+                state: State::new(Settings {
+                    crawl_prefix: Some(index.to_string()),
+                    ..settings.clone()
+                }),
+                calls: VecDeque::new(),
+                requested: BTreeMap::new(),
+                held: BTreeMap::new(),
+            });
         Self {
             seed,
             latency: Duration::from_millis(rng.random_range(0..150)),
@@ -281,6 +318,7 @@ impl World {
                 },
                 call @ (Effect::Create(..)
                 | Effect::Check(..)
+                | Effect::Offer(_)
                 | Effect::Cancel(_)
                 | Effect::Release { .. }) => {
                     self.forwarders[index]
@@ -299,12 +337,13 @@ impl World {
         self.clients.iter().position(is_it).unwrap()
     }
 
-    /// During an outage creates fail, and lease-client repeats the other calls until the API is back.
+    /// During an outage creates and offers fail, and lease-client repeats the other calls until the API is back.
     fn make_calls(&mut self, index: usize) {
         let (forwarder, server, now) = (&mut self.forwarders[index], &mut self.server, self.now);
         let denied = |denial| Refusal::denied(denial, "no proxy can be leased");
         for (at, call) in std::mem::take(&mut forwarder.calls) {
-            let is_repeated = self.is_api_down && !matches!(call, Effect::Create(..));
+            let is_repeated =
+                self.is_api_down && !matches!(call, Effect::Create(..) | Effect::Offer(_));
             if at > now || is_repeated {
                 forwarder.calls.push_back((at, call));
                 continue;
@@ -330,6 +369,10 @@ impl World {
                     let refusal = server.dry_run(&spec).err().map(denied);
                     forwarder.state.record_check(&waiter, refusal, now);
                 },
+                Effect::Offer(offer) if self.is_api_down => {
+                    forwarder.state.record_answer(offer, None, now);
+                },
+                Effect::Offer(offer) => forwarder.send_offer(server, offer, now),
                 Effect::Cancel(id) => {
                     if let Some(number) = forwarder.requested.remove(&id) {
                         server.delete(number);
@@ -351,7 +394,7 @@ impl World {
             let Some(proxy) = server.leases[&number].proxy else {
                 continue;
             };
-            let (exit, status) = (build_identity(number, proxy), build_status(server, proxy));
+            let (exit, status) = (build_identity(number, proxy), build_status(server, number));
             if let Some(lease) = forwarder.state.record_grant(id, exit, status, now) {
                 forwarder.state.update_pace(lease, self.pace);
                 forwarder.requested.remove(&id);
@@ -359,10 +402,9 @@ impl World {
             }
         }
         for (id, number) in &forwarder.held {
-            let proxy = server.leases[number].proxy.unwrap();
             forwarder
                 .state
-                .update_status(*id, build_status(server, proxy));
+                .update_status(*id, build_status(server, *number));
         }
         let mut waiting = BTreeSet::new();
         for (number, lease) in &server.leases {
@@ -396,8 +438,9 @@ fn build_identity(number: u64, proxy: usize) -> Arc<ExitIdentity> {
     })
 }
 
-fn build_status(server: &Server, proxy: usize) -> ExitStatus {
-    let proxy = &server.proxies[proxy];
+fn build_status(server: &Server, number: u64) -> ExitStatus {
+    let lease = &server.leases[&number];
+    let proxy = &server.proxies[lease.proxy.unwrap()];
     let cooldowns = proxy.banned_by.iter().map(|site| SiteCooldown {
         site: Some(site.clone()),
         until: Duration::from_hours(1),
@@ -406,6 +449,7 @@ fn build_status(server: &Server, proxy: usize) -> ExitStatus {
         scheme: Scheme::Http,
         allows: Arc::new(|_| true),
         is_draining: proxy.closed == Some(Reason::Draining),
+        can_rotate: lease.spec.crawl.is_some(),
         cooldowns: cooldowns.collect(),
     }
 }

@@ -1,0 +1,153 @@
+//! When a lease offers its exit to the server, which decides what the lease gets for it.
+//!
+//! Only a lease without connections can leave its exit. So it first asks in a dry run, and new connections avoid it only if
+//! that would lead somewhere. A route empties one lease at a time.
+
+use std::time::Duration;
+
+use crawl_api::rotation::{Rotation, RotationOutcome};
+
+use super::action::{Action, Offer};
+use super::lease::{Lease, OfferStep};
+use super::room::is_spare;
+use super::route::Route;
+use super::state::State;
+
+/// A lease wants another exit after so many connections and the shorter time, or after the longer time.
+const VISIT_CONNECTIONS: u64 = 10;
+const SHORTEST_VISIT: Duration = Duration::from_secs(5);
+const LONGEST_VISIT: Duration = Duration::from_mins(1);
+/// The leases of a burst arrive together but leave one after the other, so the spare ones begin sooner.
+const FIRST_VISIT: Duration = Duration::from_secs(3);
+/// A lease also wants another one if connections wait for the pace, and its next turn is this far away.
+const LONG_WAIT: Duration = Duration::from_millis(500);
+/// Offers begin only this soon after a connection has begun or ended.
+const ACTIVE_TIME: Duration = Duration::from_secs(1);
+/// The connections of a lease have this long to end, after the last one has had its turn.
+const EMPTYING_TIME: Duration = Duration::from_secs(5);
+/// A client has this long to report its last connection while the lease can still pause the exit.
+const REPORT_TIME: Duration = Duration::from_millis(100);
+/// The limits of a route's pause after an offer that has led nowhere.
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// With a shorter `--wait`, a route keeps its last lease, because it would refuse connections before it got another one.
+const MIN_WAIT_TO_GIVE_WAY: Duration = Duration::from_secs(15);
+
+pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
+    let routes = state.routes.values();
+    routes
+        .filter_map(|route| {
+            continue_offer(state, route, now).or_else(|| begin_offer(state, route, now))
+        })
+        .collect()
+}
+
+fn is_idle(lease: &Lease, now: Duration) -> bool {
+    lease.idle_for(now) >= Some(REPORT_TIME)
+}
+
+/// An exit that the site has refused stays until the server has judged it.
+fn is_refused(lease: &Lease) -> bool {
+    lease.pace.is_some_and(|pace| pace.is_refused)
+}
+
+fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
+    state.leases_in(&route.leases).find_map(|(id, lease)| {
+        let OfferStep::Emptying {
+            until,
+            only_if_needed,
+        } = lease.offer?
+        else {
+            return None;
+        };
+        if is_idle(lease, now) {
+            let only_if_needed = only_if_needed || is_refused(lease);
+            return Some(Action::Offer(Offer {
+                route: route.id,
+                lease: id,
+                only_if_needed,
+                is_dry_run: false,
+            }));
+        }
+        // Each attempt of a route's last lease holds up new connections.
+        let time = if is_spare(state, id, route, now) {
+            SHORTEST_VISIT
+        } else {
+            LONGEST_VISIT
+        };
+        (now >= until).then_some(Action::Stay(id, time))
+    })
+}
+
+fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
+    let leases = || state.leases_in(&route.leases);
+    if now < route.next_offer || leases().any(|(_, it)| it.offer.is_some() && !it.is_emptying()) {
+        return None;
+    }
+    let is_one_emptying = leases().any(|(_, lease)| lease.is_emptying());
+    let mut paces = leases().filter_map(|(_, lease)| lease.pace);
+    let is_waiting = paces.any(|it| !it.is_shared_by_exits && now + it.interval < it.next_turn);
+    let skips_wait = |lease: &Lease| {
+        let is_far = lease.pace.is_some_and(|it| it.next_turn > now + LONG_WAIT);
+        is_waiting && is_far && is_idle(lease, now) && lease.total_connections > 0
+    };
+    let due = leases().filter(|(_, lease)| {
+        let visit = if lease.began_as_spare {
+            FIRST_VISIT
+        } else {
+            SHORTEST_VISIT
+        };
+        lease.status.can_rotate
+            && lease.is_healthy()
+            && lease.is_in_contact
+            && now >= lease.next_offer
+            && now < route.used_at.max(lease.used_at) + ACTIVE_TIME
+            && (!is_one_emptying || is_idle(lease, now))
+            && (now >= lease.granted_at + visit || skips_wait(lease))
+    });
+    let (id, lease) = due.min_by_key(|(_, lease)| (!skips_wait(lease), lease.next_offer))?;
+    let is_spare = is_spare(state, id, route, now);
+    let holds_up_nobody = is_spare || lease.open_connections <= 1;
+    let is_done = (lease.total_connections >= VISIT_CONNECTIONS && holds_up_nobody)
+        || now >= lease.granted_at + LONGEST_VISIT
+        || skips_wait(lease);
+    Some(Action::Offer(Offer {
+        route: route.id,
+        lease: id,
+        only_if_needed: !is_done || is_refused(lease) || state.settings.leases_per_site == 1,
+        is_dry_run: !(is_spare && skips_wait(lease)),
+    }))
+}
+
+impl State {
+    /// Records the server's answer to an offer, if there was one. If the lease has left its exit, the caller must also
+    /// call [`Self::record_replacement`] or [`Self::record_loss`], before or afterwards.
+    pub(crate) fn record_answer(&mut self, offer: Offer, answer: Option<&Rotation>, now: Duration) {
+        let Some(route) = self.routes.get_mut(&offer.route) else {
+            return;
+        };
+        let free = answer.and_then(|it| it.free_exits.try_into().ok());
+        route.available_exits = route.leases.len() + free.unwrap_or(0);
+        let (outcome, wait) = (answer.map(|it| it.outcome), self.settings.wait);
+        let may_give_way =
+            !offer.is_dry_run || route.leases.len() > 1 || wait >= MIN_WAIT_TO_GIVE_WAY;
+        let leaves = outcome == Some(RotationOutcome::Exchanged)
+            || (outcome == Some(RotationOutcome::GaveWay) && may_give_way);
+        if leaves && !offer.is_dry_run {
+            for record in &mut route.visits {
+                record.has_rotated |= record.visit.lease == offer.lease;
+            }
+        } else if let Some((_, lease)) = self.leases.get_mut(&offer.lease) {
+            let last_turn = lease.pace.unwrap_or_default().next_turn;
+            lease.offer = leaves.then_some(OfferStep::Emptying {
+                until: last_turn.clamp(now, now + wait) + EMPTYING_TIME,
+                only_if_needed: offer.only_if_needed,
+            });
+            lease.next_offer = now + SHORTEST_VISIT;
+        }
+        if !leaves {
+            let pause = answer.map(|it| Duration::from_millis(it.retry_after_milliseconds.into()));
+            route.next_offer = now + pause.unwrap_or(MAX_PAUSE).clamp(MIN_PAUSE, MAX_PAUSE);
+        }
+    }
+}

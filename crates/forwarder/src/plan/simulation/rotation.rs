@@ -1,0 +1,133 @@
+//! Scenarios with a server that knows rotation.
+
+use std::time::Duration;
+
+use crawl_api::lease::denial::Reason;
+use lease_client::Outlook;
+
+use super::server::Server;
+use super::world::{Habit, World, settings};
+use super::{SHOP, account, add_stranger, count_exits, keep_alive, seeds, shop_crawler};
+use crate::plan::Settings;
+
+fn crawl(seed: u64, exits: usize, clients: usize, settings: Settings) -> World {
+    let mut world = World::new(seed, Server::new(exits, 2), &[settings]);
+    world.server.knows_rotation = true;
+    for _ in 0..clients {
+        world.add_client(0, shop_crawler());
+    }
+    world
+}
+
+fn with_leases_per_site(count: usize) -> Settings {
+    Settings {
+        leases_per_site: count,
+        leases_per_paced_site: count,
+        leases_with_extras: count,
+        ..settings()
+    }
+}
+
+#[test]
+fn sixteen_requests_a_second_spread_over_a_large_pool_while_sessions_and_pages_stay() {
+    for seed in seeds() {
+        let mut world = crawl(seed, 100, 0, settings());
+        world.add_client(0, account(0));
+        world.add_client(
+            0,
+            Habit {
+                site: Some(SHOP.to_owned()),
+                ..shop_crawler()
+            },
+        );
+        for _ in 0..16 {
+            world.add_client(
+                0,
+                Habit {
+                    connection_time: 900..1100,
+                    ..shop_crawler()
+                },
+            );
+        }
+        world.run(90);
+        let (fixed, crawlers) = world.clients.split_at(2);
+        assert!(fixed.iter().all(|it| count_exits(&it.exits) == 1));
+        let mut pages = [0; 100];
+        for exit in crawlers.iter().flat_map(|it| &it.exits) {
+            pages[*exit] += 1;
+        }
+        assert!(pages.iter().all(|it| *it <= 30), "seed {seed}: {pages:?}");
+        assert!(pages.iter().sum::<usize>() > 1250, "seed {seed}");
+        world.finish();
+    }
+}
+
+#[test]
+fn after_a_peak_a_sequence_of_connections_has_one_lease_and_still_spreads() {
+    for seed in seeds() {
+        let mut world = crawl(seed, 10, 1, settings());
+        for _ in 0..8 {
+            world.add_client(
+                0,
+                Habit {
+                    pause: 900_000..900_001,
+                    ..shop_crawler()
+                },
+            );
+        }
+        world.run(3);
+        assert_eq!(world.server.leases.len(), 4, "seed {seed}");
+        world.run(30);
+        for _ in 0..90 {
+            world.run(1);
+            assert_eq!(world.server.leases.len(), 1, "seed {seed}");
+        }
+        assert_eq!(count_exits(&world.clients[0].exits), 10, "seed {seed}");
+        world.finish();
+    }
+}
+
+#[test]
+fn with_one_lease_per_site_a_crawl_moves_only_if_it_has_to() {
+    let mut world = crawl(0, 3, 4, with_leases_per_site(1));
+    for exits in [1, 2] {
+        world.run(90);
+        assert_eq!(count_exits(&world.clients[0].exits), exits);
+        world.server.proxies[0].closed = Some(Reason::Cordoned);
+    }
+    world.finish();
+}
+
+#[test]
+fn the_last_lease_gives_way_to_a_crawl_unless_a_tunnel_stays_open_or_nobody_may_wait() {
+    for (habit, wait, gives_way) in [
+        (shop_crawler(), 20, true),
+        (shop_crawler(), 2, false),
+        (keep_alive(shop_crawler()), 20, false),
+    ] {
+        let wait = Duration::from_secs(wait);
+        let mut world = crawl(0, 1, 3, Settings { wait, ..settings() });
+        world.add_client(0, habit);
+        world.run(2);
+        let stranger = add_stranger(&mut world, SHOP);
+        let spec = &mut world.server.leases.get_mut(&stranger).unwrap().spec;
+        spec.crawl.get_or_insert_default();
+        world.run(15);
+        assert_eq!(world.server.leases[&stranger].proxy.is_some(), gives_way);
+        world.server.delete(stranger);
+        world.finish();
+    }
+}
+
+#[test]
+fn a_crawl_that_waits_for_a_rate_takes_free_exits_unless_the_user_has_set_a_limit() {
+    for (settings, leases) in [(settings(), 40), (with_leases_per_site(6), 6)] {
+        let mut world = crawl(0, 40, 20, settings);
+        let mut pace = Outlook::default();
+        pace.interval = Duration::from_secs(5);
+        world.pace = Some(pace);
+        world.run(30);
+        assert_eq!(world.server.leases.len(), leases);
+        world.finish();
+    }
+}

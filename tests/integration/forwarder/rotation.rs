@@ -1,0 +1,117 @@
+//! The leases of a crawl exchange their exits, give way to others, and leave surplus proxies.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use lease_client::{LeaseClient, ProxyLeaseSpec};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::setup::{Fleet, site};
+use crate::support::{TIMEOUT, wait_for};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_report_finds_its_exit()
+ {
+    let fleet = Fleet::start("forwarder-exchange", |pool| pool.replicas = 5).await;
+    let (shop, other) = (site(1).await, site(2).await);
+    let forwarder = fleet.forwarder(&["--leases-per-site=2"]).await;
+    let keeping = fleet
+        .forwarder(&["--leases-per-site=2", "--keep-exits"])
+        .await;
+    let session = forwarder.open("account-7", other).await.exit;
+    let mut open = forwarder.open("-", shop).await;
+    let early = forwarder
+        .wait_for_other_exit("-", shop, &open.exit)
+        .await
+        .exit;
+    let (mut exits, mut kept) = (
+        BTreeSet::from([open.exit.clone(), early.clone()]),
+        BTreeSet::new(),
+    );
+    let crawl = async {
+        while exits.len() < 4 {
+            exits.insert(forwarder.open("-", shop).await.exit);
+            kept.insert(keeping.open("-", other).await.exit);
+            assert_eq!(forwarder.open("account-7", other).await.exit, session);
+            let leases = fleet.leases().await;
+            let mut crawling = leases.iter().filter(|it| it.spec.crawl.is_some());
+            assert_eq!(crawling.clone().count(), 2);
+            assert!(
+                crawling.any(|it| it.status.as_ref().unwrap().exit_ip.as_ref() == Some(&open.exit))
+            );
+        }
+    };
+    timeout(2 * TIMEOUT, crawl).await.unwrap();
+    assert_eq!(kept.len(), 2);
+
+    let report = format!("/report?target={}&exit={early}", shop.ip());
+    forwarder.post("-", &report).await.unwrap();
+    assert_eq!(fleet.cooldowns(), format!("{early};"));
+    assert!(open.works().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
+    let fleet = Fleet::start("forwarder-gives-way", |pool| pool.replicas = 1).await;
+    let (shop, flags) = (site(1).await, ["--wait=55s"]);
+    let (first, second) = (fleet.forwarder(&flags).await, fleet.forwarder(&flags).await);
+    let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace);
+    let spec = json!({"target": shop.ip(), "waitSeconds": 55, "crawl": {"id": "other"}});
+    let spec: ProxyLeaseSpec = serde_json::from_value(spec).unwrap();
+    first.open("-", shop).await;
+    let crawl = wait_for("the others", async || {
+        assert!(first.open("-", shop).await.works().await);
+        None::<()>
+    });
+    let others = async {
+        client.hold(spec).await.unwrap().release().await;
+        for forwarder in [&first, &second, &first] {
+            assert!(forwarder.open("-", shop).await.works().await);
+        }
+    };
+    tokio::select! {
+        () = crawl => {},
+        () = others => {},
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn busy_crawls_leave_a_surplus_proxy() {
+    let fleet = Fleet::start("forwarder-leaves-surplus", |pool| pool.replicas = 2).await;
+    let forwarder = fleet
+        .forwarder(&["--leases-per-site=1", "--release-after=1h"])
+        .await;
+    let (shop, other) = (site(1).await, site(2).await);
+    let shares_exit =
+        async || forwarder.open("-", shop).await.exit == forwarder.open("-", other).await.exit;
+    if shares_exit().await {
+        let rotate = format!("/rotate?target={}", shop.ip());
+        forwarder.post("-", &rotate).await.unwrap();
+    }
+    assert!(!shares_exit().await);
+    fleet.kubectl(&["scale", "proxypool", "eu", "--replicas=1"]);
+    wait_for("one proxy", async || {
+        (shares_exit().await && fleet.proxies().await.len() == 1).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crawl_that_waits_for_a_rate_takes_extra_leases() {
+    let fleet = Fleet::start("forwarder-extras", |pool| pool.replicas = 20).await;
+    let (forwarder, shop) = (fleet.forwarder(&["--wait=55s"]).await, site(1).await);
+    let ceiling = json!({"maxRequestsPerSecondPerExit": 0.2});
+    fleet.limit_site(&shop.ip().to_string(), ceiling).await;
+    let exits = Mutex::new(BTreeSet::new());
+    let work = async || {
+        while fleet.leases().await.len() <= 16 || exits.lock().len() < 20 {
+            let exit = forwarder.open("-", shop).await.exit;
+            exits.lock().insert(exit);
+        }
+    };
+    timeout(2 * TIMEOUT, join_all((0..8).map(|_| work())))
+        .await
+        .unwrap();
+}
