@@ -86,6 +86,7 @@ GROUPS: Groups = {
     # Crawls of sites with unusual behaviour. They need much processor time.
     "more-crawls": {
         PYTHON + "test_(false_bans|redirects|scrapy_settings|vendor_list)::": [],
+        OPERATOR + "forwarder::rotation::": [],
     },
     # Each of these tests starts a control plane, because it stops a server or changes the whole cluster. The main
     # scenarios of admission and of backups do so too, but run in `make test`.

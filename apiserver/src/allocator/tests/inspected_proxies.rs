@@ -48,6 +48,8 @@ fn fill(simulation: &Simulation, proxy_uid: &Arc<str>) {
         request: None,
         session: None,
         keeps_pace: false,
+        crawl: None,
+        share_of_ceiling: None,
         shown_disposition: LeaseDisposition::Keep,
     });
 }

@@ -13,6 +13,7 @@ mod lease_credentials;
 mod owner_bans;
 mod quotas;
 mod restored_cluster;
+mod rotation;
 mod sessions;
 mod sites;
 mod stored_data;

@@ -12,19 +12,19 @@ use serde_json::{Value, json};
 use super::{Caller, Server};
 use crate::lease;
 
-const CRAWLER: Caller = Caller::named("crawler");
-const SITE: &str = "shop.example";
+pub(super) const CRAWLER: Caller = Caller::named("crawler");
+pub(super) const SITE: &str = "shop.example";
 
 fn sites(namespace: &str) -> String {
     format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/proxysites")
 }
 
-fn rate(pace: &Value) -> f64 {
+pub(super) fn rate(pace: &Value) -> f64 {
     pace["requestsPerSecond"].as_f64().unwrap()
 }
 
 /// The report of a holder that keeps `pace`, and would send more if it could.
-fn paced(result: &str, pace: &Value, successes: u32) -> Value {
+pub(super) fn paced(result: &str, pace: &Value, successes: u32) -> Value {
     let mut report = json!({"successes": successes, "milliseconds": 1000, "heldBack": true});
     for field in ["serial", "requestsPerSecond"] {
         if !pace[field].is_null() {
@@ -35,13 +35,18 @@ fn paced(result: &str, pace: &Value, successes: u32) -> Value {
 }
 
 impl Server {
-    fn exits(&self, number: usize) {
+    pub(super) fn exits(&self, number: usize) {
         for exit in 0..number {
             self.pool_member(&exit.to_string(), 9);
         }
     }
 
-    async fn create_site(&self, namespace: &str, name: &str, spec: &Value) -> (u16, Value) {
+    pub(super) async fn create_site(
+        &self,
+        namespace: &str,
+        name: &str,
+        spec: &Value,
+    ) -> (u16, Value) {
         let body = json!({"metadata": {"name": name}, "spec": spec});
         let path = sites(namespace);
         self.call(&CRAWLER, "POST", &path, "application/json", Some(&body))
@@ -55,7 +60,7 @@ impl Server {
     }
 
     /// Lets time pass until the status of the site has what `check` wants.
-    async fn site_with(&self, namespace: &str, check: impl Fn(&Value) -> bool) -> Value {
+    pub(super) async fn site_with(&self, namespace: &str, check: impl Fn(&Value) -> bool) -> Value {
         let path = format!("{}/{SITE}", sites(namespace));
         let probe = async || {
             self.clock.advance(Duration::from_millis(100));
@@ -66,14 +71,14 @@ impl Server {
     }
 
     /// Returns the first pace of the lease.
-    async fn paced_lease(&self, name: &str) -> Value {
+    pub(super) async fn paced_lease(&self, name: &str) -> Value {
         let spec = json!({"target": "www.shop.example", "keepsPace": true, "ttlSeconds": 3600});
         let (code, made) = self.create(&CRAWLER, &lease(name, &spec)).await;
         assert!(code == 201 || code == 200, "{made}");
         made["status"]["pace"].clone()
     }
 
-    async fn report_status(&self, name: &str, spec: &Value) -> Value {
+    pub(super) async fn report_status(&self, name: &str, spec: &Value) -> Value {
         let (code, report) = self.report(&CRAWLER, name, spec).await;
         assert!(code == 201 || code == 200, "{report}");
         report["status"].clone()

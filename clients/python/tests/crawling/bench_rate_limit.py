@@ -34,7 +34,9 @@ GATEWAYS = {
 PAGE_SECONDS, SLOW_PAGE_SECONDS = 0.1, 0.5
 CEILING = 20
 #: Without a selection, the peers crawl only some sites, and only Scrapy crawls the real limiters.
-DEFAULT_CASES = r"^(?!real-).*/(scrapy|requests|mixed)$|^(bans|nginx)/|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
+DEFAULT_CASES = (
+    r"^(?!real-).*/(scrapy|requests|mixed)$|^(bans|nginx)/|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
+)
 
 
 @dataclass(frozen=True)
@@ -111,12 +113,22 @@ KINDS |= {
     "list-limit-1000": _limited("1,000 exits, one request in 5 s", rate=0.032, exits=1000),
     "list-bans-100": _banning("100 exits, a ban above 30 a minute", rate=0.16, exits=100),
     "list-bans-1000": _banning("1,000 exits, a ban above 30 a minute", rate=0.016, exits=1000),
-    "large-flask": _limited("100 exits, Flask-Limiter, 10 a minute", limit=partial(FlaskLimiter, "10/minute"), rate=1 / 6, exits=100, length=6),
-    "large-haproxy": _limited("100 exits, HAProxy, 2 in 10 s", limit=partial(Haproxy, 2, 10), rate=0.2, exits=100, length=5),
+    "large-flask": _limited(
+        "100 exits, Flask-Limiter, 10 a minute",
+        limit=partial(FlaskLimiter, "10/minute"),
+        rate=1 / 6,
+        exits=100,
+        length=6,
+    ),
+    "large-haproxy": _limited(
+        "100 exits, HAProxy, 2 in 10 s", limit=partial(Haproxy, 2, 10), rate=0.2, exits=100, length=5
+    ),
     "banned-100": _refusing("100 exits, 60 of them banned", partial(Blocklist, 3), 0.32, 3, exits=100),
     "banned-10": _refusing("two exits are banned after 20 pages", partial(Blocklist, 1, 20), 1.6, 3.4, page_seconds=1),
     "banned-rotating": _refusing("rotating gateway, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="rotating"),
-    "banned-sessions": _refusing("gateway with sessions, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="sessions"),
+    "banned-sessions": _refusing(
+        "gateway with sessions, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="sessions"
+    ),
     "limited-sessions": _limited("gateway with sessions, one request in 5 s", rate=3.2, length=1.5, gateway="sessions"),
     "random-403": _refusing("403 at random, 2 %", partial(Lottery, 0.02, 403), 3.2, 1.5),
     "outage": _refusing("an outage of 20 s", partial(Outage, 20), 3.2 * 70 / 90, 1.5),

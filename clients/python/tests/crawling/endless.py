@@ -32,7 +32,11 @@ class Crawler:
         command = [sys.executable, "-u", "-m", __name__, library, url, json.dumps(options)]
         # With this variable, a benchmark measures the source of another release.
         source = os.environ.get("BENCH_CLIENT_SOURCE", tests.parent / "src")
-        environment = {**os.environ, "PYTHONPATH": f"{source}:{tests}", "KUBECONFIG": kubeconfig or os.environ["KUBECONFIG"]}
+        environment = {
+            **os.environ,
+            "PYTHONPATH": f"{source}:{tests}",
+            "KUBECONFIG": kubeconfig or os.environ["KUBECONFIG"],
+        }
         with self._lost.open("w") as lost, self._log.open("w") as log:
             self.process = subprocess.Popen(command, env=environment, stdout=lost, stderr=log)
 

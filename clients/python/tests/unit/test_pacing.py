@@ -305,6 +305,28 @@ def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
     assert shortest_gap(turns) >= 0.0099
 
 
+def test_requests_stop_overlapping_when_the_site_has_refused_that():
+    with crawler_of(Server(pace(100)), max_leases=1) as crawler:
+        slow = crawler.ask().result(20)
+        slow.history.has_worked = True
+        refused = crawler.ask().result(20)
+        crawler.leases.pause_soon(refused, Refusal(refused.started, monotonic(), 503))
+        crawler.leases.put_back_soon(refused)
+        following = crawler.ask()
+        wait_for("the end of the pause", lambda: slow.pauses_in_a_row and not slow.is_pausing)
+        assert crawler.leases.take_soon(slow.leases.wanted, None, lambda: True).result(20) is None
+        assert not following.done()
+        crawler.leases.put_back_soon(slow)
+        assert following.result(20)
+
+
+def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplog):
+    monkeypatch.setattr("crawl_leases._leases.pacer.NO_SHARE_SECONDS", 0.1)
+    with crawler_of(Server(pace(0, "Ceiling") | {"heldBy": "crawler-dead"})) as crawler:
+        crawler.ask()
+        wait_for("the warning", lambda: "most of which lease crawler-dead has" in caplog.text)
+
+
 def test_an_extra_request_of_a_lease_gets_its_turn_although_others_wait(turns):
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
         use = crawler.ask().result(20)

@@ -2,9 +2,11 @@
 
 import gzip
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from scrapy import Request, Spider
+from scrapy.core.downloader import Downloader
 from scrapy.core.downloader.handlers.http11 import HTTP11DownloadHandler
 from scrapy.http import Response
 from scrapy.http.request import NO_CALLBACK
@@ -13,7 +15,10 @@ from scrapy.utils.test import get_crawler
 from crawl_leases import ConfigurationError, errors
 from crawl_leases._crawling.outcome import Outcome
 from crawl_leases._leases.exit import Exit
+from crawl_leases._leases.lease_set import Use
+from crawl_leases._leases.member import ExitHistory
 from crawl_leases._scrapy.refused import RefusedPages
+from crawl_leases._scrapy.slots import Slots
 from crawl_leases.scrapy import LeaseMiddleware
 
 URL = "https://shop.example.com/"
@@ -121,3 +126,24 @@ def test_the_default_handler_gets_no_https_proxy_for_an_https_site(monkeypatch):
     assert (wanted := targets.wanted(secure, "eu", None)).schemes == ("http",)
     with pytest.raises(ConfigurationError, match="the pool has no http:// proxy"):
         targets.has_other_way(secure, wanted, errors.NoProxyAvailable("", {"SchemeMismatch": ""}, 1))
+
+
+def test_the_slot_of_the_next_exit_goes_on_with_the_delay_of_the_last_one(monkeypatch):
+    crawler = get_crawler(Spider)
+    crawler.spider = Spider("shop")
+    monkeypatch.setattr(Downloader, "_start_slot_gc", lambda _: None)
+    crawler.engine = SimpleNamespace(downloader=Downloader(crawler))
+    slots, leases = Slots(crawler), SimpleNamespace(wanted=SimpleNamespace(target="example.com"))
+
+    def slot_of(exit, history):
+        request = Request(URL)
+        slots.assign(request, slots.enter(request, "shop.example.com"), Use(leases, None, exit, history))
+        return crawler.engine.downloader._get_slot(request)[1]
+
+    first, second = (Exit("http://proxy:3128", f"192.0.2.{number}", str(number), 1) for number in (1, 2))
+    earlier, visit = slot_of(first, ExitHistory()), ExitHistory(previous=first)
+    earlier.delay, earlier.lastseen = 7, 1000
+    slot = slot_of(second, visit)
+    assert slot is not earlier and (slot.delay, slot.lastseen) == (7, 1000)
+    slot.delay = 3
+    assert slot_of(second, visit).delay == 3

@@ -30,8 +30,9 @@ const CLOSED_SECONDS: f64 = 5.0;
 const MAX_LEFT_EXITS: usize = 16;
 /// An unexplained refusal teaches a rate only if the exit has been refused before within so many seconds.
 const REPEATED_SECONDS: f64 = 180.0;
-/// A crawl that rotates returns so many seconds after its pause to an exit that looks banned.
-const REVISIT_SECONDS: f64 = 45.0;
+/// A crawl that rotates returns so many seconds after its pause to an exit that looks banned, and to so many at a time.
+const REVISIT_SECONDS: f64 = 60.0;
+const MAX_REVISITS: usize = 4;
 
 /// A refusal that a holder reports.
 #[derive(Clone, Copy, Debug, Default)]
@@ -247,23 +248,27 @@ impl Host {
         pauses.filter(|it| it.began > self.last_success).count() >= MAX_LEFT_EXITS
     }
 
-    /// It is `None` unless the exit has been refused, and has not worked since.
-    pub(super) fn standing(
+    /// Tells the standing of each exit that has been refused, and has not worked since.
+    pub(super) fn standings(
         &self,
-        exit: &str,
         rotates: bool,
         (now, patience): (f64, f64),
-    ) -> Option<Standing> {
-        let pause = self.pause_of(exit)?;
-        let runs_out = pause.began + patience;
-        let is_due = pause.looks_like_limit() || now >= runs_out.min(pause.ends + REVISIT_SECONDS);
-        Some(match pause {
-            _ if now < pause.ends => Standing::Paused,
-            _ if rotates && is_due && self.works(now) => Standing::Due,
-            _ if self.closed.is_some() => Standing::Paused,
-            _ if now < runs_out => Standing::Doubtful,
-            _ => Standing::Open,
-        })
+    ) -> impl Fn(&str) -> Option<Standing> {
+        let leased = self.visitors.values().filter(|it| !it.leases.is_empty());
+        let may_revisit = rotates && leased.filter_map(|it| it.exit.pause()).count() < MAX_REVISITS;
+        move |exit| {
+            let pause = self.pause_of(exit)?;
+            let runs_out = pause.began + patience;
+            let is_due = pause.looks_like_limit()
+                || (may_revisit && now >= runs_out.min(pause.ends + REVISIT_SECONDS));
+            Some(match pause {
+                _ if now < pause.ends => Standing::Paused,
+                _ if rotates && is_due && self.works(now) => Standing::Due,
+                _ if self.closed.is_some() => Standing::Paused,
+                _ if now < runs_out || (rotates && !may_revisit) => Standing::Doubtful,
+                _ => Standing::Open,
+            })
+        }
     }
 
     fn works(&self, now: f64) -> bool {
@@ -302,6 +307,15 @@ impl Host {
 
     pub(super) fn pause_of(&self, exit: &str) -> Option<Pause> {
         self.visitors.get(exit)?.exit.pause()
+    }
+
+    /// A lease has got the exit. It has no share of the rate before its first report.
+    pub(super) fn join(&mut self, uid: &Arc<str>, exit: &str) {
+        if let Some(visitor) = self.visitors.get_mut(exit) {
+            visitor
+                .leases
+                .insert(Arc::clone(uid), (Demand::default(), f64::MIN));
+        }
     }
 
     pub(super) fn leave(&mut self, uid: &str, exit: &str) {

@@ -26,8 +26,9 @@ const TOLERATED_SHARE: f64 = 0.005;
 const TOLERATED_SHARE_WITHOUT_RATE: f64 = 0.02;
 /// So many refusals beyond the tolerated ones lower the rate: at least, and at most if many exits send.
 const EXCESS_REFUSALS: (f64, f64) = (1.5, 4.5);
-/// A refusal that costs so many seconds is no accident, and lowers the rate by itself.
+/// A refusal that costs so many seconds and so many turns is no accident, and lowers the rate by itself.
 const LONG_WAIT: f64 = 4.0;
+const LONG_WAIT_TURNS: f64 = 2.0;
 /// Above this share of refusals, the rate is far too high.
 const HIGH_SHARE: f64 = 0.06;
 /// A lowering leaves at most the first part of the rate. It leaves at least the second, or the third if the rate is far
@@ -284,7 +285,7 @@ impl Learner {
         } else {
             least
         };
-        let is_long = cycle.wait >= LONG_WAIT;
+        let is_long = self.is_long(cycle);
         if !is_long && self.excess < needed {
             return;
         }
@@ -298,6 +299,11 @@ impl Learner {
     /// Whether the rate has been lowered since a holder got its own. Its refusals must not lower it again.
     fn is_outdated(&self, told_at: f64) -> bool {
         self.lowered_at.is_some_and(|at| told_at < at)
+    }
+
+    fn is_long(&self, cycle: Cycle) -> bool {
+        let rate = self.learned.rate.unwrap_or(f64::INFINITY);
+        cycle.wait >= LONG_WAIT.max(LONG_WAIT_TURNS / rate)
     }
 
     fn tolerated_share(&self) -> f64 {
@@ -315,7 +321,7 @@ impl Learner {
 
     /// Lowers the rate to a little below what the host has accepted in the cycles of the excess refusals.
     fn lower(&mut self, last: Cycle, exits: f64, now: f64) {
-        let is_long = last.wait >= LONG_WAIT;
+        let is_long = self.is_long(last);
         // One refusal may be chance, however soon it comes.
         self.since_change.refusals -= 1.0;
         let is_far_off = self.since_change.share() > HIGH_SHARE + self.tolerated_share();
@@ -334,7 +340,11 @@ impl Learner {
         } else {
             accepted
         };
-        let is_searching = is_far_off || self.learned.rate.is_none();
+        // A refusal within the first intervals of a slow rate may be one of a request that did not keep it yet.
+        let is_early = self
+            .lowered_at
+            .is_some_and(|at| now < at + LONG_WAIT_TURNS / per_exit);
+        let is_searching = is_far_off || is_early || self.learned.rate.is_none();
         // If the exits cannot all keep a rate that one of them has proved, the limit is not one for each address.
         let is_caused = |&mut (at, proved): &mut (f64, f64)| {
             now < at + SHARED_SECONDS && per_exit < proved * SHARED_FALL && !is_long
@@ -452,11 +462,14 @@ impl Learner {
             return;
         }
         let [of_step, of_all] = [step, all].map(|sent| sent.plus(-burst, 0.0).rate());
+        // A host that refuses the second request at once has no burst behind which a few too fast ones could hide.
+        let is_strict = at_once <= 1.0 && step.successes >= STEP_BURSTS;
+        let of_step = if is_strict { step.rate() } else { of_step };
         let proved = of_step.max(of_all).min(trial.rate) * MARGIN;
         let bursts = STEP_BURSTS * if self.too_fast.is_some() { 2.0 } else { 1.0 };
         // The step may have begun just after one request, and end just before another.
         if step.plus(2.0, 0.0).rate() < USED_PART * trial.rate {
-            self.hold(false, sent.exits, now);
+            self.hold(self.too_fast.is_none(), sent.exits, now);
         } else if step.successes >= bursts * burst {
             trial.take_step(&mut self.too_fast, now);
         }

@@ -249,9 +249,10 @@ impl Sites {
             (now.as_secs_f64(), self.patience()),
             request.crawl.is_some(),
         );
+        let hosts = scope.into_iter().flat_map(|scope| scope.hosts.values());
+        let hosts: Vec<_> = hosts.map(|host| host.standings(rotates, times)).collect();
         move |exit: &str| {
-            let hosts = scope.iter().flat_map(|scope| scope.hosts.values());
-            let standings = hosts.filter_map(|host| host.standing(exit, rotates, times));
+            let standings = hosts.iter().filter_map(|of| of(exit));
             standings.max().unwrap_or(Standing::Open)
         }
     }

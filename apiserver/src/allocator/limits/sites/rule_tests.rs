@@ -288,8 +288,8 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     let standings = [0, 5, 600].map(|seconds| {
         crawl.pass(seconds);
         crawl.sites.site(SITE).unwrap().scopes["crawlers"].hosts[SITE]
-            .standing("a", false, (crawl.now.as_secs_f64(), 120.0))
-            .unwrap()
+            .standings(false, (crawl.now.as_secs_f64(), 120.0))("a")
+        .unwrap()
     });
     assert_eq!(
         standings,

@@ -79,6 +79,10 @@ impl Site {
         if let Some(exit) = lease.exit.as_ref().filter(|_| lease.keeps_pace) {
             let uids = self.on_exit.entry(Arc::clone(exit)).or_default();
             uids.push(Arc::clone(uid));
+            let scope = self.scopes.get_mut(&lease.namespace).into_iter();
+            for host in scope.flat_map(|scope| scope.hosts.values_mut()) {
+                host.join(uid, exit);
+            }
         }
         let holder = Holder {
             lease,
@@ -345,11 +349,27 @@ impl Site {
             REPORT_AT_ONCE
         } else if own.demand.is_idle() && !hosts().any(|(_, host)| is_refused(host)) {
             REPORT_RARELY
-        } else if is_shared || hosts().any(|(_, it)| is_refused(it) || it.learner.is_searching(now))
+        } else if is_shared
+            || hosts().any(|(_, it)| is_refused(it))
+            || self.makes_trial(uid) == Some(true)
         {
             REPORT_SOON
         } else {
-            REPORT_LATER
+            // A large list with a slow rate would otherwise send more reports than requests.
+            let rates = pace.hosts.iter().filter_map(|it| it.requests_per_second);
+            let interval = rates
+                .map(|it| it.0)
+                .reduce(f64::max)
+                .map_or(0.0, f64::recip);
+            let is_searching = hosts().any(|(_, it)| it.learner.is_searching(now));
+            interval.clamp(
+                if is_searching {
+                    REPORT_SOON
+                } else {
+                    REPORT_LATER
+                },
+                REPORT_RARELY,
+            )
         };
         let seconds = seconds.max(shares::number(self.holders.len()) / REPORTS_PER_SECOND);
         let after_pause = if is_divided {

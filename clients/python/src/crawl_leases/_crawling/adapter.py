@@ -224,7 +224,9 @@ class Adapter(Generic[Request, Response, Transport]):
         with self._lock:
             if os.getpid() not in self._crawls:
                 self._routes.clear()
-                self._crawls[os.getpid()] = Crawl(LeaseManager(self._client.api(), *self._limits, rotation=self._rotation))
+                self._crawls[os.getpid()] = Crawl(
+                    LeaseManager(self._client.api(), *self._limits, rotation=self._rotation)
+                )
             return self._crawls[os.getpid()]
 
     async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:

@@ -51,7 +51,14 @@ class Lease:
     def parse(cls, document: Mapping[str, Any]) -> "Lease":
         metadata, status = document["metadata"], document.get("status") or {}
         phase, spec = status.get("phase", "Pending"), document.get("spec") or {}
-        return cls(metadata["name"], metadata.get("resourceVersion", ""), phase, status, bool(spec.get("keepsPace")), "crawl" in spec)
+        return cls(
+            metadata["name"],
+            metadata.get("resourceVersion", ""),
+            phase,
+            status,
+            bool(spec.get("keepsPace")),
+            "crawl" in spec,
+        )
 
     def condition(self, kind: str) -> Mapping[str, Any]:
         found = (item for item in self.status.get("conditions") or [] if item.get("type") == kind)
@@ -93,7 +100,9 @@ class Api:
         answer = await self._call("POST", f"/{name}/renew", {"kind": "LeaseRenewal", "spec": counts}, patience)
         return dict(answer["status"])
 
-    async def report(self, name: str, spec: Mapping[str, Any], patience: float = PATIENCE, *, dry_run: bool = False) -> Mapping[str, Any]:
+    async def report(
+        self, name: str, spec: Mapping[str, Any], patience: float = PATIENCE, *, dry_run: bool = False
+    ) -> Mapping[str, Any]:
         """Returns the status of the report."""
         path = f"/{name}/report{'?dryRun=All' if dry_run else ''}"
         answer = await self._call("POST", path, {"kind": "LeaseReport", "spec": spec}, patience)

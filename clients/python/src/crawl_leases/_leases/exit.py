@@ -40,7 +40,9 @@ class Exit:
         token = int(status.get("lastToken", 0))
         allowed, denied = (tuple(status.get(name) or ()) for name in ("allowedTargets", "deniedTargets"))
         has_unknown_ip = status.get("fixedExit", False)
-        return cls(url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied, has_unknown_ip)
+        return cls(
+            url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied, has_unknown_ip
+        )
 
     @property
     def is_fixed(self) -> bool:

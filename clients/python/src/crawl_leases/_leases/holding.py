@@ -227,10 +227,11 @@ class Holding:
         # An exit that the lease has left gets no report, which would start a cooldown instead of a pause.
         return await self.next_exit()
 
-    async def offer_exit(self, used: Exit, idle: float, *, only_if_needed: bool, dry_run: bool) -> Answer | None:
+    async def offer_exit(self, used: Exit, *, only_if_needed: bool, dry_run: bool) -> Answer | None:
         """Lets the server exchange the exit, or give it to a waiting lease. Returns None if it does not answer."""
         if not (bound := self._bound_to(used)) or (self._api.outage and not dry_run):
             return None
+        idle = monotonic() - bound.pacer.keeper.last_start if bound.pacer else 0
         request = {"onlyIfNeeded": only_if_needed, "idleMilliseconds": int(1000 * min(idle, REPORT_SECONDS))}
         spec = {"result": "OK", "binding": used.binding, "rotation": request | {"traffic": dict(bound.counts)}}
         try:
@@ -253,6 +254,8 @@ class Holding:
             following = self._adopt(lease, lease.status["proxyURL"])
             if following.pacer and bound.pacer:
                 following.pacer.keeper.granted = bound.pacer.keeper.last_start
+                # The first success needs no report of its own if this process has had the exit before.
+                following.last_result = "OK" if following.pacer.keeper.last_start > -math.inf else ""
             self._enter(following, self._keep(following))
         elif answer.outcome == "GaveWay":
             log.debug("lease %s has left %s to another crawler", self._name, used.name)

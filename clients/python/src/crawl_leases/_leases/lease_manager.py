@@ -167,7 +167,9 @@ class LeaseManager:
             # The requests of an account use one exit, and by default one after the other.
             return LeaseSet(self, wanted, 1, self._requests_per_lease or 1, is_fixed=True)
         most = self._requests_per_lease or min(self._library_limit(wanted), MAX_PACED)
-        return LeaseSet(self, wanted, self._max_leases, most, is_fixed=self._requests_per_lease is not None, policy=self._rotation)
+        return LeaseSet(
+            self, wanted, self._max_leases, most, is_fixed=self._requests_per_lease is not None, policy=self._rotation
+        )
 
     def _put_back(self, use: Use, result: str | None, ends_retries: bool, size: int) -> None:
         def free_place(_: object = None) -> None:
@@ -194,10 +196,13 @@ class LeaseManager:
     def _count(self, use: Use, result: str | None, ended: float, size: int) -> asyncio.Task[Any] | None:
         if result == "OK":
             self._worked_at[use.leases.wanted.pool, use.exit.name] = ended
+            use.history.add_page(ended - use.started)
         return use.member.holding.count(result, use.exit, use.started, ended, size, use.host)
 
     def _pause(self, use: Use, refusal: Refusal) -> None:
         self._count_successes()
+        if use.overlaps:
+            use.history.overlap_refused_at = refusal.at
         if use.pacer is not None:
             use.pacer.refuse(use.host, refusal)
 
@@ -310,7 +315,8 @@ class LeaseManager:
     def _log_wait(self, leases: LeaseSet) -> None:
         now = monotonic()
         is_due = now > max(self._logged_at + LOG_SECONDS, leases.last_progress + EXPLAIN_AFTER)
-        if not is_due or leases.is_held_back or not leases.is_blocked:
+        takes_turns = leases.has_given_way and now < leases.last_progress + LOG_SECONDS
+        if not is_due or takes_turns or leases.is_held_back or not leases.is_blocked:
             return
         obstacle = self.obstacle(leases.wanted)
         if obstacle is None and now < leases.last_progress + 3 * EXPLAIN_AFTER:

@@ -37,8 +37,9 @@ OUTAGE_SECONDS = 3600.0
 MAX_SHARED = 4
 #: After a pause, it takes only one for so many seconds, because the server may be about to learn a rate.
 RECOVERY_SECONDS = 1.0
-#: The most for a lease with a rate. A slow response must not make it miss its turns.
-MAX_PACED = 8
+#: The most for a lease with a rate. A slow response must not make it miss its turns, except for so many seconds after
+#: the site has refused such an overlap.
+MAX_PACED, OVERLAP_SECONDS = 8, 120.0
 #: When a limit for all exits together has held requests back for so many seconds, unneeded leases are released.
 SURPLUS_SECONDS = 5.0
 #: A crawl that rotates releases the leases that no request has needed for so many seconds.
@@ -58,6 +59,8 @@ class Use:
     started: float = 0.0
     #: The host of the request, if the lease serves several.
     host: str | None = None
+    #: Whether it has started although the exit had its usual number of requests.
+    overlaps: bool = False
 
     @property
     def keeps_pace(self) -> bool:
@@ -133,7 +136,14 @@ class LeaseSet:
     number of free proxies."""
 
     def __init__(
-        self, owner: Owner, wanted: Wanted, max_leases: int, requests_per_lease: int, *, is_fixed: bool, policy: Policy | None = None
+        self,
+        owner: Owner,
+        wanted: Wanted,
+        max_leases: int,
+        requests_per_lease: int,
+        *,
+        is_fixed: bool,
+        policy: Policy | None = None,
     ) -> None:
         """Without `is_fixed`, `requests_per_lease` is only the most, and a lease takes one request where it can.
         Without a `policy`, the leases do not rotate."""
@@ -225,7 +235,9 @@ class LeaseSet:
         retries = self._retries_without_exit()
         is_capped = self._is_capped(ready, now)
         leaving = sum(member.history.is_leaving for member in ready)
-        is_short = not is_capped and (len(self.waiters) > leaving or any(member.requests > 1 for member in self.members))
+        is_short = not is_capped and (
+            len(self.waiters) > leaving or any(member.requests > 1 for member in self.members)
+        )
         self._release_unneeded(ready, is_capped, now)
         most = self._most_leases if self._timer else self._max_leases
         if (is_short and len(self.members) < most) or any(map(self._may_grow_for, retries)):
@@ -334,13 +346,14 @@ class LeaseSet:
 
     def _start_request(self, free: list[Member], host: str | None, now: float) -> Use:
         member = min(free, key=_load)
+        overlaps = member.requests >= member.usual_overlap
         member.requests += 1
         member.history.requests += 1
         self._fewest_idle = min(self._fewest_idle, sum(not other.requests for other in free))
         self.last_progress = now
         if member.pacer is not None:
             member.pacer.turns.start(host, now)
-        return Use(self, member, member.exit, member.history, member.pacer, now, host)
+        return Use(self, member, member.exit, member.history, member.pacer, now, host, overlaps)
 
     def _with_room(self, members: list[Member]) -> list[Member]:
         most = self._requests_per_lease
@@ -352,7 +365,8 @@ class LeaseSet:
             return [member for member in members if member.requests < most]
         # The site gets no more requests at a time than it would get from a pool with enough proxies.
         is_pool_used_up = self.denial is not None or self._is_pending()
-        may_share = is_pool_used_up and running < self._max_leases
+        has_refused_exit = any(it.history.has_failed and not it.requests for it in self.members)
+        may_share = (is_pool_used_up or has_refused_exit) and running < self._max_leases
         shared, now = min(most, MAX_SHARED) if may_share else 1, monotonic()
 
         def places(member: Member) -> int:
@@ -360,7 +374,8 @@ class LeaseSet:
             if member.pacer is None or not member.history.has_worked or member.history.has_failed:
                 return 1
             if member.rate < math.inf:
-                return most
+                limits_connections = now < member.history.overlap_refused_at + OVERLAP_SECONDS
+                return min(most, math.ceil(member.usual_overlap)) if limits_connections else most
             has_paused = any(now < keeper.paused_until + RECOVERY_SECONDS for keeper in member.pacer.turns.all)
             return 1 if has_paused else shared
 

@@ -10,6 +10,9 @@ from .holding import Bound, Holding
 from .pace import Pace
 from .pacer import Pacer
 
+#: The weight of the last page in the mean time of a page.
+PAGE_WEIGHT = 0.1
+
 
 @dataclass(eq=False)
 class ExitHistory:
@@ -25,6 +28,10 @@ class ExitHistory:
     generation: int = 0
     #: Until then the lease is kept, so that the server gives a retry another exit.
     keep_until: float = 0.0
+    #: The mean time of a page.
+    page_seconds: float = 0.0
+    #: When the site last refused a request that had started beside an unusually slow one.
+    overlap_refused_at: float = -math.inf
     #: The exit that the lease has given for this one at a rotation.
     previous: Exit | None = None
     #: When this visit to the exit began, its requests so far, and when the exit was last offered to the server.
@@ -35,6 +42,9 @@ class ExitHistory:
     is_leaving: bool = False
     #: Whether the program is still reading a body that comes through this exit.
     is_streaming: Callable[[], bool] = lambda: False
+
+    def add_page(self, seconds: float) -> None:
+        self.page_seconds += (seconds - self.page_seconds) * (PAGE_WEIGHT if self.page_seconds else 1)
 
     def stay(self, now: float) -> None:
         """Begins another visit to the same exit."""
@@ -82,6 +92,11 @@ class Member:
     @property
     def rate(self) -> float:
         return math.inf if (pace := self.pace) is None or pace.rate is None else pace.rate
+
+    @property
+    def usual_overlap(self) -> float:
+        """How many requests at a time its rate needs if no page is slower than usual."""
+        return max(1, self.rate * self.history.page_seconds)
 
     @property
     def has_own_rate(self) -> bool:

@@ -9,11 +9,10 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
-from typing import Any
 
 from .. import _background
 from .holding import Answer
-from .member import Member
+from .member import ExitHistory, Member
 
 #: A lease keeps its exit for so many seconds at least. It wants another one after so many requests, or seconds.
 SHORTEST_VISIT, VISIT_REQUESTS, LONGEST_VISIT = 5.0, 10, 60.0
@@ -21,6 +20,8 @@ SHORTEST_VISIT, VISIT_REQUESTS, LONGEST_VISIT = 5.0, 10, 60.0
 LONG_WAIT = 0.5
 #: Seconds between two dry runs of a crawl that lead nowhere.
 ASK_SECONDS = 2.0
+#: While exchanges succeed, so many leases offer their exits at a time. Otherwise only one does.
+MAX_OFFERS = 4
 #: A lease that is leaving waits so many seconds for the program to read a body. Then it stays.
 STREAM_SECONDS = 1.0
 #: With its extra leases, a crawl has at most so many. Each needs open files.
@@ -46,8 +47,8 @@ class Rotation:
         self._max_leases = max_leases
         self._on_change = on_change
         self._spreads = policy.from_start
-        #: One lease at a time offers its exit.
-        self._offering: asyncio.Task[Any] | None = None
+        #: The leases that wait for the server's answer.
+        self._offering: set[Member] = set()
         #: Before these times, there is no dry run, and no lease asks for an exchange.
         self._ask_at = self._exchange_at = -math.inf
         #: Whether the last wish for another exit was met, so that the next one needs no dry run.
@@ -69,50 +70,62 @@ class Rotation:
         done = [member for member in movable if may_exchange and _is_done(member, now)]
         for member in done if self._finds_exits else ():
             member.history.is_leaving = True
-        if self._offering is not None:
-            return
-        for member in [member for member in ready if member.history.is_leaving and not member.requests]:
-            if not member.history.is_streaming():
-                return self._offer(member, ready, wants_other=member in done)
-            if now > member.last_used + STREAM_SECONDS:
-                member.history.stay(now)
-        if may_exchange and waits_for and self._policy.skips_waits:
-            best = max((it for it in movable if not it.requests and it.works), key=waits_for, default=None)
+        most = MAX_OFFERS if self._finds_exits else 1
+        for member in [it for it in ready if it.history.is_leaving and not it.requests and it not in self._offering]:
+            if member.history.is_streaming():
+                if now > member.last_used + STREAM_SECONDS:
+                    member.history.stay(now)
+            elif len(self._offering) < most:
+                self._start_offer(member, ready, wants_other=member in done)
+        staying = [it for it in movable if not it.history.is_leaving and it not in self._offering]
+        if may_exchange and waits_for and self._policy.skips_waits and len(self._offering) < most:
+            best = max((it for it in staying if not it.requests and it.works), key=waits_for, default=None)
             if best and waits_for(best) > now + LONG_WAIT and best.has_own_rate and not best.history.is_streaming():
                 best.history.is_leaving = True
-                return self._offer(best, ready, wants_other=True)
-        due = (it for it in movable if now > it.history.offered_at + SHORTEST_VISIT and not it.history.is_leaving)
-        if now >= self._ask_at and (first := min(due, key=lambda it: it.history.offered_at, default=None)):
-            self._offer(first, ready, wants_other=first in done)
+                self._start_offer(best, ready, wants_other=True)
+        if staying and now >= self._ask_at and not self._offering:
+            first = min(staying, key=lambda it: it.history.offered_at)
+            if _is_due(first, now):
+                self._start_offer(first, ready, wants_other=first in done)
 
-    def _offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
+    def _start_offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
         async def offer() -> None:
-            answer = await member.holding.offer_exit(exit, idle, only_if_needed=not wants_other, dry_run=is_dry_run)
-            now, self._offering = monotonic(), None
-            history.offered_at = now
-            has_use_for_extras = self.takes_extras and member.has_own_rate
+            answer = await member.holding.offer_exit(exit, only_if_needed=not wants_other, dry_run=is_dry_run)
+            self._offering.discard(member)
             if answer is not None:
-                with_extras = min(len(ready) + answer.free_exits, MAX_WITH_EXTRAS) if has_use_for_extras else 0
-                self.most_leases = max(self._max_leases, with_extras)
-            answer = answer or Answer(retry_after=ASK_SECONDS)
-            if wants_other:
-                self._finds_exits, self._exchange_at = not answer.retry_after, now + answer.retry_after
-            if answer.outcome == "Kept":
-                self._ask_at, history.is_leaving = now + ASK_SECONDS, False
-                for other in ready if answer.retry_after else ():
-                    other.history.is_leaving = False
-                if wants_other and not answer.retry_after:
-                    history.stay(now)
-            elif is_dry_run:
-                self._ask_at, history.is_leaving = now + LONG_WAIT, True
-            elif answer.outcome == "GaveWay":
-                self.gave_way_at = now
-            asyncio.get_running_loop().call_later(answer.retry_after, self._on_change)
+                with_extras = len(ready) + answer.free_exits if self.takes_extras and member.has_own_rate else 0
+                self.most_leases = max(self._max_leases, min(with_extras, MAX_WITH_EXTRAS))
+            self._follow(answer or Answer(retry_after=ASK_SECONDS), history, is_dry_run, wants_other)
+            for other in ready if wants_other and not self._finds_exits else ():
+                other.history.is_leaving &= other in self._offering
             self._on_change()
 
         exit, history, is_dry_run = member.exit, member.history, not member.history.is_leaving
-        idle = monotonic() - member.pacer.keeper.last_start if member.pacer else 0
-        self._offering = _background.keep_running(offer())
+        self._offering.add(member)
+        _background.keep_running(offer())
+
+    def _follow(self, answer: Answer, history: ExitHistory, is_dry_run: bool, wants_other: bool) -> None:
+        now = history.offered_at = monotonic()
+        if wants_other:
+            self._finds_exits, self._exchange_at = not answer.retry_after, now + answer.retry_after
+            asyncio.get_running_loop().call_later(answer.retry_after, self._on_change)
+        if answer.outcome == "Kept":
+            self._ask_at, history.is_leaving = now + ASK_SECONDS, False
+            if wants_other and not answer.retry_after:
+                # The exit is trying a higher rate.
+                history.stay(now)
+        elif is_dry_run:
+            self._ask_at, history.is_leaving = now + LONG_WAIT, True
+        elif answer.outcome == "GaveWay":
+            self.gave_way_at = now
+
+
+def _is_due(member: Member, now: float) -> bool:
+    """Under a ceiling, the next holder waits a whole interval. So a busy lease offers its exit just after a request."""
+    due = member.history.offered_at + SHORTEST_VISIT
+    if (pacer := member.pacer) and pacer.keeper.pace and pacer.keeper.pace.under_ceiling:
+        return pacer.keeper.last_start > due or now > due + SHORTEST_VISIT
+    return now > due
 
 
 def _is_done(member: Member, now: float) -> bool:

@@ -1,0 +1,142 @@
+//! `spec.rotation` of a report, and the shares of a ceiling that dead crawlers keep.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::Server;
+use super::sites::{CRAWLER, SITE, paced, rate};
+use crate::lease;
+
+fn of_crawl(id: &str) -> Value {
+    json!({"target": SITE, "keepsPace": true, "waitSeconds": 60, "crawl": {"id": id}})
+}
+
+fn offer(idle_milliseconds: u32) -> Value {
+    json!({"result": "OK", "rotation": {"idleMilliseconds": idle_milliseconds}})
+}
+
+#[tokio::test]
+async fn an_exchange_is_stored_at_once_and_a_late_ban_still_hits_the_old_exit() {
+    let server = Server::start().await;
+    server.exits(2);
+    let (_, made) = server.create(&CRAWLER, &lease("a", &of_crawl("a"))).await;
+    let (old, rotation) = (
+        &made["status"],
+        &server.report_status("a", &offer(0)).await["rotation"],
+    );
+    assert_eq!(rotation["outcome"], "Exchanged");
+    assert_ne!(rotation["lease"]["proxy"], old["proxy"]);
+    assert_eq!(server.get("a").await.unwrap()["status"], rotation["lease"]);
+
+    let binding = json!({"proxyUID": old["proxy"]["uid"], "token": old["lastToken"]});
+    let ban = json!({"result": "Banned", "binding": binding});
+    assert_eq!(server.report_status("a", &ban).await["counted"], true);
+    assert_eq!(
+        server.report_status("a", &offer(0)).await["rotation"]["outcome"],
+        "Kept"
+    );
+}
+
+#[tokio::test]
+async fn the_next_crawler_gets_the_exit_and_waits_for_the_rest_of_its_interval() {
+    let server = Server::start().await;
+    server.exits(1);
+    server
+        .create_site(
+            "crawlers",
+            SITE,
+            &json!({"maxRequestsPerSecondPerExit": 0.125}),
+        )
+        .await;
+    for (name, crawl) in [("a", "first"), ("a-2", "first"), ("b", "second")] {
+        assert_eq!(
+            server
+                .create(&CRAWLER, &lease(name, &of_crawl(crawl)))
+                .await
+                .0,
+            201
+        );
+    }
+    server.clock.advance(Duration::from_secs(5));
+    assert_eq!(
+        server.report_status("a", &offer(3000)).await["rotation"]["outcome"],
+        "GaveWay"
+    );
+    let bound = async || {
+        server
+            .get("b")
+            .await
+            .filter(|it| it["status"]["phase"] == "Bound")
+    };
+    let pace = &server.until("the exit", bound).await["status"]["pace"];
+    assert_eq!(
+        (&pace["waitMilliseconds"], &pace["pauseMilliseconds"]),
+        (&json!(5000), &json!(0))
+    );
+}
+
+#[tokio::test]
+async fn what_cannot_rotate_is_refused_by_the_name_of_its_field() {
+    let server = Server::start().await;
+    server.exits(1);
+    let field =
+        |(code, error): (u16, Value)| (code, error["details"]["causes"][0]["field"].clone());
+    for mut spec in [json!({}), json!({"target": SITE, "session": "me"})] {
+        spec["crawl"] = json!({"id": "a"});
+        assert_eq!(
+            field(server.create(&CRAWLER, &lease("a", &spec)).await),
+            (422, json!("spec.crawl"))
+        );
+    }
+    server.paced_lease("a").await;
+    assert_eq!(
+        field(server.report(&CRAWLER, "a", &offer(0)).await),
+        (422, json!("spec.rotation"))
+    );
+}
+
+#[tokio::test]
+async fn after_a_restart_a_dead_crawler_keeps_only_the_share_that_it_had() {
+    let server = Server::start().await;
+    server.exits(3);
+    server
+        .create_site("crawlers", SITE, &json!({"maxRequestsPerSecond": 2}))
+        .await;
+    let mut pace = server.paced_lease("dead").await;
+    server.paced_lease("gone").await;
+    for _ in 0..2 {
+        let mut idle = paced("OK", &pace, 0);
+        idle["pace"]["heldBack"] = false.into();
+        pace = server.report_status("dead", &idle).await["pace"].clone();
+    }
+    assert!(rate(&pace) < 0.02, "{pace}");
+    let server = server.restarted(Duration::from_secs(1)).await;
+    server.exits(3);
+    let next = server.paced_lease("next").await;
+    assert!((1.98..=2.0 - rate(&pace)).contains(&rate(&next)), "{next}");
+}
+
+#[tokio::test]
+async fn a_silent_holder_is_named_and_loses_its_share_only_if_the_site_asks_for_that() {
+    for (timeout, expected) in [
+        (None, (json!(0.0), json!("dead"))),
+        (Some(30), (json!(2.0), Value::Null)),
+    ] {
+        let server = Server::start().await;
+        server.exits(2);
+        let spec = json!({"maxRequestsPerSecond": 2, "shareTimeoutSeconds": timeout});
+        assert_eq!(server.create_site("crawlers", SITE, &spec).await.0, 201);
+        server.paced_lease("dead").await;
+        server.clock.advance(Duration::from_mins(1));
+        let first = server.paced_lease("next").await;
+        server
+            .site_with("crawlers", |status| status["leases"] == 2)
+            .await;
+        let pace = &server.report_status("next", &paced("OK", &first, 0)).await["pace"];
+        assert_eq!(
+            (pace["requestsPerSecond"].clone(), pace["heldBy"].clone()),
+            expected
+        );
+    }
+}

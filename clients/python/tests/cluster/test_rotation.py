@@ -1,0 +1,89 @@
+"""Crawls that rotate. The benchmarks `rate-limit` and `replicas` have the large pools, and the default times."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from crawling.endless import Crawler
+from crawling.proxy_sites import apply_site
+from crawling.run import MIDDLEWARE, pages
+from crawling.system import cooldowns, objects, wait_for
+from crawling.web import EXITS, FORBIDDEN
+
+from crawl_leases import ConfigurationError
+from crawl_leases._crawling import adapter
+from crawl_leases._leases import lease_set, rotation
+from crawl_leases.requests import LeaseSession
+
+
+@pytest.fixture(autouse=True)
+def short_visits(monkeypatch):
+    for name, value in {"SHORTEST_VISIT": 0.1, "ASK_SECONDS": 0.1, "VISIT_REQUESTS": 2}.items():
+        monkeypatch.setattr(rotation, name, value)
+
+
+def fetch(session, url, count=1):
+    with ThreadPoolExecutor(count) as threads:
+        assert all(list(threads.map(session.get, pages(url, count))))
+    return True
+
+
+def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
+    shop.delay = 0.2
+    with LeaseSession("six", max_leases=2) as session:
+        wait_for("all exits", lambda: fetch(session, shop.http, 4) and set(shop.addresses()) == set(EXITS))
+        assert len(objects("proxyleases")) == 2
+
+
+@pytest.mark.parametrize("options", [{}, {"session": "account"}, {"rotate": False}], ids=["alone", "session", "off"])
+def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(web, shop, options):
+    other = web.site()
+    with LeaseSession("six", **options) as staying, LeaseSession("six", rotate=True) as rotating:
+        wait_for(
+            "four exits",
+            lambda: fetch(staying, shop.http) and fetch(rotating, other.http) and len(other.addresses()) >= 4,
+        )
+    assert len(shop.addresses()) == 1
+
+
+def test_a_session_cannot_rotate():
+    with pytest.raises(ConfigurationError, match="a session keeps its exit"):
+        LeaseSession("six", session="account", rotate=True)
+
+
+def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
+    other = web.site()
+    with LeaseSession("six", rotate=True, max_leases=1) as session:
+        streamed = session.get(shop.http, stream=True)
+        wait_for(
+            "three exits",
+            lambda: fetch(session, shop.http) and fetch(session, other.http) and len(other.addresses()) >= 3,
+        )
+        assert len(shop.addresses()) == 1
+        assert "Hello" in streamed.text
+        wait_for("another exit", lambda: fetch(session, shop.http) and len(shop.addresses()) > 1)
+
+
+def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
+    shop.delay = 0.5
+    with Crawler("scrapy", f"{shop.http}/spider", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL="one") as spider:
+        wait_for("the spider", lambda: shop.visits)
+        with LeaseSession("one", wait=60) as session:
+            fetch(session, shop.http)
+            wait_for("the spider's next turn", lambda: shop.visits[-1].path.startswith("/spider"))
+        assert spider.lost == []
+
+
+def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop, monkeypatch):
+    monkeypatch.setattr(adapter, "MAX_LEASES", 2)
+    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    with LeaseSession("six") as session:
+        wait_for("extra leases", lambda: fetch(session, shop.http, 16) and len(objects("proxyleases")) >= 6)
+        monkeypatch.setattr(lease_set, "UNNEEDED_SECONDS", 1)
+        shop.delay = 0.3
+        wait_for("their release", lambda: fetch(session, shop.http) and len(objects("proxyleases")) <= 2)
+
+
+def test_a_crawl_that_rotates_finds_a_ban(shop):
+    shop.policy, shop.delay = lambda visit: FORBIDDEN if visit.address == EXITS[3] else None, 0.2
+    with LeaseSession("six", max_leases=2) as session:
+        assert wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop)) == {EXITS[3]}
