@@ -167,9 +167,9 @@ kind: ProxyPool
 metadata:
   name: crawler
 spec:
-  # Four workers share an exit and its rate. If the site limits each address, they take more leases, and the pool grows.
-  # Lower this for a site that bans busy addresses without a warning.
-  maxLeasesPerTarget: 4
+  # Each worker gets an exit of its own. If your site has a ceiling, or limits all addresses together, set this to 4, which saves
+  # three of four machines. On a site that limits each address, workers that share an exit get fewer pages.
+  maxLeasesPerTarget: 1
   template:
     spec:
       provider: local

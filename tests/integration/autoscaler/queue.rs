@@ -75,8 +75,8 @@ async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
         workers: 8,
         pages: 400,
         pages_per_worker: 2,
-        // Two exits have room for all workers, so only the rate limit adds a third.
-        exits: 3,
+        // Eight exits have room for all workers, so only the rate limit adds a ninth.
+        exits: 9,
     };
     Box::pin(run_recipe(pace)).await;
 }
