@@ -44,6 +44,11 @@ impl ControllerContext {
             self.allocator.sync_lease(status::stored_lease(&lease));
             return Ok(true);
         }
+        // The disposition is that of a proxy which the lease has left, or is leaving.
+        let present = self.allocator.lease(&tracked.key.uid);
+        if present.is_some_and(|it| it.proxy != tracked.proxy || it.releasing) {
+            return Ok(true);
+        }
         let now = self.clock.now();
         let drain_deadline = match &disposition {
             LeaseDisposition::Revoke { reason } => {

@@ -50,6 +50,7 @@ impl HeldLease {
             keeper.traffic.add(request.traffic);
         }
         if let Some(pacer) = grant.pacer().filter(|_| answer.is_err()) {
+            pacer.doubt_share();
             pacer.retry_report_after(None, RETRY.base);
         }
         answer

@@ -226,7 +226,7 @@ impl State {
     }
 
     /// Whether a lease has another proxy by now.
-    fn has_left(&self, uid: &str, id: ProxyId) -> bool {
+    pub(super) fn has_left(&self, uid: &str, id: ProxyId) -> bool {
         let proxy = self.leases.get(uid).and_then(|lease| lease.proxy);
         proxy.is_some_and(|present| present != id)
     }

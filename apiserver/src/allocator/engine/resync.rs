@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::State;
-use crate::allocator::index::record_write::{Arrival, Binding, Effect};
+use crate::allocator::index::record_write::{Binding, Effect};
 use crate::allocator::limits::sites::Held;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record::GrantsRecord;
@@ -88,14 +88,24 @@ impl State {
                 continue;
             };
             if let Effect::Arrive(arrival) = &effect {
-                self.abandon_exchange(id, arrival, stored.get(key).copied());
+                self.proxies.unreserve_slot(id, &arrival.request);
+                let lease = stored.get(key).copied();
+                self.rejoin_site(&key.uid, lease.and_then(|it| it.share_of_ceiling));
+                moved.extend(
+                    lease.filter(|it| matches!(&it.state, StoredState::Bound(on) if *on == uid)),
+                );
                 continue;
             }
             match stored.get(key).map(|lease| &lease.state) {
                 Some(StoredState::Bound(on)) if *on == uid => self.keep_slot(id, key),
                 // It has exchanged its proxy.
                 Some(StoredState::Bound(_)) if matches!(effect, Effect::Release(_)) => {
-                    moved.extend(stored.get(key).copied());
+                    moved.extend(
+                        stored
+                            .get(key)
+                            .copied()
+                            .filter(|_| !self.has_left(&key.uid, id)),
+                    );
                 },
                 Some(StoredState::Pending(..)) => {
                     match effect {
@@ -123,17 +133,6 @@ impl State {
             }
         }
         self.mark_endpoint_outdated(id, true);
-    }
-
-    /// The write of an exchange may have failed. The holder has got no answer, and keeps the pace that it had.
-    fn abandon_exchange(&mut self, id: ProxyId, arrival: &Arrival, stored: Option<&StoredLease>) {
-        self.proxies.unreserve_slot(id, &arrival.request);
-        if let Some((domain, lease)) = arrival.request.target.as_ref().zip(stored)
-            && matches!(lease.state, StoredState::Bound(_))
-        {
-            self.sites.leave(domain, &lease.key.uid, self.now);
-            self.sync_lease(lease.clone(), self.now);
-        }
     }
 
     fn keep_slot(&mut self, id: ProxyId, key: &LeaseKey) {

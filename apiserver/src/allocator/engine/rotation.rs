@@ -9,7 +9,6 @@ use super::session_choice::SessionGrant;
 use super::{State, WritePending};
 use crate::allocator::index::proxy_index::least_used::Candidate;
 use crate::allocator::index::record_write::{Arrival, Effect, RecordWrite};
-use crate::allocator::limits::sites::Standing;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::lease::TrackedLease;
 use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
@@ -105,8 +104,9 @@ impl State {
             return Some(Move::GiveWay);
         }
         if is_surplus {
-            return self
-                .choose_by_standing(&facts, Standing::Open)
+            let mut others = self.inviting(request).map(|it| it.id);
+            return others
+                .find(|id| self.proxies.check(&facts, *id).is_ok())
                 .map(Move::Exchange);
         }
         let domain = request

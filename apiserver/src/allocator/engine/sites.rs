@@ -76,12 +76,15 @@ impl State {
         let leases = self.leases.on_proxy(id, None);
         let uids: Vec<_> = leases.map(|(uid, _)| Arc::clone(uid)).collect();
         for uid in uids {
-            let share = self.share_of_ceiling(&uid);
-            if let Some(domain) = self.leases.get(&uid).and_then(|it| it.target.as_ref()) {
-                self.sites.leave(domain, &uid, self.now);
-            }
-            self.join_site(&uid, Held::restored(share));
+            self.rejoin_site(&uid, self.share_of_ceiling(&uid));
         }
+    }
+
+    pub(super) fn rejoin_site(&mut self, uid: &str, share: Option<Rate>) {
+        if let Some(domain) = self.leases.get(uid).and_then(|it| it.target.as_ref()) {
+            self.sites.leave(domain, uid, self.now);
+        }
+        self.join_site(uid, Held::restored(share));
     }
 
     /// The highest rate that the holder of a lease may be keeping, if its site has a ceiling.
@@ -114,6 +117,31 @@ impl State {
             self.add_site(&domain);
         }
         self.sites.report(&domain, &uid, report, refusal, self.now)
+    }
+
+    /// A stand-in for the lease visits its earlier exit, and reports the refusal there.
+    pub(crate) fn pause_left_exit(
+        &mut self,
+        uid: &str,
+        exit: &str,
+        refusal: Refusal,
+    ) -> Option<()> {
+        let lease = self.leases.get(uid).filter(|lease| lease.crawl.is_some())?;
+        let (domain, mut facts) = (lease.target.clone()?, self.site_lease(lease)?);
+        *facts.exit.as_mut()? = exit.into();
+        let (stand_in, now) = (Arc::default(), self.now);
+        self.add_site(&domain);
+        self.sites
+            .join(&domain, &stand_in, facts, Held::Rate(0.0), now);
+        self.sites.report(
+            &domain,
+            &stand_in,
+            &PaceReport::default(),
+            Some(refusal),
+            now,
+        );
+        self.sites.leave(&domain, &stand_in, now);
+        Some(())
     }
 
     /// The best proxy that the rules allow, among those whose exits the site treats best. `worst` is the worst standing

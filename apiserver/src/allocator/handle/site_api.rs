@@ -37,6 +37,13 @@ impl Allocator {
         outcome
     }
 
+    /// Counts the refusal of an exit that a lease of a crawl has exchanged since.
+    pub(crate) fn pause_left_exit(&self, lease_uid: &str, exit: &str, refusal: Refusal) {
+        self.0
+            .update(|state| state.pause_left_exit(lease_uid, exit, refusal));
+        self.0.notifiers.sites.notify_one();
+    }
+
     /// Whether a lease could get another exit that does not pause for its site.
     pub(crate) fn has_unpaused_exit(&self, constraints: &LeaseConstraints) -> bool {
         let request = LeaseRequest {

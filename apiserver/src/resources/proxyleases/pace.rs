@@ -56,6 +56,11 @@ pub(super) fn is_unexplained(report: &LeaseReportSpec) -> bool {
     evidence.is_some_and(|evidence| evidence.unexplained)
 }
 
+/// Whether a refusal was a 5xx or no response at all, as from a host that is down.
+fn is_error(report: &LeaseReportSpec) -> bool {
+    report.http_status.is_none_or(|status| status >= 500)
+}
+
 /// Whether a response has come through the proxy.
 pub(super) fn has_response(report: &LeaseReportSpec) -> bool {
     match report.result {
@@ -80,7 +85,20 @@ impl LeaseStrategy {
         let Some(pace) = &report.pace else {
             return Ok(None);
         };
+        let asked = report.retry_after_seconds;
+        let refusal = (report.result == ReportResult::RateLimited).then_some(Refusal {
+            evidence: pace.evidence,
+            is_error: is_error(report),
+            retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
+        });
         if ctx.dry_run || binding.ended_at.is_some() {
+            if let Some(refusal) = refusal.filter(|_| !ctx.dry_run) {
+                let exit = self
+                    .allocator
+                    .counted_exit(&binding.proxy_uid, &binding.exit);
+                self.allocator
+                    .pause_left_exit(&binding.lease.uid, &exit, refusal);
+            }
             // Without a pace, the holder would conclude that the site has no limit.
             let pace = (!ctx.dry_run).then(|| self.allocator.pace(&binding.lease.uid));
             return Ok(Some(PaceOutcome {
@@ -90,12 +108,6 @@ impl LeaseStrategy {
         }
         // Until then, the shares of a ceiling are unknown.
         check_proxies_listed(&self.cluster)?;
-        let asked = report.retry_after_seconds;
-        let refusal = (report.result == ReportResult::RateLimited).then_some(Refusal {
-            evidence: pace.evidence,
-            is_error: report.http_status.is_none_or(|status| status >= 500),
-            retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
-        });
         let outcome = self
             .allocator
             .report_pace(&binding.lease.uid, pace, refusal);
@@ -113,7 +125,8 @@ impl LeaseStrategy {
         Ok(Some(outcome))
     }
 
-    /// Whether a lease gets another exit because of a refusal. A session keeps its exit while that may be a rate limit.
+    /// Whether a lease gets another exit because of a refusal. A session keeps its exit while that may be a rate limit
+    /// or an outage.
     pub(super) fn moves(
         &self,
         lease: &ProxyLease,
@@ -129,7 +142,10 @@ impl LeaseStrategy {
             && match verdict {
                 Verdict::Continues => false,
                 Verdict::Waits => !has_session && has_free_exit(),
-                Verdict::Closed => (!has_session || is_unexplained(report)) && has_free_exit(),
+                Verdict::Closed => {
+                    (!has_session || (is_unexplained(report) && !is_error(report)))
+                        && has_free_exit()
+                },
                 Verdict::Cooldown => true,
             }
     }

@@ -39,6 +39,37 @@ async fn an_exchange_is_stored_at_once_and_a_late_ban_still_hits_the_old_exit() 
 }
 
 #[tokio::test]
+async fn a_late_refusal_pauses_the_exit_that_the_lease_has_left() {
+    let server = Server::start().await;
+    server.exits(2);
+    let old = &server.create(&CRAWLER, &lease("a", &of_crawl("a"))).await.1["status"];
+    server.report_status("a", &offer(0)).await;
+    let binding = json!({"proxyUID": old["proxy"]["uid"], "token": old["lastToken"]});
+    let refusal =
+        json!({"result": "RateLimited", "retryAfterSeconds": 7, "binding": binding, "pace": {}});
+    assert_eq!(
+        server.report_status("a", &refusal).await["restUntil"],
+        Value::Null
+    );
+    let (_, next) = server.create(&CRAWLER, &lease("b", &of_crawl("b"))).await;
+    assert_eq!(next["status"]["pace"]["pauseMilliseconds"], 7000);
+}
+
+#[tokio::test]
+async fn a_session_keeps_its_exit_through_a_long_outage() {
+    let server = Server::start().await;
+    server.exits(2);
+    let spec = json!({"target": SITE, "keepsPace": true, "session": "me", "ttlSeconds": 3600});
+    server.create(&CRAWLER, &lease("a", &spec)).await;
+    let pace = json!({"mayMove": true, "evidence": {"unexplained": true}});
+    let refusal = json!({"result": "RateLimited", "httpStatus": 502, "pace": pace});
+    for _ in 0..20 {
+        assert_eq!(server.report_status("a", &refusal).await["phase"], "Bound");
+        server.clock.advance(Duration::from_mins(1));
+    }
+}
+
+#[tokio::test]
 async fn the_next_crawler_gets_the_exit_and_waits_for_the_rest_of_its_interval() {
     let server = Server::start().await;
     server.exits(1);

@@ -23,6 +23,16 @@ def test_random_refusals_rest_no_exit(shop, tmp_path):
     assert cooldowns(shop) == set()
 
 
+def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
+    def policy(visit):
+        is_banned = len(shop.visits) % 7 > 0 if len(shop.visits) > 4 else len(shop.visits) == 3
+        return (403 if is_banned else 200), {}, "Hello"
+
+    shop.policy = policy
+    with LeaseSession("rotating", retries=2) as session:
+        assert all(session.get(url, headers={"Connection": "close"}).ok for url in pages(shop.http, 8))
+
+
 def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
     is_banned = True
 

@@ -45,6 +45,13 @@ def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(we
     assert len(shop.addresses()) == 1
 
 
+def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
+    with LeaseSession("six") as session:
+        statuses = [session.get(f"{shop.https}/{path}", verify=False).status_code for path in ["in", "crash", *"abcd"]]
+    assert statuses == [200, 500, 200, 200, 200, 200]
+    assert {visit.address for visit in shop.visits[-4:]} == {shop.visits[0].address}
+
+
 def test_a_session_cannot_rotate():
     with pytest.raises(ConfigurationError, match="a session keeps its exit"):
         LeaseSession("six", session="account", rotate=True)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crawl_api::pace::{MAX_PAUSE, PaceReport};
 use crawl_api::target;
 use lease_client::{AfterReport, LeaseReportSpec, RateRefusal, ReportResult};
 use serde_json::{Value, json};
@@ -79,7 +80,7 @@ pub(crate) async fn report(
         report.spec.result,
         report.spec.then == Some(AfterReport::Replace),
     );
-    let spec = LeaseReportSpec {
+    let mut spec = LeaseReportSpec {
         target: report.spec.target.or_else(|| domain.clone()),
         binding: Some(visit.exit.binding.clone()),
         ..report.spec
@@ -98,6 +99,15 @@ pub(crate) async fn report(
             None => exit.lease.report(&exit.grant(), spec).await?,
         }
     } else {
+        // With a pace, the exit pauses as it would have before the rotation.
+        let pauses = result == ReportResult::RateLimited
+            && u64::from(spec.retry_after_seconds.unwrap_or(0)) <= MAX_PAUSE.as_secs()
+            && fleet.config.lease.keeps_pace != Some(false)
+            && domain.as_deref() == visit.site.as_deref().or(Some(&visit.to.domain))
+            && fleet.table.lock().state.has_rotated(&visit);
+        if pauses {
+            (spec.pace, spec.then, replaces) = (Some(PaceReport::default()), None, false);
+        }
         fleet.leases.report(&visit.exit.lease, spec).await?
     };
     fleet.monitor.count_report(result);

@@ -121,6 +121,17 @@ impl State {
         (is_comparable && route.last_replaced < Some(visit.lease)).then_some(id)
     }
 
+    /// For a visit without a present lease: whether its lease has exchanged that exit, or is about to.
+    pub(crate) fn has_rotated(&self, visit: &Visit) -> bool {
+        let mut records = self
+            .routes
+            .get(&visit.route)
+            .into_iter()
+            .flat_map(|it| &it.visits);
+        self.leases.contains_key(&visit.lease)
+            || records.any(|it| it.has_rotated && it.visit.lease == visit.lease)
+    }
+
     /// A lease counts as busy until [`Self::end_report`]. The cooldown of a report may be known before the answer to it, and
     /// must not release the lease, to which the server has perhaps given its next exit already.
     pub(crate) fn begin_report(&mut self, id: LeaseId) {

@@ -321,6 +321,16 @@ impl Pacer {
         Some(Notice::NoShare { site, held_by })
     }
 
+    /// An offer got no answer, so others may have this lease's share of a ceiling by now. The next report tells.
+    pub(crate) fn doubt_share(&self) {
+        if let Some(pace) = &mut self.timekeeper.lock().pace
+            && (pace.under_ceiling
+                || pace.limited_by == Some(crawl_api::pace::RateLimit::CeilingPerExit))
+        {
+            pace.requests_per_second = Some(Rate(0.0));
+        }
+    }
+
     pub(crate) fn last_start(&self) -> Option<Duration> {
         self.timekeeper.lock().last_start
     }

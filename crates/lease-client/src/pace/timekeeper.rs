@@ -115,7 +115,7 @@ pub struct Outlook {
 
 #[derive(Debug, Default)]
 pub(super) struct Timekeeper {
-    pace: Option<Pace>,
+    pub(super) pace: Option<Pace>,
     pub(super) granted_at: Duration,
     /// When the interval of the exit's last holder ends.
     first_turn: Duration,

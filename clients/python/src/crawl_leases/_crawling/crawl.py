@@ -30,6 +30,7 @@ R = TypeVar("R")
 GOOD_PAGES, HOSTS = 16, 1000
 #: So many refused pages are remembered, in case a redirect leads to one.
 REFUSED_PAGES = 10_000
+RECENT_ATTEMPTS = 100
 SAFE_METHODS = ("GET", "HEAD")
 #: These may be sent again although the site may have processed them (RFC 9110, section 9.2.2).
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
@@ -78,6 +79,8 @@ class Site:
     refused_since: float = math.inf
     #: When an exit was last found at fault, or a page last came after a refusal.
     refused_good_page_at: float = -math.inf
+    #: Whether each of the last attempts was refused.
+    attempts: deque[bool] = field(default_factory=lambda: deque(maxlen=RECENT_ATTEMPTS))
     #: Only for exits that cannot pause.
     record: SiteRecord = field(default_factory=SiteRecord)
     statuses: OddStatuses = field(default_factory=OddStatuses)

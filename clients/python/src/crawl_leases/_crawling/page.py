@@ -172,6 +172,7 @@ class Page(Attempts[R]):
             else:
                 counted, tries_again = self._fail(use, evidence, control)
             _update_history(use, evidence, control)
+            self.site.attempts.append(evidence.outcome.result in REFUSALS)
             for failure in self.failures:
                 failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if tries_again else 0
             # A suspected exit keeps its lease, so that the next pages can test it.
@@ -233,6 +234,7 @@ class Page(Attempts[R]):
             )
         self._note_success(use)
         self._refusals.succeed()
+        self._unpaced.succeed()
         # An error page of the site does not show that it serves this exit.
         is_served = status < 500
         is_cleared = is_served and site.record.succeed(exit, self.section)

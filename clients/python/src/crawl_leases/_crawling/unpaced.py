@@ -5,6 +5,7 @@ lock of the crawl.
 """
 
 from dataclasses import replace
+from statistics import fmean
 from time import monotonic
 from typing import Generic
 
@@ -13,10 +14,14 @@ from .._leases.lease_set import Use
 from .attempts import MAX_PAGE_PAUSE, Attempts
 from .crawl import WARN_AFTER, FailedAttempt, R
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict
+from .refusals import FICKLE_SECONDS
 from .site_record import MIN_REFUSALS, Blackout
 
 #: A success shows a ban of an exit that was left at most so many seconds ago. Later, an outage may have ended.
 LEFT_SECONDS = 5.0
+#: Each attempt through a gateway draws another address. Refusals of a page use up no retry while bad luck explains them
+#: with this chance, at the site's recent share of refusals, or at most at this share.
+BAD_LUCK, MAX_REFUSED_SHARE = 1e-4, 0.9
 
 
 def needs_control(evidence: Evidence) -> bool:
@@ -65,6 +70,11 @@ class UnpacedRule(Generic[R]):
 
     def __init__(self, page: Attempts[R]) -> None:
         self._page = page
+        self._refusals = 0
+
+    def succeed(self) -> None:
+        if self._refusals:
+            self._page.site.refused_good_page_at = monotonic()
 
     def blame(self, failure: FailedAttempt, working: Use) -> None:
         """The page has come after this failure."""
@@ -116,10 +126,21 @@ class UnpacedRule(Generic[R]):
             self._page.log(verdict, use, outcome, reason, gives_up=not tries_again)
         if verdict == Verdict.UNDECIDED:
             self._keep_undecided(failure, blackout)
-        self._page.retries += tries_again and blackout not in (Blackout.RECENT, Blackout.OF_BANS)
+        self._refusals += outcome.result in REFUSALS
+        is_free = blackout in (Blackout.RECENT, Blackout.OF_BANS) or self._may_be_bad_luck(failure)
+        self._page.retries += tries_again and not is_free
         # A site that is down needs time.
         self._page.is_urgent = bool(self._page.failures) and (outcome.result != Result.ERROR or self._page.retries == 1)
         return verdict, tries_again
+
+    def _may_be_bad_luck(self, failure: FailedAttempt) -> bool:
+        site = self._page.site
+        is_draw = (
+            self._page.wanted.pace and not failure.use.exit.is_fixed and failure.evidence.outcome.result in REFUSALS
+        )
+        if not is_draw or failure.at > site.refused_good_page_at + FICKLE_SECONDS:
+            return False
+        return min(fmean(site.attempts), MAX_REFUSED_SHARE) ** self._refusals > BAD_LUCK
 
     def _record_refusal(self, failure: FailedAttempt) -> Blackout:
         site, exit, now = self._page.site, failure.use.exit.name, failure.at

@@ -243,6 +243,8 @@ class Holding:
             fields = status["rotation"]
         except Exception as error:
             log.debug("lease %s keeps its exit: %s", self._name, _as_lease_error(error))
+            if bound.pacer and not dry_run:
+                bound.pacer.doubt_share()
             # The lease may have ended, or may have another exit. A renewal finds out.
             bound.renew_now.set()
             return None

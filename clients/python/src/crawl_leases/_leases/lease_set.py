@@ -210,9 +210,9 @@ class LeaseSet:
 
     @property
     def is_held_back(self) -> bool:
-        """Whether requests wait for a turn, for the end of a pause, or for a share of a ceiling."""
+        """Whether requests wait for a turn, for the end of a pause or a rotation, or for a share of a ceiling."""
         now = monotonic()
-        return bool(self.waiters) and any(member.turn > now for member in self.ready)
+        return bool(self.waiters) and any(it.turn > now or it.history.is_leaving for it in self.ready)
 
     @property
     def needs_slot(self) -> bool:
@@ -234,7 +234,7 @@ class LeaseSet:
             self.last_progress = now
         retries = self._retries_without_exit()
         is_capped = self._is_capped(ready, now)
-        leaving = sum(member.history.is_leaving for member in ready)
+        leaving = sum(member.history.is_leaving and not member.requests for member in ready)
         is_short = not is_capped and (
             len(self.waiters) > leaving or any(member.requests > 1 for member in self.members)
         )
@@ -284,7 +284,7 @@ class LeaseSet:
     def take_at_once(self, host: str | None) -> Use | None:
         """Serves a first attempt in the crawler's thread, if the lease that is next needs no timer and no attention."""
         free = self._with_room(self._suitable(None, host, self.ready))
-        return self._start_request(free, host, monotonic()) if free and min(free, key=_load).is_plain else None
+        return self._start_request(free, host, monotonic()) if free and self._best(free).is_plain else None
 
     def _rotate(self, ready: list[Member]) -> None:
         if self._rotation is None:
@@ -344,8 +344,14 @@ class LeaseSet:
             position += 1
         self._wake_at(next_turn)
 
+    def _best(self, free: list[Member]) -> Member:
+        stays = self._rotation is not None and not self._rotation.spreads and not free[0].requests
+        return free[0] if stays else min(free, key=_load)
+
     def _start_request(self, free: list[Member], host: str | None, now: float) -> Use:
-        member = min(free, key=_load)
+        member = self._best(free)
+        if self._rotation and not self._rotation.spreads and min(len(self.members), self._max_leases) > 1:
+            self._rotation.spreads = any(it.requests or it.has_own_rate for it in self.members)
         overlaps = member.requests >= member.usual_overlap
         member.requests += 1
         member.history.requests += 1
@@ -402,6 +408,9 @@ class LeaseSet:
                 # Until it comes, a broken one must not use up the retries.
                 members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
         members = [member for member in members if not (member.pacer and member.pacer.is_pausing(host))] or members
+        if self.wanted.pace and not tried.with_error and not any(member.exit.is_fixed for member in members):
+            # A new address of a gateway is as likely to work as one that has had its requests.
+            return members
         proven = [member for member in members if member.history.has_worked]
         return [member for member in proven if not member.history.has_failed] or proven or members
 
@@ -487,6 +496,8 @@ class LeaseSet:
         else:
             self._owner.working_pools.add(self.wanted.pool)
             self.members.append(Member(holding, holding.exit))
+            if self._rotation is not None:
+                self._rotation.gave_way_at = -math.inf
             self.denial, self._denied_at = None, -math.inf
         self._growing = None
         self._owner.update_soon()

@@ -147,6 +147,11 @@ class Pacer:
         status: Mapping[str, Any] = await asyncio.shield(task)
         return status
 
+    def doubt_share(self) -> None:
+        """An offer got no answer, so others may have this lease's share of a ceiling by now. The next report tells."""
+        if (pace := self.keeper.pace) and (pace.under_ceiling or pace.limited_by == "CeilingPerExit"):
+            self.keeper.pace = replace(pace, rate=0)
+
     def stop(self) -> None:
         self._has_stopped = True
         self._changed.set()

@@ -46,7 +46,8 @@ class Rotation:
         self._policy = policy
         self._max_leases = max_leases
         self._on_change = on_change
-        self._spreads = policy.from_start
+        #: Whether the crawl has needed several exits. Until then, a second one serves only retries.
+        self.spreads = policy.from_start
         #: The leases that wait for the server's answer.
         self._offering: set[Member] = set()
         #: Before these times, there is no dry run, and no lease asks for an exchange.
@@ -64,8 +65,7 @@ class Rotation:
     def update(self, ready: list[Member], waits_for: Callable[[Member], float] | None) -> None:
         """`waits_for` returns the turn that a lease has for a waiting request, if more leases cannot be had."""
         now = monotonic()
-        self._spreads |= min(len(ready), self._max_leases) > 1
-        may_exchange = self._spreads and now >= self._exchange_at
+        may_exchange = self.spreads and now >= self._exchange_at
         movable = [member for member in ready if member.can_rotate]
         done = [member for member in movable if may_exchange and _is_done(member, now)]
         for member in done if self._finds_exits else ():
@@ -93,7 +93,8 @@ class Rotation:
             answer = await member.holding.offer_exit(exit, only_if_needed=not wants_other, dry_run=is_dry_run)
             self._offering.discard(member)
             if answer is not None:
-                with_extras = len(ready) + answer.free_exits if self.takes_extras and member.has_own_rate else 0
+                wants_extras = self.takes_extras and any(it.has_own_rate for it in ready)
+                with_extras = len(ready) + answer.free_exits if wants_extras else 0
                 self.most_leases = max(self._max_leases, min(with_extras, MAX_WITH_EXTRAS))
             self._follow(answer or Answer(retry_after=ASK_SECONDS), history, is_dry_run, wants_other)
             for other in ready if wants_other and not self._finds_exits else ():
