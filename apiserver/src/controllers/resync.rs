@@ -46,7 +46,7 @@ impl ControllerContext {
             match self.read_lease(key).await? {
                 // It has exchanged its proxy during the read, whose result may be outdated.
                 _ if proxy().is_some_and(|now| Some(now) != before) => {
-                    self.allocator.request_resync(key.clone())
+                    self.allocator.request_resync(key.clone());
                 },
                 Some(lease) if is_kept_by_finalizers(&lease) => {
                     self.write_released_status(lease).await?;

@@ -144,7 +144,7 @@ pub(crate) fn verdict<'a>(
     let statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
     let mut busiest = statuses.filter_map(|status| status.hosts.first());
     if busiest.any(|host| host.refuses_all_exits_since.is_some()) {
-        return "The site is down, has closed itself to the crawler, or has no quota left. Each exit tries it again after a pause."
+        return "The site is down, has banned all exits, has closed itself to the crawler, or has no quota left. Each exit tries it again after a pause."
             .to_owned();
     }
     let Some(limit) = limit(sites) else {

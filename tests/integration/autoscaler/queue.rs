@@ -81,6 +81,7 @@ async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
     Box::pin(run_recipe(pace)).await;
 }
 
+#[expect(clippy::print_stdout, reason = "the long run shows its figures")]
 async fn run_recipe(pace: Pace) {
     let recipe = Recipe::apply(pace).await;
     let counts = record_replicas(recipe.api(), "crawler");

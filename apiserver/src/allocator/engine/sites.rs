@@ -92,9 +92,11 @@ impl State {
         let lease = self.leases.get(uid)?;
         // After a start, a lease joins its site only when its proxy is known.
         let known = self.sites.share_of_ceiling(lease.target.as_ref()?, uid);
-        known.or(lease
-            .share_of_ceiling
-            .filter(|_| self.site_lease(lease).is_none()))
+        known.or_else(|| {
+            lease
+                .share_of_ceiling
+                .filter(|_| self.site_lease(lease).is_none())
+        })
     }
 
     pub(crate) fn pace(&mut self, uid: &str) -> Option<Pace> {

@@ -183,7 +183,7 @@ def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog
     crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200, pace=pace).run(pages(500))
     assert crawl.resting == set()
     assert crawl.requests.total() < 200 + (1.5 if pace else 1) * crawl.now
-    assert "The cause is probably not the address" in caplog.text
+    assert "cause is probably not the address" in caplog.text
 
 
 @pytest.mark.parametrize(

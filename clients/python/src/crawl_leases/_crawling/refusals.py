@@ -141,8 +141,9 @@ class RefusalRule(Generic[R]):
         site.refused_good_page_at = failure.at
         if failure.at > site.refused_since + WARN_AFTER and not failure.evidence.outcome.is_rate_limit:
             site.warn(
-                "%s refuses every exit (%s), also for pages that worked before. The cause is probably not the address, "
-                "but a rate limit, an outage, a cookie or a login. The exits pause until a page works",
+                "%s refuses every exit in use (%s), also for pages that worked before. Unless a learned rate or "
+                "cooldowns follow, the cause is probably not the address, but an outage, a cookie or a login. The "
+                "exits pause until a page works",
                 *(page.hostname, failure.evidence.outcome.status or "no response"),
             )
 

@@ -5,6 +5,7 @@ that would lead somewhere.
 """
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,6 +14,8 @@ from time import monotonic
 from .. import _background
 from .holding import Answer
 from .member import ExitHistory, Member
+
+log = logging.getLogger("crawl_leases")
 
 #: A lease keeps its exit for so many seconds at least. It wants another one after so many requests, or seconds.
 SHORTEST_VISIT, VISIT_REQUESTS, LONGEST_VISIT = 5.0, 10, 60.0
@@ -57,6 +60,7 @@ class Rotation:
         #: How many leases the crawl may have, with the extra ones.
         self.most_leases = max_leases
         self.gave_way_at = -math.inf
+        self._has_warned = False
 
     @property
     def takes_extras(self) -> bool:
@@ -119,6 +123,12 @@ class Rotation:
             self._ask_at, history.is_leaving = now + LONG_WAIT, True
         elif answer.outcome == "GaveWay":
             self.gave_way_at = now
+        if answer.outcome != "Kept" and not (is_dry_run or self.spreads or self._has_warned):
+            self._has_warned = True
+            log.warning(
+                "this crawl changes its only exit, because others wait for it or its proxy is surplus. If it has "
+                "logged in, give it a session (in Scrapy, lease_account)"
+            )
 
 
 def _is_due(member: Member, now: float) -> bool:
