@@ -2,6 +2,7 @@
 
 import gzip
 import random
+import re
 import shutil
 import signal
 
@@ -35,7 +36,9 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     if pace:
         assert cooldowns(shop) <= {*bans, EXITS[0]}
     else:
-        assert cooldowns(shop) == set(bans) and "broken proxy: 502" in run.log
+        assert cooldowns(shop) == set(bans)
+        # Over HTTPS, the 502 answers the CONNECT, so the page gets no response.
+        assert re.search(rf"broken proxy: (502|no response) from \S+ through {EXITS[0]}:", run.log)
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
     cached = [file.read_text() for file in tmp_path.rglob("response_body")]

@@ -6,13 +6,23 @@ import pytest
 from crawling.endless import Crawler
 from crawling.proxy_sites import apply_site
 from crawling.run import MIDDLEWARE, pages
-from crawling.system import cooldowns, objects, wait_for
-from crawling.web import EXITS, FORBIDDEN
+from crawling.system import cooldowns, objects, pools, wait_for
+from crawling.web import FORBIDDEN, WORKER
 
 from crawl_leases import ConfigurationError
 from crawl_leases._crawling import adapter
 from crawl_leases._leases import lease_set, rotation
 from crawl_leases.requests import LeaseSession
+
+POOL = "turning"
+EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(201, 207)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def pool(web):
+    """These exits are its own, because a crawl avoids those that the sessions of other tests remember."""
+    with pools(web, {POOL: ([web._proxy(lambda _, exit=exit: exit, exit) for exit in EXITS], {"maxLeases": 1})}):
+        yield
 
 
 @pytest.fixture(autouse=True)
@@ -29,7 +39,7 @@ def fetch(session, url, count=1):
 
 def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
     shop.delay = 0.2
-    with LeaseSession("six", max_leases=2) as session:
+    with LeaseSession(POOL, max_leases=2) as session:
         wait_for("all exits", lambda: fetch(session, shop.http, 4) and set(shop.addresses()) == set(EXITS))
         assert len(objects("proxyleases")) == 2
 
@@ -37,7 +47,7 @@ def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
 @pytest.mark.parametrize("options", [{}, {"session": "account"}, {"rotate": False}], ids=["alone", "session", "off"])
 def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(web, shop, options):
     other = web.site()
-    with LeaseSession("six", **options) as staying, LeaseSession("six", rotate=True) as rotating:
+    with LeaseSession(POOL, **options) as staying, LeaseSession(POOL, rotate=True) as rotating:
         wait_for(
             "four exits",
             lambda: fetch(staying, shop.http) and fetch(rotating, other.http) and len(other.addresses()) >= 4,
@@ -46,7 +56,7 @@ def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(we
 
 
 def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
-    with LeaseSession("six") as session:
+    with LeaseSession(POOL) as session:
         statuses = [session.get(f"{shop.https}/{path}", verify=False).status_code for path in ["in", "crash", *"abcd"]]
     assert statuses == [200, 500, 200, 200, 200, 200]
     assert {visit.address for visit in shop.visits[-4:]} == {shop.visits[0].address}
@@ -54,12 +64,12 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
 
 def test_a_session_cannot_rotate():
     with pytest.raises(ConfigurationError, match="a session keeps its exit"):
-        LeaseSession("six", session="account", rotate=True)
+        LeaseSession(POOL, session="account", rotate=True)
 
 
 def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
     other = web.site()
-    with LeaseSession("six", rotate=True, max_leases=1) as session:
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
         streamed = session.get(shop.http, stream=True)
         wait_for(
             "three exits",
@@ -83,7 +93,7 @@ def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
 def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop, monkeypatch):
     monkeypatch.setattr(adapter, "MAX_LEASES", 2)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
-    with LeaseSession("six") as session:
+    with LeaseSession(POOL) as session:
         wait_for("extra leases", lambda: fetch(session, shop.http, 16) and len(objects("proxyleases")) >= 6)
         monkeypatch.setattr(lease_set, "UNNEEDED_SECONDS", 1)
         shop.delay = 0.3
@@ -92,5 +102,5 @@ def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop
 
 def test_a_crawl_that_rotates_finds_a_ban(shop):
     shop.policy, shop.delay = lambda visit: FORBIDDEN if visit.address == EXITS[3] else None, 0.2
-    with LeaseSession("six", max_leases=2) as session:
+    with LeaseSession(POOL, max_leases=2) as session:
         assert wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop)) == {EXITS[3]}
