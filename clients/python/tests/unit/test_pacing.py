@@ -320,6 +320,17 @@ def test_requests_stop_overlapping_when_the_site_has_refused_that():
         assert following.result(20)
 
 
+def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_ready():
+    with crawler_of(Server(pace(0.001), proxies=2)) as crawler:
+        proven, new = crawler.ask().result(20), crawler.ask().result(20)
+        proven.history.has_worked = True
+        new.pacer.keeper._last_turn -= 1000
+        for use in (proven, new):
+            crawler.leases.put_back_soon(use)
+        tried = _lease_set.Tried({"an exit that was left"}, (), monotonic(), 0)
+        assert crawler.leases.take_soon(new.leases.wanted, tried, lambda: False).result(20).exit == new.exit
+
+
 def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplog):
     monkeypatch.setattr("crawl_leases._leases.pacer.NO_SHARE_SECONDS", 0.1)
     with crawler_of(Server(pace(0, "Ceiling") | {"heldBy": "crawler-dead"})) as crawler:
