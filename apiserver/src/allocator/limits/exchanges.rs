@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::allocator::model::counts::Counts;
 
-/// The namespaces that rotate share this number equally.
+/// The limit for the whole server. Each namespace whose crawls exchange exits gets an equal part of it.
 const EXCHANGES_PER_SECOND: usize = 100;
 
 #[derive(Debug, Default)]

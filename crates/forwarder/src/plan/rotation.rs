@@ -27,7 +27,7 @@ const ACTIVE_TIME: Duration = Duration::from_secs(1);
 const EMPTYING_TIME: Duration = Duration::from_secs(5);
 /// A client has this long to report its last connection while the lease can still pause the exit.
 const REPORT_TIME: Duration = Duration::from_millis(100);
-/// The limits of a route's pause after an offer that has led nowhere.
+/// The shortest and the longest wait for the next offer of a route, after a lease has kept its exit.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// With a shorter `--wait`, a route keeps its last lease, because it would refuse connections before it got another one.

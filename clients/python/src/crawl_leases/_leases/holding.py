@@ -123,7 +123,7 @@ class Holding:
         self._name = ""
         #: Whether that lease has announced a pace to a server that knows it.
         self._keeps_pace = False
-        #: The same for rotation.
+        #: Whether that lease belongs to a crawl, and its server can rotate it.
         self.rotates = False
         self._created: Create | None = None
         #: The last report or delete. Each waits for the one before it.

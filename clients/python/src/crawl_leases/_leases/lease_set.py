@@ -292,12 +292,16 @@ class LeaseSet:
         is_stuck = self.waiters and (len(self.members) >= self._most_leases or exceeds_quota(self.denial))
         self._rotation.update(ready, (lambda member: member.turn_for(self.waiters[0].host)) if is_stuck else None)
         if monotonic() > self._idle_since + UNNEEDED_SECONDS:
-            idle = [member for member in ready[1:] if member.works and not member.requests]
-            idle = [member for member in idle if not member.history.is_streaming()]
-            for member in idle[: int(min(self._fewest_idle, len(idle)))] if not self.waiters else ():
-                ready.remove(member)
-                self.drop(member)
+            if not self.waiters:
+                self._release_unused(ready)
             self._fewest_idle, self._idle_since = math.inf, monotonic()
+
+    def _release_unused(self, ready: list[Member]) -> None:
+        """Releases as many leases as were idle at the start of every recent request, but never the first one."""
+        idle = [it for it in ready[1:] if it.works and not it.requests and not it.history.is_streaming()]
+        for member in idle[: int(min(self._fewest_idle, len(idle)))]:
+            ready.remove(member)
+            self.drop(member)
 
     def _refresh_members(self) -> list[Member]:
         """Follows the changes of the holdings, and returns the members that have an exit."""
