@@ -32,11 +32,11 @@ class Server:
     namespace = "crawlers"
     outage = None
 
-    def __init__(self, pace=None, proxies=3, *, is_old=False, has_exit_ips=True):
+    def __init__(self, pace=None, proxies=3, *, is_old=False, has_exit_ips=True, fixed_exit=False):
         self.site = f"site-{next(_numbers)}.test"
         self.pace, self.is_old, self.has_exit_ips = pace, is_old, has_exit_ips
         self.free = [f"192.0.2.{number}" for number in range(proxies)]
-        self.is_blocked = False
+        self.fixed_exit, self.is_blocked = fixed_exit, False
         self.leases, self.creates, self.reports, self.renewals = {}, [], [], []
 
     def api(self):
@@ -49,6 +49,7 @@ class Server:
         exit = self.free.pop(0)
         status = {"proxyURL": f"http://{exit}:3128", "proxy": {"uid": exit}, "target": self.site}
         status |= {"exitIP": exit if self.has_exit_ips else None, "pace": self.pace if keeps_pace else None}
+        status |= {"fixedExit": True} if self.fixed_exit else {}
         self.leases[name] = Lease(name, "", "Bound", status, keeps_pace)
         return self.leases[name]
 
@@ -137,8 +138,9 @@ def test_a_new_lease_for_each_request_keeps_the_rate_of_the_exit(turns):
     assert shortest_gap(turns) >= 0.0499
 
 
-def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause():
-    server = Server()
+@pytest.mark.parametrize("exits", [{}, {"has_exit_ips": False, "fixed_exit": True}], ids=["known IP", "unknown IP"])
+def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause(exits):
+    server = Server(**exits)
     with lease(target=server.site, client=server) as proxy, ThreadPoolExecutor(1) as thread:
         first, refused = thread.submit(lambda: proxy.exit).result(), monotonic()
         assert proxy.exit == first

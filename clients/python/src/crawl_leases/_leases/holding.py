@@ -82,6 +82,8 @@ class Bound:
     errors: int = 0
     #: Results that go with the next renewal.
     counts: Counter[str] = field(default_factory=Counter)
+    #: It is held while a request carries the counts, so that a renewal and an offer do not both send them.
+    sending_counts: asyncio.Lock = field(default_factory=asyncio.Lock)
     renew_now: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -233,9 +235,9 @@ class Holding:
             return None
         idle = monotonic() - bound.pacer.keeper.last_start if bound.pacer else 0
         request = {"onlyIfNeeded": only_if_needed, "idleMilliseconds": int(1000 * min(idle, REPORT_SECONDS))}
-        spec = {"result": "OK", "binding": used.binding, "rotation": request | {"traffic": dict(bound.counts)}}
         try:
-            async with asyncio.timeout(OFFER_SECONDS):
+            async with asyncio.timeout(OFFER_SECONDS), bound.sending_counts:
+                spec = {"result": "OK", "binding": used.binding, "rotation": request | {"traffic": dict(bound.counts)}}
                 if bound.pacer and bound.pacer.has_last_report and not dry_run:
                     status = await bound.pacer.report_with(spec)
                 else:
@@ -243,8 +245,6 @@ class Holding:
             fields = status["rotation"]
         except Exception as error:
             log.debug("lease %s keeps its exit: %s", self._name, _as_lease_error(error))
-            if bound.pacer and not dry_run:
-                bound.pacer.doubt_share()
             # The lease may have ended, or may have another exit. A renewal finds out.
             bound.renew_now.set()
             return None
@@ -461,9 +461,9 @@ class Holding:
     async def _renew(self, used: Exit) -> None:
         if not (bound := self._bound_to(used)):
             return
-        counts = bound.counts.copy()
         try:
-            async with asyncio.timeout(max(1, bound.expires - monotonic())):
+            async with asyncio.timeout(max(1, bound.expires - monotonic())), bound.sending_counts:
+                counts = bound.counts.copy()
                 renewal = await self._api.renew(self._name, counts)
         except TimeoutError:
             raise self._outage() from None

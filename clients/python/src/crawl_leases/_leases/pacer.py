@@ -144,13 +144,15 @@ class Pacer:
             return {}
         task = self._reporting = _background.keep_running(self._report({**self.turns.report(monotonic()), **offer}))
         self._plan_report()
-        status: Mapping[str, Any] = await asyncio.shield(task)
+        status: Mapping[str, Any] = {}
+        try:
+            status = await asyncio.shield(task)
+        finally:
+            pace = self.keeper.pace
+            if "rotation" not in status and pace and (pace.under_ceiling or pace.limited_by == "CeilingPerExit"):
+                # Without an answer, others may have this lease's share of the ceiling by now. The next report tells.
+                self.keeper.pace = replace(pace, rate=0)
         return status
-
-    def doubt_share(self) -> None:
-        """An offer got no answer, so others may have this lease's share of a ceiling by now. The next report tells."""
-        if (pace := self.keeper.pace) and (pace.under_ceiling or pace.limited_by == "CeilingPerExit"):
-            self.keeper.pace = replace(pace, rate=0)
 
     def stop(self) -> None:
         self._has_stopped = True
