@@ -39,6 +39,9 @@ pub struct LeaseReviewSpec {
     #[serde(default = "default_schemes")]
     #[schemars(length(min = 1, max = 3))]
     pub schemes: Vec<Scheme>,
+    /// If true, the answer has `limitedSites`, and no proxy is reviewed. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_limited_sites: Option<bool>,
 }
 
 impl Default for LeaseReviewSpec {
@@ -48,6 +51,7 @@ impl Default for LeaseReviewSpec {
             selector: None,
             target: None,
             schemes: default_schemes(),
+            only_limited_sites: None,
         }
     }
 }
@@ -64,6 +68,9 @@ pub struct LeaseReviewStatus {
     /// The verdict for each proxy. At most 1000 are listed, those that a lease could get first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ReviewedProxy>,
+    /// The registrable domains whose ceiling or block would bind a lease for them. Only `onlyLimitedSites` asks for these.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_sites: Option<Vec<String>>,
 }
 
 /// Why a lease could not get some proxies.

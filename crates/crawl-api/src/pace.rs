@@ -153,6 +153,11 @@ pub struct PaceReport {
     /// A holder that cannot count its requests, as inside a TLS tunnel, sends 0. Then no rate is learned from the report.
     #[serde(default)]
     pub milliseconds: u64,
+    /// A holder that cannot pace all its requests sets this to the number of TLS tunnels that it has opened in that time.
+    /// They count as its use of a ceiling, and its lease counts in `unpacedLeases`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000_000))]
+    pub tunnels: Option<u32>,
     /// Whether a request had to wait for the pace in that time, or waits now.
     #[serde(default)]
     pub held_back: bool,

@@ -150,7 +150,7 @@ pub struct ProxySiteStatus {
     /// The leases for the site to which this object applies.
     #[serde(default)]
     pub leases: i32,
-    /// Those of them whose holders do not keep pace, so that no rate and no ceiling binds them.
+    /// Those of them whose holders keep no pace, or cannot count their requests, so that these may exceed a ceiling.
     #[serde(default)]
     pub unpaced_leases: i32,
     /// The successes that were reported since this object exists.

@@ -18,6 +18,7 @@ mod fleet;
 mod inbound;
 mod log;
 mod monitor;
+mod page;
 mod plan;
 mod refusal;
 mod relay;

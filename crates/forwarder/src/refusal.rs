@@ -101,6 +101,10 @@ impl Refusal {
         } else {
             message
         };
+        let remedy = denial.has(Reason::AtTargetCapacity).then_some(
+            ". Other leases for this site have the exits: close idle connections, or raise maxLeasesPerTarget of the pool",
+        );
+        let message = [message, remedy.unwrap_or_default()].concat();
         let mut refusal = if denial.has(Reason::QuotaExceeded) {
             Kind::QuotaExceeded.because(message)
         } else {

@@ -13,6 +13,7 @@ use crate::refusal::{Kind, Refusal};
 
 /// The user name that selects nothing, for clients that send a password only with a user name.
 pub const DEFAULT_USER: &str = "-";
+pub(crate) const EXIT_KEY: &str = "exit=";
 const MAX_SESSION_LENGTH: usize = 128;
 const KEYS: [&str; 3] = ["pool=", "session=", "site="];
 
@@ -23,6 +24,8 @@ pub(crate) struct Selection {
     pub(crate) session: Option<String>,
     /// A host.
     pub(crate) site: Option<String>,
+    /// The name of the exit of a turn. It stands for the user name that has asked for that turn.
+    pub(crate) exit: Option<String>,
 }
 
 /// Reads `NAME` or `NAMESPACE/NAME`.
@@ -68,6 +71,10 @@ impl Selection {
             return Ok(selection);
         }
         let user = &*decode_keys(user);
+        if let Some(exit) = user.strip_prefix(EXIT_KEY) {
+            selection.exit = Some(exit.to_owned());
+            return Ok(selection);
+        }
         if !user.contains('=') {
             selection.session =
                 Some(parse_session(user).map_err(|error| format!("the session {error}"))?);
@@ -193,6 +200,7 @@ impl Access<'_> {
             pool: given.pool.or_else(|| lease.pool_ref.clone()),
             session: given.session.or_else(|| lease.session.clone()),
             site: given.site.or_else(|| lease.target.clone()),
+            exit: given.exit,
         }
     }
 }
@@ -280,6 +288,7 @@ mod tests {
                 pool: Some(PoolRef { name: "eu".into(), namespace: Some("fleet".into()) }),
                 session: Some(session),
                 site: Some("shop.example.com".into()),
+                exit: None,
             }));
         }
 
@@ -289,7 +298,7 @@ mod tests {
         ) {
             match Selection::parse(&user) {
                 Err(error) => prop_assert!(!error.contains("hunter2")),
-                Ok(Selection { pool, session, site }) if user.contains('=') => {
+                Ok(Selection { pool, session, site, .. }) if user.contains('=') => {
                     let used = [pool.is_some(), session.is_some(), site.is_some()];
                     prop_assert_eq!(used.iter().filter(|used| **used).count(), user.split(',').count());
                 },

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use crawl_api::lease::ProxyLease;
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_review::LeaseReviewSpec;
 use crawl_api::pace::{OTHER_HOSTS, Rate, RateLimit};
 use crawl_api::site::{self, HostStatus, LearnedFor, ProxySite};
 use crawl_api::target;
 use kube::ResourceExt;
+use kube::api::ListParams;
 use runtime_kit::plural::{count, count_with};
 use serde::Serialize;
 
@@ -24,8 +26,8 @@ pub(crate) struct SiteLimits {
     /// The registrable domain. It is `None` if the lease has no target, or the server has no `ProxySite` objects yet.
     domain: Option<String>,
     sites: Vec<ProxySite>,
-    /// A sentence for each object that could not be read.
-    unknown: Vec<String>,
+    /// A sentence for each object that could not be read, and one about the largest share of a ceiling.
+    notes: Vec<String>,
     /// The proxies that the lease could get now.
     free: i32,
 }
@@ -54,15 +56,22 @@ impl SiteLimits {
         let of_pool = pool.and_then(|pool| pool.namespace.as_ref());
         let namespaces: BTreeSet<_> = of_pool.into_iter().chain([&session.namespace]).collect();
         let mut limits = Self {
-            domain: Some(domain),
+            domain: Some(domain.clone()),
             ..without_sites()
         };
         for namespace in namespaces {
             match session.in_namespace(namespace).find(&name).await {
                 Ok(site) => limits.sites.extend(site),
                 Err(error) if error.is_resource_missing() => return without_sites(),
-                Err(error) => limits.unknown.push(unknown(namespace, &name, &error)),
+                Err(error) => limits.notes.push(unknown(namespace, &name, &error)),
             }
+        }
+        if limit(&limits.sites) == Some(RateLimit::Ceiling) {
+            let bound = ListParams::default().fields("status.phase=Bound");
+            limits.notes.extend(match session.list(&bound).await {
+                Ok(leases) => largest_share(&leases.readable, &domain),
+                Err(error) => Some(format!("The shares of the ceiling are unknown: {error}")),
+            });
         }
         limits
     }
@@ -70,7 +79,7 @@ impl SiteLimits {
     pub(crate) fn explain(&self) -> Explanation {
         let verdict = match &self.domain {
             Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites, Some(self.free))),
-            Some(domain) if self.unknown.is_empty() => Some(format!(
+            Some(domain) if self.notes.is_empty() => Some(format!(
                 "No limit is known for {domain}, because it has no ProxySite."
             )),
             Some(_) | None => None,
@@ -78,7 +87,7 @@ impl SiteLimits {
         let sites = self.sites.iter();
         Explanation {
             sites: sites.map(|site| (full_name(site), facts(site))).collect(),
-            conclusions: verdict.into_iter().chain(self.unknown.clone()).collect(),
+            conclusions: verdict.into_iter().chain(self.notes.clone()).collect(),
         }
     }
 
@@ -113,6 +122,20 @@ fn unknown(namespace: &str, name: &str, error: &Error) -> String {
     } else {
         format!("ProxySite {namespace}/{name} cannot be read: {error}")
     }
+}
+
+/// Names the lease that has most of the ceiling of a site, because a dead crawler keeps its share.
+fn largest_share(leases: &[ProxyLease], domain: &str) -> Option<String> {
+    let shares = leases.iter().filter_map(|lease| {
+        let status = lease.status.as_ref()?;
+        let share = status.share_of_ceiling?.0;
+        (share > 0.0 && status.target.as_deref()? == domain).then(|| (lease.name_any(), share))
+    });
+    let (name, share) = shares.max_by(|a, b| a.1.total_cmp(&b.1))?;
+    let rate = per_second(rounded(share));
+    Some(format!(
+        "In this namespace, lease {name} has the largest share of the ceiling, {rate}. If its crawler is dead, delete it."
+    ))
 }
 
 fn full_name(site: &ProxySite) -> String {
@@ -269,7 +292,7 @@ pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
         .or(spec.max_requests_per_second_per_exit)?;
     let message = format!("{} has a ceiling, but {}", full_name(site), unpaced(site)?);
     let remedy = "find the leases for the site that lack spec.keepsPace, and upgrade their clients or switch their pacing \
-                  on, see docs/pacing.md";
+                  on. Clients of the forwarder must report each HTTPS response, see docs/pacing.md";
     Some(Finding::new(Level::Warn, "sites", message).remedy(remedy))
 }
 
@@ -398,6 +421,29 @@ pub(crate) mod tests {
         assert!(limits.explain().conclusions[0].contains("still has room"));
         let remedy = limits.remedy(Reason::AtTargetCapacity).unwrap();
         assert!(remedy.contains("needs no remedy"), "{remedy}");
+    }
+
+    #[test]
+    fn the_lease_with_the_largest_share_of_this_site_is_named() {
+        let shares = [
+            ("waiting", "a.com", 0),
+            ("small", "a.com", 1),
+            ("dead", "a.com", 2),
+            ("other", "b.com", 9),
+        ];
+        let leases: [ProxyLease; 4] = shares.map(|(name, target, share)| {
+            let status = json!({"phase": "Bound", "target": target, "shareOfCeiling": share});
+            serde_json::from_value(
+                json!({"metadata": {"name": name}, "spec": {}, "status": status}),
+            )
+            .unwrap()
+        });
+        let text = largest_share(&leases, "a.com").unwrap();
+        assert!(
+            text.contains("lease dead has the largest share of the ceiling, 2 requests"),
+            "{text}"
+        );
+        assert_eq!(largest_share(&leases[..1], "a.com"), None);
     }
 
     #[test]

@@ -59,6 +59,7 @@ impl Why {
             selector: None,
             target: self.target.clone(),
             schemes: self.schemes.iter().copied().map(scheme).collect(),
+            only_limited_sites: None,
         };
         let status = match review(&session, spec.clone()).await {
             Ok(status) => status,

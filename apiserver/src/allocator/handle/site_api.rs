@@ -104,6 +104,11 @@ impl Allocator {
         limits.any(SiteLimits::has_ceiling)
     }
 
+    /// The domains for which a ceiling or a block applies to these leases.
+    pub(crate) fn limited_sites(&self, namespace: &str, proxy_namespace: &str) -> Vec<String> {
+        self.0.read().sites().limited(namespace, proxy_namespace)
+    }
+
     pub(crate) fn leases_of_blocked_sites(&self) -> Vec<LeaseKey> {
         self.0.read().blocked_leases()
     }

@@ -46,6 +46,16 @@ impl ReviewStrategy<LeaseReview> for Review {
             return Err(invalid(&lease, &errors));
         }
         let constraints = strategy.constraints(ctx, &lease).await?;
+        if review.spec.only_limited_sites == Some(true) {
+            let pool = review.spec.pool_ref.as_ref();
+            let owner = pool.and_then(|pool| pool.namespace.as_deref());
+            let owner = owner.unwrap_or(&ctx.namespace);
+            review.status = Some(LeaseReviewStatus {
+                limited_sites: Some(strategy.allocator.limited_sites(&ctx.namespace, owner)),
+                ..LeaseReviewStatus::default()
+            });
+            return Ok(review);
+        }
         let verdicts = strategy.allocator.review(&constraints).await?;
         lease.metadata.namespace = Some(ctx.namespace.clone());
         let holder = Holder {
@@ -66,6 +76,7 @@ fn lease(spec: &LeaseReviewSpec) -> ProxyLease {
         selector,
         target,
         schemes,
+        ..
     } = spec.clone();
     let spec = ProxyLeaseSpec {
         pool_ref,
@@ -140,5 +151,6 @@ fn status(
         free: number(free),
         reasons,
         proxies: proxies.collect(),
+        limited_sites: None,
     }
 }

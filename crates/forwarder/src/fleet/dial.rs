@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::pace::take_turn;
 use super::shared::Fleet;
-use super::usage::{Caller, Usage, lease_has_ended};
+use super::usage::{Caller, Usage, lease_has_ended, pin};
 use crate::destination::Destination;
 use crate::plan::{self, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
@@ -105,7 +105,7 @@ impl Attempt for Tunnel {
 /// Runs an attempt on the exit of a client, and on others while that may help. Returns the exit on which it has succeeded.
 pub(crate) async fn connect<A: Attempt>(
     fleet: &Arc<Fleet>,
-    caller: Caller,
+    mut caller: Caller,
     to: &Destination,
     attempt: &mut A,
 ) -> Result<(Usage, A::Output), Refusal> {
@@ -113,9 +113,15 @@ pub(crate) async fn connect<A: Attempt>(
         to,
         client_port: caller.port,
         retry: None,
+        tried: None,
     };
+    let pinned = pin(fleet, &mut caller, to)?;
     let (key, began_at) = (caller.route_key(fleet, to), fleet.clock.elapsed());
-    let (refusal, exit) = match take_turn(fleet, &key, connection).await {
+    let usage = match pinned {
+        Some(usage) => Ok(usage),
+        None => take_turn(fleet, &key, connection).await,
+    };
+    let (refusal, exit) = match usage {
         Err(refusal) => (refusal, None),
         Ok(mut usage) => {
             let result = fail_over(&mut usage, &key, connection, attempt).await;
@@ -157,7 +163,7 @@ async fn fail_over<A: Attempt>(
         } else {
             ATTEMPTS
         };
-        if retry.is_none() || number >= limit || !attempt.may_repeat() {
+        if retry.is_none() || usage.is_pinned || number >= limit || !attempt.may_repeat() {
             return Err(refusal);
         }
         failed_paths.extend((blame == Blame::Path).then_some(usage.visit.lease));
@@ -335,6 +341,8 @@ fn record_blame(usage: &Usage, to: &Destination, blame: Blame, refusal: &Refusal
             fleet.log.warn(&refusal.reason(), &refusal.to_string());
             Some(Retry::ProxyFailed)
         },
+        // Its client reports the failure, which may be the way in which the site refuses.
+        Blame::Path if usage.is_pinned => None,
         Blame::Path => fleet
             .update(|table, now| table.state.record_path_failure(visit, to, now))
             .then_some(Retry::ProxyUnsuitable),

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec, Turn};
+use crawl_api::target;
+use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::cooldowns::Cooldown;
-use crate::plan::ExitIdentity;
+use crate::plan::{ExitIdentity, LimitedSites, Visit};
 
 /// These name the exit in responses. A report can name it by either.
 pub(crate) const EXIT_HEADER: &str = "Px-Exit";
@@ -27,8 +28,8 @@ struct View {
     banned: Vec<Option<String>>,
     /// The sites whose tunnels must close for other reasons.
     closed: Vec<Option<String>>,
-    /// The tunnels with this or an earlier turn must close, because the exit pauses.
-    closed_turn: Option<Turn>,
+    /// Tunnels to these sites must close unless the lease was taken for them.
+    limited: LimitedSites,
 }
 
 impl View {
@@ -38,6 +39,18 @@ impl View {
     }
 }
 
+/// What clients that take turns have done through an exit.
+#[derive(Default)]
+pub(super) struct TurnRecord {
+    pub(super) visit: Option<Arc<Visit>>,
+    /// The number of turns whose report has not come yet.
+    pub(super) open: usize,
+    /// The latest start of a request that has worked.
+    pub(super) worked_from: Option<Duration>,
+    /// Whether their connections have received something since this was last reset.
+    pub(super) is_receiving: bool,
+}
+
 pub(crate) struct Exit {
     /// After a ban the lease lives on, in another exit.
     pub(super) lease: Arc<HeldLease>,
@@ -45,8 +58,7 @@ pub(crate) struct Exit {
     /// [`EXIT_HEADER`], and [`EXIT_IP_HEADER`] if the address is known.
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) pacer: Option<Arc<Pacer>>,
-    /// The turn of the tunnel that has ended last, once the exit has paused.
-    pub(super) ended_tunnel: Mutex<Option<Turn>>,
+    pub(super) turns: Mutex<TurnRecord>,
     view: watch::Sender<View>,
 }
 
@@ -67,14 +79,14 @@ impl Exit {
             is_gone: false,
             banned: Vec::new(),
             closed: Vec::new(),
-            closed_turn: None,
+            limited: Arc::default(),
         };
         Self {
             lease,
             spec,
             headers,
             pacer,
-            ended_tunnel: Mutex::default(),
+            turns: Mutex::default(),
             view: watch::Sender::new(view),
         }
     }
@@ -116,18 +128,18 @@ impl Exit {
         });
     }
 
-    /// Closes the paced tunnels that have this turn or an earlier one.
-    pub(super) fn close_tunnels_up_to(&self, turn: Turn) {
+    pub(super) fn set_limited_sites(&self, sites: &LimitedSites) {
         self.view
-            .send_modify(|view| view.closed_turn = view.closed_turn.max(Some(turn)));
+            .send_modify(|view| view.limited = Arc::clone(sites));
     }
 
-    /// Returns when a tunnel must close that has this turn, or belongs to one of these sites.
-    pub(super) async fn closed_for(&self, domain: &str, site: Option<&str>, turn: Option<Turn>) {
+    /// Returns when a tunnel must close that belongs to one of these sites.
+    pub(super) async fn closed_for(&self, domain: &str, site: Option<&str>) {
+        let own_site = || self.spec.target.as_deref().map(target::domain_of);
         let closes = |view: &View| {
             view.closes(Some(domain))
                 || view.closes(site)
-                || (turn.is_some() && turn <= view.closed_turn)
+                || (view.limited.contains(domain) && own_site() != Some(domain))
         };
         drop(self.view.subscribe().wait_for(closes).await);
     }

@@ -12,6 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::cooldowns::Cooldown;
 use super::exit::Exit;
+use super::limits::fetch_limits_if_unknown;
 use super::shared::{Fleet, Table};
 use super::waiters::build_annotations;
 use crate::plan::{ExitIdentity, ExitStatus, LeaseId, LeaseOrder, RequestId, SiteCooldown};
@@ -45,7 +46,12 @@ pub(super) fn start_create(
 ) {
     let fleet = Arc::clone(fleet);
     let task = tokio::spawn(async move {
-        match Box::pin(create(&fleet, &order)).await {
+        let limits = Box::pin(fetch_limits_if_unknown(
+            &fleet,
+            order.spec.pool_ref.as_ref(),
+        ));
+        let (created, ()) = tokio::join!(Box::pin(create(&fleet, &order)), limits);
+        match created {
             Ok((lease, grant)) => {
                 let lease = Unclaimed(Some(Arc::new(lease)));
                 add_exit(&fleet, id, lease, order.spec, grant).await;
@@ -189,7 +195,11 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
             () = fleet.clock.sleep(until_next_end.unwrap_or_default()), if next_end.is_some() => {},
         }
     }
-    fleet.clock.sleep(GRACE).await;
+    // A download may outlast its turn.
+    exit.turns.lock().is_receiving = true;
+    while std::mem::take(&mut exit.turns.lock().is_receiving) {
+        fleet.clock.sleep(GRACE).await;
+    }
     exit.close_tunnels(None);
     fleet.table.lock().exits.remove(&id);
 }
@@ -212,6 +222,11 @@ pub(super) fn await_replacement(fleet: &Arc<Fleet>, id: LeaseId) {
         let Some(exit) = table.exits.get(&id).filter(|exit| exit.set_gone()) else {
             return;
         };
+        // A browser would send its next turn through a tunnel on the old exit.
+        let visit = exit.turns.lock().visit.clone();
+        if let Some(visit) = visit.filter(|_| exit.spec.session.is_some()) {
+            exit.close_tunnels(Some(&visit.to.domain));
+        }
         let unclaimed = Unclaimed(Some(Arc::clone(&exit.lease)));
         let Some(request) = table.state.record_replacement(id, exit.spec.clone(), now) else {
             return;

@@ -8,28 +8,32 @@
 //! | [`exit`] | the proxy of a held lease, as open connections see it |
 //! | [`shared`] | what all tasks share |
 //! | [`waiters`] | finds out which other clients wait for a proxy |
+//! | [`limits`] | finds out which sites have a ceiling or a block |
 //! | [`leases`] | creates leases, and follows them until they end |
 //! | [`task`] | runs the plan, and carries out its effects |
 //! | [`usage`] | gives a connection its exit |
 //! | [`pace`] | lets a connection wait for its turn, and pauses exits |
 //! | [`dial`] | connects, assigns the blame for a failure, and tries another exit |
 //! | [`report`](mod@report) | reports bans |
+//! | [`turns`] | guides a client that reports every response through the attempts at a page |
 
 mod cooldowns;
 mod dial;
 mod exit;
 mod leases;
+mod limits;
 mod pace;
 mod report;
 mod shared;
 mod task;
+mod turns;
 mod usage;
 mod waiters;
 
 pub(crate) use self::dial::{Attempt, AttemptError, Tunnel, connect, dial_proxy};
 pub(crate) use self::exit::{EXIT_HEADER, EXIT_IP_HEADER, Exit, MOVED_HEADER};
-pub(crate) use self::pace::TunnelProgress;
 pub(crate) use self::report::{Report, report};
 pub(crate) use self::shared::Fleet;
 pub(crate) use self::task::run;
+pub(crate) use self::turns::{TurnRequest, next_turn};
 pub(crate) use self::usage::{Caller, Usage};

@@ -12,19 +12,16 @@ use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use lease_client::{Pacer, RateRefusal, Turn};
 
-use super::exit::Exit;
 use super::shared::Fleet;
 use super::usage::{Usage, choose_exit};
-use crate::destination::Destination;
-use crate::plan::{Connection, LeaseId, Retry, RouteKey};
+use crate::page::PATIENCE;
+use crate::plan::{Connection, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
 
 /// A connection waits at least this long for its turn, also with `--wait=0`.
 const MIN_WAIT: Duration = Duration::from_secs(10);
 /// How often a connection that waits for its turn looks for an exit whose turn comes sooner.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// A TLS handshake and one request take fewer answers of the site than this.
-const ANSWERS_OF_SEVERAL_REQUESTS: u8 = 5;
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Chooses the exit for a connection, and returns when it is the connection's turn there.
 pub(super) async fn take_turn(
@@ -38,11 +35,17 @@ pub(super) async fn take_turn(
         let Some(pacer) = usage.exit.pacer_for(&connection.to.domain) else {
             return Ok(usage);
         };
+        let is_of_session = key.selection.session.is_some() && connection.tried.is_none();
+        if is_of_session && usage.exit.turns.lock().open > 0 {
+            // Its client has waited for this turn already.
+            return Ok(usage);
+        }
         usage.turn = if let Some(turn) = pacer.try_turn() {
             Some(turn)
         } else {
-            let deadline = *deadline.get_or_insert_with(|| fleet.clock.elapsed() + max_wait(fleet));
-            let waited = Box::pin(wait_for_turn(&usage, pacer, connection.to, deadline)).await;
+            let deadline = *deadline
+                .get_or_insert_with(|| fleet.clock.elapsed() + max_wait(fleet, connection));
+            let waited = Box::pin(wait_for_turn(&usage, pacer, connection, deadline)).await;
             fleet.publish_pace(usage.visit.lease, pacer);
             waited?
         };
@@ -53,20 +56,24 @@ pub(super) async fn take_turn(
     }
 }
 
-fn max_wait(fleet: &Fleet) -> Duration {
-    fleet.settings.wait.max(MIN_WAIT)
+fn max_wait(fleet: &Fleet, connection: Connection<'_>) -> Duration {
+    fleet
+        .settings
+        .wait
+        .max(connection.tried.map_or(MIN_WAIT, |_| PATIENCE))
 }
 
 /// Returns `None` if the connection should choose its exit again.
 async fn wait_for_turn(
     usage: &Usage,
     pacer: &Pacer,
-    to: &Destination,
+    connection: Connection<'_>,
     deadline: Duration,
 ) -> Result<Option<Turn>, Refusal> {
     let fleet = &usage.fleet;
     let turn = async {
-        let turn = pacer.wait_for_turn().await;
+        let is_retry = connection.tried.is_some_and(|tried| !tried.is_empty());
+        let turn = pacer.wait_in_line(is_retry).await;
         if turn.is_none() {
             // Until then the plan would choose the same lease again.
             usage.exit.gone().await;
@@ -83,17 +90,20 @@ async fn wait_for_turn(
         }
         let now = fleet.clock.elapsed();
         if now >= deadline {
-            return Err(refuse_for_pace(fleet, pacer, now));
+            return Err(refuse_for_pace(pacer, max_wait(fleet, connection), now));
         }
         let table = fleet.table.lock();
-        if table.state.should_choose_again(&usage.visit, to, now) {
+        if table
+            .state
+            .should_choose_again(&usage.visit, connection, now)
+        {
             return Ok(None);
         }
     }
 }
 
-fn refuse_for_pace(fleet: &Fleet, pacer: &Pacer, now: Duration) -> Refusal {
-    let (site, limit) = (pacer.domain(), max_wait(fleet));
+fn refuse_for_pace(pacer: &Pacer, limit: Duration, now: Duration) -> Refusal {
+    let site = pacer.domain();
     let stopped_until = pacer.outlook().unwrap_or_default().stopped_until;
     let refusal = Kind::PaceExceeded.because(format!(
         "the pace of {site} has left no turn for this connection within {}s: open fewer connections at a time, or raise \
@@ -103,25 +113,8 @@ fn refuse_for_pace(fleet: &Fleet, pacer: &Pacer, now: Duration) -> Refusal {
     refusal.with_retry_after(stopped_until.saturating_sub(now).min(limit))
 }
 
-/// Pauses an exit because a client has reported a refusal for rate. Returns `false` if that refusal was known already.
-///
-/// We cannot hold back requests inside the tunnels that are open, so these are closed.
-pub(super) fn pause_for_report(
-    fleet: &Fleet,
-    id: LeaseId,
-    exit: &Exit,
-    pacer: &Pacer,
-    refusal: RateRefusal,
-) -> bool {
-    let turn = pacer.latest_turn();
-    let is_new = pacer.record_refusal(turn, refusal);
-    fleet.publish_pace(id, pacer);
-    exit.close_tunnels_up_to(turn);
-    is_new
-}
-
 impl Usage {
-    fn paced(&self) -> Option<(&Pacer, Turn)> {
+    pub(super) fn paced(&self) -> Option<(&Pacer, Turn)> {
         self.exit.pacer.as_deref().zip(self.turn)
     }
 
@@ -146,56 +139,13 @@ impl Usage {
         }
     }
 
-    /// A tunnel has been opened. If the client has ended an earlier one without a report, that one was a success.
+    /// A tunnel has been opened. We cannot count its requests, unless its client takes a turn for each.
     pub(super) fn record_tunnel(&self) {
-        if let Some((pacer, turn)) = self.paced() {
-            pacer.record_uncounted_requests();
-            if turn.follows_pause() && self.exit.ended_tunnel.lock().take() == Some(turn) {
-                pacer.record_success(turn);
-            }
-        }
-    }
-}
-
-/// Looks for a sign that the site accepts requests again after a pause, because no client reports that. Without one, the
-/// pauses would grow until the exit gets a cooldown.
-pub(crate) struct TunnelProgress<'a> {
-    usage: &'a Usage,
-    has_sent: bool,
-    answers: u8,
-}
-
-impl<'a> TunnelProgress<'a> {
-    pub(crate) fn new(usage: &'a Usage) -> Self {
-        Self {
-            usage,
-            has_sent: true,
-            answers: 0,
-        }
-    }
-
-    fn after_pause(&self) -> Option<(&'a Pacer, Turn)> {
-        self.usage.paced().filter(|(_, turn)| turn.follows_pause())
-    }
-
-    pub(crate) fn count(&mut self, sent: usize, received: usize) {
-        self.usage.count(sent, received);
-        self.has_sent |= sent > 0;
-        if received > 0 && std::mem::take(&mut self.has_sent) {
-            self.answers = self.answers.saturating_add(1);
-            if self.answers == ANSWERS_OF_SEVERAL_REQUESTS
-                && let Some((pacer, turn)) = self.after_pause()
-            {
-                pacer.record_success(turn);
-            }
-        }
-    }
-}
-
-impl Drop for TunnelProgress<'_> {
-    fn drop(&mut self) {
-        if let Some((_, turn)) = self.after_pause().filter(|_| self.answers > 0) {
-            *self.usage.exit.ended_tunnel.lock() = Some(turn);
+        let pacer = self.exit.pacer_for(&self.visit.to.domain);
+        match (pacer.filter(|_| !self.is_pinned), self.turn) {
+            (Some(pacer), Some(turn)) => pacer.record_tunnel(turn),
+            (Some(pacer), None) => pacer.record_uncounted_requests(),
+            (None, _) => {},
         }
     }
 }

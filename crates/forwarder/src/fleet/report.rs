@@ -8,7 +8,6 @@ use lease_client::{AfterReport, LeaseReportSpec, RateRefusal, ReportResult};
 use serde_json::{Value, json};
 
 use super::leases::{await_replacement, to_monotonic};
-use super::pace::pause_for_report;
 use super::shared::Fleet;
 use super::usage::{Caller, choose_exit};
 use crate::plan::{Connection, LeaseId, ReportedConnection, SiteCooldown};
@@ -61,6 +60,7 @@ pub(crate) async fn report(
             to: &visit.to,
             client_port: caller.port,
             retry: None,
+            tried: None,
         };
         Some(Box::pin(choose_exit(fleet, &visit.key, connection)).await?)
     } else {
@@ -90,7 +90,8 @@ pub(crate) async fn report(
         match pacer.filter(|pacer| result == ReportResult::RateLimited && pacer.can_pause()) {
             Some(pacer) => {
                 let refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
-                let is_new = pause_for_report(fleet, *id, exit, pacer, refusal);
+                let is_new = pacer.record_refusal(pacer.latest_turn(), refusal);
+                fleet.publish_pace(*id, pacer);
                 let mut status = pacer.wait_for_answer().await;
                 status.counted &= is_new;
                 replaces = status.rest_until.is_some();

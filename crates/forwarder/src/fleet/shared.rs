@@ -7,6 +7,7 @@ use std::time::Duration;
 use lease_client::{LeaseClient, Pacer};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
+use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -15,11 +16,15 @@ use super::exit::Exit;
 use crate::config::Config;
 use crate::log::Log;
 use crate::monitor::Monitor;
+use crate::page::Response;
 use crate::plan::{Admission, ConnectionId, LeaseId, RequestId, Settings, State};
 use crate::refusal::Refusal;
 
 /// The answer to a connection that has waited.
 pub(super) type Reply = Result<Admission, Refusal>;
+
+/// A client that waits for its next turn at a page. If this is dropped, the page needs no further one.
+pub(super) type TurnReply = oneshot::Sender<Result<Value, Refusal>>;
 
 pub(crate) struct Fleet {
     pub(crate) config: Config,
@@ -44,6 +49,8 @@ pub(super) struct Table {
     /// An exit stays here until its tunnels have had their time to finish.
     pub(super) exits: HashMap<LeaseId, Arc<Exit>>,
     pub(super) replies: HashMap<ConnectionId, oneshot::Sender<Reply>>,
+    /// Where the report of each open turn goes, by its ID.
+    pub(super) turns: HashMap<String, oneshot::Sender<(Response, TurnReply)>>,
     /// The task that creates the lease of each request. If it is dropped, the lease is deleted.
     pub(super) requests: HashMap<RequestId, AbortOnDropHandle<()>>,
 }
@@ -81,6 +88,7 @@ impl Fleet {
             state: State::new(settings.clone()),
             exits: HashMap::new(),
             replies: HashMap::new(),
+            turns: HashMap::new(),
             requests: HashMap::new(),
         };
         Self {

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::exit::Exit;
 use super::leases::start_create;
+use super::limits::poll_limits;
 use super::shared::{Fleet, Reply, Table};
 use super::waiters::{poll_demand, watch_waiting_leases};
 use crate::plan::{ConnectionId, Effect, Offer};
@@ -29,6 +30,7 @@ pub(crate) async fn run(fleet: Arc<Fleet>) -> Infallible {
     tokio::select! {
         never = run_plan(&fleet, &has_lease) => never,
         never = watch => never,
+        never = Box::pin(poll_limits(&fleet)) => never,
         never = Box::pin(poll_demand(&fleet)) => never,
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct Usage {
     pub(super) has_failed_before: bool,
     /// It is set if the connection keeps the pace of its lease.
     pub(super) turn: Option<Turn>,
+    /// Its user name names the exit of a turn. The turn keeps the lease busy, and the connection itself does not.
+    pub(super) is_pinned: bool,
     moved_from: Option<Arc<ExitIdentity>>,
     has_response: AtomicBool,
     /// The duration in the log begins here, because plain HTTP counts as open only when its response comes.
@@ -113,6 +115,49 @@ pub(super) async fn choose_exit(
     Usage::new(fleet, admission, exit)
 }
 
+/// Gives a connection the exit of a turn if its user name asks for that. If that exit may not carry it, it goes on with the
+/// user name that has asked for the turn.
+pub(super) fn pin(
+    fleet: &Arc<Fleet>,
+    caller: &mut Caller,
+    to: &Destination,
+) -> Result<Option<Usage>, Refusal> {
+    let Some(name) = caller.selection.exit.take() else {
+        return Ok(None);
+    };
+    let table = fleet.table.lock();
+    let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| *own == name);
+    let exit = table.exits.values().find(is_named).cloned();
+    let turns = exit.as_ref().map(|exit| exit.turns.lock());
+    let (visit, open) = turns
+        .and_then(|it| Some((it.visit.clone()?, it.open)))
+        .ok_or_else(|| {
+            Kind::UnknownExit
+                .because("no recent turn has had this user name: ask /turn for a new one")
+        })?;
+    caller.selection.clone_from(&visit.key.selection);
+    let may_carry = if to.domain == visit.to.domain {
+        open > 0
+    } else {
+        table.state.may_carry(&visit, to, fleet.clock.elapsed())
+    };
+    drop(table);
+    if !may_carry {
+        return Ok(None);
+    }
+    let admission = Admission {
+        visit: Arc::new(Visit {
+            to: to.clone(),
+            ..Visit::clone(&visit)
+        }),
+        moved_from: None,
+        has_failed_before: true,
+    };
+    let mut usage = Usage::new(fleet, admission, exit)?;
+    usage.is_pinned = true;
+    Ok(Some(usage))
+}
+
 pub(super) fn lease_has_ended() -> Refusal {
     Kind::NoProxyAvailable.because("the lease has ended before the connection was open")
 }
@@ -140,6 +185,7 @@ impl Usage {
             visit,
             has_failed_before,
             turn: None,
+            is_pinned: false,
             moved_from,
             has_response: AtomicBool::new(false),
             admitted_at: fleet.clock.elapsed(),
@@ -175,15 +221,18 @@ impl Usage {
     pub(crate) async fn closed(&self) {
         let visit = &self.visit;
         self.exit
-            .closed_for(&visit.to.domain, visit.site.as_deref(), self.turn)
+            .closed_for(&visit.to.domain, visit.site.as_deref())
             .await;
     }
 
     /// Counts bytes for the next renewal. The first that come back count as a response.
     pub(crate) fn count(&self, sent: usize, received: usize) {
         let is_first = received > 0 && !self.has_response.swap(true, Ordering::Relaxed);
+        if self.is_pinned && received > 0 {
+            self.exit.turns.lock().is_receiving = true;
+        }
         self.exit.lease.count(Traffic {
-            ok: is_first.into(),
+            ok: (is_first && !self.is_pinned).into(),
             errors: 0,
             bytes: (sent + received).try_into().unwrap_or_default(),
         });
@@ -204,7 +253,7 @@ impl Drop for Usage {
     fn drop(&mut self) {
         let (fleet, visit) = (&self.fleet, &self.visit);
         let now = fleet.clock.elapsed();
-        if fleet.table.lock().state.end_connection(visit, now) {
+        if !self.is_pinned && fleet.table.lock().state.end_connection(visit, now) {
             fleet.wake.notify_one();
         }
         if let Some(record) = &self.record {

@@ -1,4 +1,4 @@
-//! Reads `POST http://px.invalid/report` and `/rotate`. Their fields are in the query, in a form or in a JSON object.
+//! Reads `POST http://px.invalid/turn`, `/report` and `/rotate`. Their fields are in the query, in a form or in a JSON object.
 
 use std::time::Duration;
 
@@ -8,25 +8,29 @@ use hyper::body::Incoming;
 use lease_client::{AfterReport, ReportResult};
 use serde_json::{Map, Value};
 
-use crate::destination::CONTROL_HOST;
-use crate::fleet::Report;
+use crate::destination::{CONTROL_HOST, Destination};
+use crate::fleet::{Report, TurnRequest};
+use crate::page::{Response, result_of};
 use crate::refusal::{Kind, Refusal};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, control, retry and browser";
 
-pub(super) async fn read(request: Request<Incoming>, limit: Duration) -> Result<Report, Refusal> {
+pub(super) enum Command {
+    Turn(TurnRequest),
+    Report(Box<Report>),
+}
+
+pub(super) async fn read(request: Request<Incoming>, limit: Duration) -> Result<Command, Refusal> {
     let invalid = |text: &str| Kind::InvalidRequest.because(text);
     let (head, body) = request.into_parts();
-    let is_rotation = match (&head.method, head.uri.path()) {
-        (&Method::POST, "/report") => false,
-        (&Method::POST, "/rotate") => true,
-        _ => {
-            return Err(invalid(&format!(
-                "{CONTROL_HOST} has only POST /report and POST /rotate"
-            )));
-        },
-    };
+    let path = head.uri.path();
+    if head.method != Method::POST || !matches!(path, "/turn" | "/report" | "/rotate") {
+        return Err(invalid(&format!(
+            "{CONTROL_HOST} has only POST /turn, POST /report and POST /rotate"
+        )));
+    }
     // Browsers add it to each POST of a page. A site that is crawled must not be able to report bans.
     if head.headers.contains_key(header::ORIGIN) {
         return Err(invalid(
@@ -39,8 +43,13 @@ pub(super) async fn read(request: Request<Incoming>, limit: Duration) -> Result<
     let body = body
         .map_err(|_| invalid("the body is incomplete or larger than 8 KiB"))?
         .to_bytes();
-    parse(is_rotation, head.uri.query().unwrap_or_default(), &body)
-        .map_err(|problem| invalid(&problem))
+    let query = head.uri.query().unwrap_or_default();
+    let command = if path == "/turn" {
+        parse_turn(query, &body).map(Command::Turn)
+    } else {
+        parse(path == "/rotate", query, &body).map(|report| Command::Report(report.into()))
+    };
+    command.map_err(|problem| invalid(&problem))
 }
 
 fn fields(query: &str, body: &[u8]) -> Result<Vec<(String, String)>, String> {
@@ -84,24 +93,8 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
                 report.port.replace(port).is_some()
             },
             ("result", false) => result.replace(parse_result(&value)?).is_some(),
-            ("httpStatus", false) => {
-                let status = value
-                    .parse()
-                    .ok()
-                    .filter(|status| (100..=599).contains(status));
-                spec.http_status
-                    .replace(status.ok_or("httpStatus must be 100 to 599")?)
-                    .is_some()
-            },
-            ("retryAfterSeconds", false) => {
-                let seconds: u32 = value
-                    .parse()
-                    .map_err(|_| "retryAfterSeconds must be a number of seconds")?;
-                // The site has chosen it, and no exit rests for longer.
-                spec.retry_after_seconds
-                    .replace(seconds.min(86_400))
-                    .is_some()
-            },
+            ("httpStatus", false) => spec.http_status.replace(parse_status(&value, 599)?).is_some(),
+            ("retryAfterSeconds", false) => spec.retry_after_seconds.replace(parse_seconds(&value)?).is_some(),
             (_, false) => return Err(
                 "unknown field: /report has result, target, exit, port, httpStatus and retryAfterSeconds"
                     .into(),
@@ -124,6 +117,60 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
         );
     spec.then = replaces.then_some(AfterReport::Replace);
     Ok(report)
+}
+
+fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
+    let (mut request, mut names) = (TurnRequest::default(), Vec::new());
+    let response = &mut request.response;
+    for (name, value) in fields(query, body)? {
+        let flag = || {
+            value
+                .to_ascii_lowercase()
+                .parse::<bool>()
+                .map_err(|_| format!("{name} must be true or false"))
+        };
+        match name.as_str() {
+            _ if names.contains(&name) => return Err(format!("{name} is given twice")),
+            "target" => {
+                let host = parse_site(&value).map_err(|error| format!("target {error}"))?;
+                request.next =
+                    Some(Destination::new(&host, 443).map_err(|error| error.to_string())?);
+            },
+            "id" => request.id = Some(value),
+            "result" => response.result = Some(parse_result(&value)?),
+            // Some sites refuse with a status such as 999.
+            "httpStatus" => response.status = Some(parse_status(&value, 999)?),
+            "retryAfterSeconds" => response.retry_after = Some(parse_seconds(&value)?),
+            "control" => response.has_control_page = flag()?,
+            "retry" => response.is_last_attempt = !flag()?,
+            "browser" => response.is_of_browser = flag()?,
+            _ => return Err(UNKNOWN_TURN_FIELD.into()),
+        }
+        names.push(name);
+    }
+    let Response { result, status, .. } = *response;
+    response.result = result.or_else(|| status.map(result_of));
+    if request.id.is_none() && (request.next.is_none() || response.result.is_some()) {
+        return Err(
+            "ask for a turn with target=HOST, and report its response with the id= of the answer"
+                .into(),
+        );
+    }
+    Ok(request)
+}
+
+fn parse_status(text: &str, highest: u16) -> Result<u16, String> {
+    let status = text
+        .parse()
+        .ok()
+        .filter(|status| (100..=highest).contains(status));
+    status.ok_or_else(|| format!("httpStatus must be 100 to {highest}"))
+}
+
+fn parse_seconds(text: &str) -> Result<u32, &'static str> {
+    // The site has chosen it, and no exit rests for longer.
+    let seconds = text.parse().map(|seconds: u32| seconds.min(86_400));
+    seconds.map_err(|_| "retryAfterSeconds must be a number of seconds")
 }
 
 fn parse_result(text: &str) -> Result<ReportResult, String> {
@@ -164,6 +211,29 @@ mod tests {
             let error = parse(is_rotation, query, body.as_bytes()).unwrap_err();
             assert!(error.contains(problem), "{query} {body}: {error}");
         }
+    }
+
+    #[test]
+    fn a_report_of_a_turn_needs_its_id() {
+        for (query, problem) in [
+            ("", "ask for a turn"),
+            ("target=a.example&httpStatus=200", "with the id="),
+            ("id=1&id=2", "twice"),
+            ("id=1&control=yes", "control must be true or false"),
+            ("id=1&exit=a", "unknown field"),
+        ] {
+            let error = parse_turn(query, b"").unwrap_err();
+            assert!(error.contains(problem), "{query}: {error}");
+        }
+        let captcha = parse_turn(
+            "",
+            br#"{"id": "1", "httpStatus": 200, "result": "Banned", "retry": false}"#,
+        );
+        let captcha = captcha.unwrap().response;
+        assert_eq!(
+            (captcha.result, captcha.is_last_attempt),
+            (Some(ReportResult::Banned), true)
+        );
     }
 
     proptest! {

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use self::head::Head;
 use crate::destination::Destination;
-use crate::fleet::{self, Caller, Fleet, Tunnel, TunnelProgress, Usage};
+use crate::fleet::{self, Caller, Fleet, Tunnel, Usage};
 use crate::refusal::{Kind, Refusal};
 use crate::relay::{Stream, relay};
 use crate::user::{Access, Selection};
@@ -242,10 +242,9 @@ async fn run_tunnel(
     early: Vec<u8>,
     usage: &Usage,
 ) {
-    let mut progress = TunnelProgress::new(usage);
     tokio::select! {
         biased;
         () = usage.closed() => {},
-        () = relay(client, proxy, early, |sent, received| progress.count(sent, received)) => {},
+        () = relay(client, proxy, early, |sent, received| usage.count(sent, received)) => {},
     }
 }

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use runtime_kit::chain;
 
 use super::client_stream::{ClientStream, Exchange};
+use super::control::Command;
 use super::head::MAX_HEAD_BYTES;
 use super::upstream::{Forwarding, Outcome, Upstream};
 use super::{Client, control, headers, run_tunnel};
@@ -163,9 +164,13 @@ impl Requests<'_> {
         request: Request<Incoming>,
     ) -> Result<Response<Body>, NoSiteResponse> {
         let fleet = &self.client.fleet;
-        let report = control::read(request, fleet.config.handshake_timeout).await?;
+        let command = control::read(request, fleet.config.handshake_timeout).await?;
         self.exchange.end_upload();
-        let answer = fleet::report(fleet, self.client.caller(selection), report).await?;
+        let caller = self.client.caller(selection);
+        let answer = match command {
+            Command::Report(report) => fleet::report(fleet, caller, *report).await?,
+            Command::Turn(request) => fleet::next_turn(fleet, caller, request).await?,
+        };
         let mut response = text_response(format!("{answer}\n"));
         headers::add(
             response.headers_mut(),

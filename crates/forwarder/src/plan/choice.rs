@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use super::lease::{Lease, LeaseId, OfferStep};
-use super::request::Purpose;
+use super::request::{Purpose, Step};
 use super::route::Route;
 use super::state::State;
 use crate::destination::Destination;
 
 /// A route asks for spare leases only this soon after a connection, and connections wait at most this long for one.
 const GROWTH_TIME: Duration = Duration::from_secs(1);
+/// A retry waits this much longer for an exit that has not refused its page, and again for one that works.
+const RETRY_PATIENCE: Duration = Duration::from_secs(5);
+/// For this long after a refusal, other exits are preferred, so that the retry can show the cause first.
+const DOUBT_TIME: Duration = Duration::from_secs(1);
 
 /// How well a lease suits a connection, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +48,7 @@ pub(super) fn compute_fitness(
 ) -> Option<Fitness> {
     let is_excluded = lease.is_retired
         || lease.only_site().is_some_and(|site| site != to.domain)
+        || (!lease.is_for_site_of(to) && route.needs_lease_for(&to.domain))
         || lease.cooldown_end(Some(&to.domain), now).is_some()
         || lease.cooldown_end(route.site.as_deref(), now).is_some()
         || !(lease.status.allows)(&to.host);
@@ -81,6 +86,17 @@ pub(super) fn choose<'a>(
     to: &Destination,
     now: Duration,
 ) -> Option<Choice<'a>> {
+    choose_for_retry(state, route, to, &[], now)
+}
+
+/// Like [`choose`], for a page that these leases have refused.
+pub(super) fn choose_for_retry<'a>(
+    state: &'a State,
+    route: &'a Route,
+    to: &Destination,
+    tried: &[LeaseId],
+    now: Duration,
+) -> Option<Choice<'a>> {
     let own = state.leases_in(&route.leases);
     let borrowed = state.leases_in(&route.borrowed);
     let candidates = own
@@ -94,17 +110,20 @@ pub(super) fn choose<'a>(
     choices.min_by_key(|Choice { id, lease, fitness }| {
         if !spreads {
             let is_main = usize::from(!lease.is_detour);
-            return (*fitness, Duration::ZERO, is_main, u64::MAX - id.0);
+            return (*fitness, Duration::ZERO, (false, is_main), u64::MAX - id.0);
         }
         let load = if state.settings.rotates {
             0
         } else {
             lease.open_connections
         };
+        let doubts =
+            u32::from(tried.contains(id)) + u32::from(!tried.is_empty() && lease.is_refused());
+        let is_in_doubt = lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
         (
             *fitness,
-            lease.wait_for_turn(to, now),
-            load,
+            lease.wait_for_turn(to, now) + RETRY_PATIENCE * doubts,
+            (is_in_doubt, load),
             lease.last_turn,
         )
     })
@@ -136,7 +155,9 @@ pub(super) fn count_present_need(state: &State, route: &Route, now: Duration) ->
 /// exchange their exits, it needs one for each connection that it has had.
 pub(super) fn count_recent_need(state: &State, route: &Route, now: Duration) -> usize {
     let mut leases = state.leases_in(&route.leases);
-    if state.settings.rotates || !leases.any(|(_, lease)| lease.status.can_rotate) {
+    let has_fixed_exits =
+        !route.is_reported_crawl() && !leases.any(|(_, lease)| lease.status.can_rotate);
+    if state.settings.rotates || has_fixed_exits {
         return route.total_connections;
     }
     route
@@ -156,6 +177,8 @@ fn count_wanted_leases(state: &State, route: &Route, now: Duration) -> usize {
         settings.leases_without_extras().max(with_extras)
     } else if route.is_paced && !settings.rotates && has_limit_for_all_exits() {
         1
+    } else if route.is_reported_crawl() {
+        settings.leases_without_extras()
     } else {
         settings.leases_per_site
     };
@@ -178,7 +201,7 @@ pub(super) fn is_growth_due(state: &State, route: &Route, now: Duration) -> bool
         && working().count() < count_wanted_leases(state, route, now)
         && (working().any(|(_, lease)| lease.is_healthy()) || !route.borrowed.is_empty())
         && (now < route.used_at + GROWTH_TIME || state.waiting_in(route.id).next().is_some())
-        && !is_contested()
+        && (route.is_reported_crawl() || !is_contested())
 }
 
 /// Whether a spare lease will probably arrive in a moment. Without waiting for it, a burst would use only the first exit.
@@ -186,7 +209,9 @@ pub(super) fn expects_spare_lease(state: &State, route: &Route, now: Duration) -
     let is_on_its_way = || {
         let mut requests = state.requests_of(route);
         requests.any(|request| {
-            request.purpose == Purpose::Spare && now < request.wait.since + GROWTH_TIME
+            request.purpose == Purpose::Spare
+                && request.step == Step::Asking
+                && now < request.wait.since + GROWTH_TIME
         })
     };
     route.next_growth.is_none() && (is_on_its_way() || is_growth_due(state, route, now))

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use crawl_api::lease::denial::{LeaseDenial, Reason};
+use crawl_api::target;
 
 use super::action::Action;
-use super::choice::{Choice, Fitness, choose, compute_fitness, expects_spare_lease};
+use super::choice::{Choice, Fitness, choose_for_retry, compute_fitness, expects_spare_lease};
 use super::lease::Lease;
 use super::request::{Purpose, Request, Retry, WaitingConnection};
 use super::route::Route;
@@ -58,7 +59,7 @@ pub(super) fn plan_connections(state: &State, now: Duration) -> Vec<Action> {
 fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Duration) -> Verdict {
     let (to, settings) = (&connection.to, &state.settings);
     let waited = now.saturating_sub(connection.since);
-    let best = choose(state, route, to, now);
+    let best = choose_for_retry(state, route, to, &connection.tried, now);
     match best {
         Some(Choice { lease, fitness, .. }) if fitness.is_good() => {
             return match (
@@ -169,7 +170,11 @@ fn refuse_other_host(
     let lease = main_lease(state, route, now)?;
     let (host, proxy) = (&to.host, &lease.exit.proxy.name);
     let cooldown_end = lease.cooldown_end(Some(&to.domain), now);
-    let Some(end) = cooldown_end.filter(|_| (lease.status.allows)(host)) else {
+    let is_allowed = (lease.status.allows)(host);
+    if is_allowed && cooldown_end.is_none() {
+        return None;
+    }
+    let Some(end) = cooldown_end.filter(|_| is_allowed) else {
         let text =
             format!("the target lists of proxy {proxy}, which this site uses, exclude {host}");
         let denial = LeaseDenial::new([Reason::TargetNotAllowed], None);
@@ -188,7 +193,8 @@ fn purpose_for(state: &State, route: &Route, to: &Destination, now: Duration) ->
     let had_detour = |(site, until): &(String, Duration)| *site == to.domain && now < *until;
     let needs_detour = route.site.is_none()
         && (main_lease(state, route, now).is_some() || route.detour_sites.iter().any(had_detour));
-    if needs_detour {
+    let is_other_site = route.site.as_deref() != Some(&to.domain);
+    if needs_detour || (is_other_site && route.needs_lease_for(&to.domain)) {
         Purpose::Detour
     } else {
         Purpose::Needed
@@ -212,6 +218,8 @@ pub(super) fn is_for(
         Purpose::Detour => request.to.domain == to.domain,
         Purpose::Needed | Purpose::Replacement => {
             purpose_for(state, route, to, now) == Purpose::Needed
+                || (route.needs_lease_for(&to.domain)
+                    && request.spec.target.as_deref().map(target::domain_of) == Some(&to.domain))
         },
     }
 }

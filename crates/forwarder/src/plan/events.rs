@@ -7,7 +7,9 @@ use crawl_api::lease::denial::{LeaseDenial, Reason};
 use crawl_api::lease::{PoolRef, ProxyLeaseSpec};
 use crawl_api::target;
 
-use super::choice::{choose, count_present_need, expects_spare_lease, is_growth_due};
+use super::choice::{
+    choose_for_retry, count_present_need, expects_spare_lease, is_growth_due, is_held_back,
+};
 use super::lease::{ExitIdentity, ExitStatus, Lease, LeaseId, SiteCooldown};
 use super::request::{
     Connection, ConnectionId, OtherWaiter, Purpose, Request, Step, Wait, WaiterId,
@@ -69,15 +71,22 @@ impl State {
         let route_id = self.find_or_add_route(key, now)?;
         let route = self.routes.get(&route_id);
         let need = route.map_or(0, |route| count_present_need(self, route, now));
+        let tried = connection.tried.unwrap_or_default();
         if let Some(route) = self.routes.get_mut(&route_id) {
+            let reported = connection.tried.map(|_| connection.to.domain.clone());
+            route.reported_sites.extend(reported);
             route.total_connections += usize::from(connection.retry.is_none());
             route.used_at = now;
-            route.record_need(need, now);
+            route.record_need(need.max(tried.len() + 1), now);
         }
         // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
-        let allowance = if self.settings.rotates { 1 } else { 2 };
+        let allowance = if self.settings.rotates || !tried.is_empty() {
+            1
+        } else {
+            2
+        };
         let chosen = self.routes.get(&route_id).and_then(|route| {
-            let choice = choose(self, route, connection.to, now)?;
+            let choice = choose_for_retry(self, route, connection.to, tried, now)?;
             let grows = is_growth_due(self, route, now);
             // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
             let waits_for_spare = (grows || !route.requests.is_empty())
@@ -98,6 +107,7 @@ impl State {
             to: connection.to.clone(),
             client_port: connection.client_port,
             retry: connection.retry,
+            tried: tried.to_vec(),
             since: now,
         };
         self.waiting.insert((route_id, id), waiting);
@@ -118,6 +128,8 @@ impl State {
         let (id, key) = (RouteId(self.next_number()), Arc::new(key.clone()));
         let mut route = Route::new(id, Arc::clone(&key), now);
         route.session_exit = self.past_sessions.remove(&key).map(|(exit, _)| exit);
+        let limited = self.limited_sites.get(&key.selection.pool);
+        route.limited_sites = limited.cloned().unwrap_or_default();
         self.routes.insert(id, route);
         self.route_ids.insert(key, id);
         Ok(id)
@@ -269,13 +281,19 @@ impl State {
         route.may_be_blocked = false;
         let site = request.spec.target.as_deref().map(target::domain_of);
         let failed_until = self.failed_proxies.get(&exit.proxy.uid);
+        // On the session's own exit, a lease for one site can serve the others too.
+        let own_exit = route.session_exit.as_ref();
+        let serves_all = route.site.is_none()
+            && route.needs_lease_for(&request.to.domain)
+            && own_exit.is_none_or(|own| own.is_same_exit(&exit));
         let lease = Lease {
             has_failed: failed_until.is_some_and(|until| now < *until),
             exit,
             status,
             site: site.map(str::to_owned),
             pace: None,
-            is_detour: request.purpose == Purpose::Detour,
+            is_detour: request.purpose == Purpose::Detour && !serves_all,
+            refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,
             is_in_contact: true,
             is_retired: false,
@@ -305,6 +323,7 @@ impl State {
 
     /// A create was refused, or a lease has stopped waiting.
     pub(crate) fn record_refusal(&mut self, id: RequestId, refusal: Refusal, now: Duration) {
+        let waits_for_share = self.waits_for_share(id, &refusal, now);
         let Some(request) = self.requests.get_mut(&id) else {
             return;
         };
@@ -315,13 +334,32 @@ impl State {
             route.may_be_blocked = true;
         }
         if request.purpose == Purpose::Spare {
-            self.remove_request(id);
+            request.step = Step::Denied;
+            if !waits_for_share {
+                self.remove_request(id);
+            }
             return self.pause_growth(route, now);
         }
         request.step = Step::Denied;
         request.wait.denial.clone_from(&refusal.denial);
         request.wait.answered_at = now;
         request.refusal = Some(refusal);
+    }
+
+    /// Whether a spare lease enters the queue of the server, which gives a crawl its share of the exits only there.
+    fn waits_for_share(&self, id: RequestId, refusal: &Refusal, now: Duration) -> bool {
+        let route = self
+            .requests
+            .get(&id)
+            .and_then(|it| self.routes.get(&it.route));
+        route
+            .zip(refusal.denial.as_ref())
+            .is_some_and(|(route, denial)| {
+                route.is_reported_crawl()
+                    && route.leases.len() < self.settings.leases_without_extras()
+                    && is_held_back(self, route, now)
+                    && (denial.has(Reason::AtCapacity) || denial.has(Reason::AtTargetCapacity))
+            })
     }
 
     /// A dry run has shown why somebody waits. `None` says that it would get a proxy now.
@@ -400,6 +438,12 @@ impl State {
         let (route_id, lease) = self.remove_lease(id)?;
         let route = self.routes.get_mut(&route_id)?;
         route.last_replaced = route.last_replaced.max(Some(id));
+        // A session leaves an exit with all its leases.
+        for other in route.leases.iter().filter(|_| route.has_session()) {
+            if let Some((_, other)) = self.leases.get_mut(other) {
+                other.is_retired |= !lease.is_detour && other.exit.is_same_exit(&lease.exit);
+            }
+        }
         let mut visits = route.visits.iter().map(|record| &record.visit.to);
         let to = visits.find(|to| lease.only_site().is_none_or(|site| site == to.domain))?;
         // The server ignores this field after `Replace`, and so must our dry runs.

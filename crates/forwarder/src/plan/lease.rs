@@ -91,6 +91,8 @@ pub(super) struct Lease {
     pub(super) is_in_contact: bool,
     /// The last attempt to connect to its proxy has failed.
     pub(super) has_failed: bool,
+    /// When a client has reported a refusal, if that was its last report.
+    pub(super) refused_at: Option<Duration>,
     /// It gets no new connections, and is released when its last one has ended.
     pub(super) is_retired: bool,
     /// Since when new connections avoid it, so that it can give way to somebody who waits.
@@ -115,6 +117,11 @@ impl Lease {
         !(self.is_retired || self.has_failed || self.status.is_draining)
     }
 
+    /// Whether the site has refused a request, and none has worked since.
+    pub(super) fn is_refused(&self) -> bool {
+        self.refused_at.is_some() || self.pace.is_some_and(|pace| pace.is_refused)
+    }
+
     pub(super) fn is_emptying(&self) -> bool {
         matches!(self.offer, Some(OfferStep::Emptying { .. }))
     }
@@ -134,7 +141,7 @@ impl Lease {
             .max()
     }
 
-    fn is_for_site_of(&self, to: &Destination) -> bool {
+    pub(super) fn is_for_site_of(&self, to: &Destination) -> bool {
         self.site.as_deref() == Some(&to.domain)
     }
 

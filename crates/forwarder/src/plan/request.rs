@@ -5,6 +5,7 @@ use std::time::Duration;
 use crawl_api::lease::ProxyLeaseSpec;
 use crawl_api::lease::denial::{EndedBy, LeaseDenial};
 
+use super::lease::LeaseId;
 use super::route::{RequestId, RouteId};
 use crate::destination::Destination;
 use crate::refusal::Refusal;
@@ -22,13 +23,15 @@ pub(crate) enum Retry {
     ProxyUnsuitable,
 }
 
-/// A tunnel or a request of plain HTTP that needs an exit.
+/// A tunnel, a request of plain HTTP or a turn that needs an exit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Connection<'a> {
     pub(crate) to: &'a Destination,
     /// The port on the client's side, by which it can name this connection in a report.
     pub(crate) client_port: u16,
     pub(crate) retry: Option<Retry>,
+    /// It is set for a turn, whose response the client will report, and has the leases that have refused its page.
+    pub(crate) tried: Option<&'a [LeaseId]>,
 }
 
 /// A [`Connection`] that has found no lease at once.
@@ -36,6 +39,7 @@ pub(super) struct WaitingConnection {
     pub(super) to: Destination,
     pub(super) client_port: u16,
     pub(super) retry: Option<Retry>,
+    pub(super) tried: Vec<LeaseId>,
     pub(super) since: Duration,
 }
 
@@ -44,7 +48,7 @@ pub(super) struct WaitingConnection {
 pub(super) enum Purpose {
     /// It has no lease that can serve a connection.
     Needed,
-    /// The exit of its session may not be used for one site.
+    /// The exit of its session may not be used for one site, or that site needs a lease of its own.
     Detour,
     /// One of its leases has given up its exit, and waits in the server for another one.
     Replacement,

@@ -23,6 +23,8 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// A shared route waits this long for the slot of an idle lease before it borrows instead.
 const BORROW_AFTER: Duration = Duration::from_secs(1);
+/// A spare lease stays in the queue for this long after the last connection of its route.
+const SHARE_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
     let mut actions = Vec::new();
@@ -61,7 +63,11 @@ fn plan_step(
     now: Duration,
 ) -> Option<Action> {
     if request.purpose == Purpose::Spare {
-        return None;
+        return match request.step {
+            Step::Asking => None,
+            Step::Denied => Some(Action::Queue(id)),
+            Step::Queued => (now >= route.used_at + SHARE_WAIT).then_some(Action::Cancel(id)),
+        };
     }
     let wait = &request.wait;
     let since_answer = now.saturating_sub(wait.answered_at);
@@ -139,7 +145,7 @@ fn find_lenders(
         Some(refusal) => refusal.kind == Kind::LeaseAPIUnavailable,
         None => now >= wait.since + SHORT_WAIT && !route.may_be_blocked,
     };
-    if !route.key.is_shared() || route.is_paced || !(is_full || has_no_api) {
+    if !route.may_borrow() || !(is_full || has_no_api) {
         return None;
     }
     if is_full

@@ -232,7 +232,11 @@ fn is_in_the_way(
 ) -> bool {
     let wait = waiter.wait;
     let is_own = waiter.route == Some(route.id);
-    if !lease.is_in_contact {
+    let is_shared_out_by_server = route.is_reported_crawl()
+        && lease.status.can_rotate
+        && waiter.route.is_none()
+        && lease.idle_for(now) < Some(MIN_IDLE_FOR_OTHERS);
+    if !lease.is_in_contact || is_shared_out_by_server {
         return false;
     }
     if wait.is_for_quota() {
@@ -252,8 +256,10 @@ fn is_in_the_way(
     let is_avoided = waiting_route.is_some_and(|waiting| {
         lease.has_failed || waiting.avoids(&lease.exit.proxy.uid, None, now)
     });
+    let is_for_other_site =
+        !waiter.has_site_of(lease) && waiter.site.is_some_and(|site| route.needs_lease_for(site));
     holds_the_limit
-        && !is_own
+        && (!is_own || is_for_other_site)
         && !lease.status.is_draining
         && is_candidate(state, waiter.pool, route, lease)
         && !is_known_elsewhere
@@ -276,6 +282,7 @@ fn find_alternative(
         other_id != id
             && !claimed.contains(&other_id)
             && other.is_healthy()
+            && !other.is_detour
             && other.cooldown_end(route.site.as_deref(), now).is_none()
             && !route.avoids(&other.exit.proxy.uid, None, now)
     };
@@ -283,8 +290,7 @@ fn find_alternative(
     if own.any(|(id, other)| stays(id, other)) {
         return Some(Alternative::OwnLease);
     }
-    let can_borrow = route.key.is_shared()
-        && !route.is_paced
+    let can_borrow = route.may_borrow()
         && state.all_leases().any(|(id, owner, other)| {
             owner.key.selection == route.key.selection && stays(id, other)
         });

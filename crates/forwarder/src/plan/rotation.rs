@@ -1,7 +1,7 @@
 //! When a lease offers its exit to the server, which decides what the lease gets for it.
 //!
 //! Only a lease without connections can leave its exit. So it first asks in a dry run, and new connections avoid it only if
-//! that would lead somewhere. A route empties one lease at a time.
+//! that would lead somewhere. A route empties one lease at a time. A refused exit stays until the server has judged it.
 
 use std::time::Duration;
 
@@ -46,11 +46,6 @@ fn is_idle(lease: &Lease, now: Duration) -> bool {
     lease.idle_for(now) >= Some(REPORT_TIME)
 }
 
-/// An exit that the site has refused stays until the server has judged it.
-fn is_refused(lease: &Lease) -> bool {
-    lease.pace.is_some_and(|pace| pace.is_refused)
-}
-
 fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     state.leases_in(&route.leases).find_map(|(id, lease)| {
         let OfferStep::Emptying {
@@ -61,7 +56,7 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
             return None;
         };
         if is_idle(lease, now) {
-            let only_if_needed = only_if_needed || is_refused(lease);
+            let only_if_needed = only_if_needed || lease.is_refused();
             return Some(Action::Offer(Offer {
                 route: route.id,
                 lease: id,
@@ -114,7 +109,7 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     Some(Action::Offer(Offer {
         route: route.id,
         lease: id,
-        only_if_needed: !is_done || is_refused(lease) || state.settings.leases_per_site == 1,
+        only_if_needed: !is_done || lease.is_refused() || state.settings.leases_per_site == 1,
         is_dry_run: !(is_spare && skips_wait(lease)),
     }))
 }

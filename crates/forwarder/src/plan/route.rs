@@ -5,8 +5,10 @@
 //! | a site | one for all hosts | one, for the site. Hosts that its exit may not be used for are refused |
 //! | only a session | one for all hosts | one without a target, and a detour for each site that its exit may not be used for |
 //! | neither | a *shared* one for each registrable domain | several. In a full pool it borrows those of other shared routes |
+//!
+//! In each of them, a site needs a lease of its own if it has a ceiling or a block, or if the client takes turns for it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +52,7 @@ impl RouteKey {
 }
 
 /// A route has used an exit for a site. Connections share it, and it outlives the lease so that late reports find their exit.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Visit {
     pub(crate) route: RouteId,
     pub(crate) key: Arc<RouteKey>,
@@ -80,6 +82,9 @@ pub(super) struct FailedPath {
     pub(super) until: Duration,
 }
 
+/// The registrable domains for which a ceiling or a block binds the leases of a pool.
+pub(crate) type LimitedSites = Arc<BTreeSet<String>>;
+
 pub(super) struct Route {
     pub(super) id: RouteId,
     pub(super) key: Arc<RouteKey>,
@@ -93,6 +98,9 @@ pub(super) struct Route {
     pub(super) is_paced: bool,
     /// The server has ended its last lease, or has said that its site is blocked. A slow answer is then no reason to borrow.
     pub(super) may_be_blocked: bool,
+    pub(super) limited_sites: LimitedSites,
+    /// The registrable domains for which its clients take turns, and report the responses.
+    pub(super) reported_sites: BTreeSet<String>,
     pub(super) requests: Vec<RequestId>,
     /// The latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -126,6 +134,8 @@ impl Route {
             borrowed: Vec::new(),
             is_paced: false,
             may_be_blocked: false,
+            limited_sites: Arc::default(),
+            reported_sites: BTreeSet::new(),
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),
@@ -144,6 +154,21 @@ impl Route {
     pub(super) fn record_need(&mut self, leases: usize, now: Duration) {
         self.needed_at.resize(leases.max(self.needed_at.len()), now);
         self.needed_at[..leases].fill(now);
+    }
+
+    /// Whether only a lease for this site may carry its connections, because the server must know of them.
+    pub(super) fn needs_lease_for(&self, domain: &str) -> bool {
+        self.limited_sites.contains(domain) || self.reported_sites.contains(domain)
+    }
+
+    /// Whether it is a crawl whose clients take turns. No tunnel keeps its leases from rotating, so the server shares them out.
+    pub(super) fn is_reported_crawl(&self) -> bool {
+        self.key.is_shared() && !self.reported_sites.is_empty()
+    }
+
+    pub(super) fn may_borrow(&self) -> bool {
+        let domain = self.key.domain.as_deref();
+        !self.is_paced && domain.is_some_and(|domain| !self.needs_lease_for(domain))
     }
 
     pub(super) fn has_session(&self) -> bool {

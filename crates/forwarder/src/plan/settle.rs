@@ -5,7 +5,7 @@ use std::time::Duration;
 use crawl_api::lease::ProxyLeaseSpec;
 
 use super::action::{Action, Offer};
-use super::choice::{choose, is_held_back};
+use super::choice::{choose, choose_for_retry, is_held_back};
 use super::connections::plan_connections;
 use super::events::{Admission, LINGER};
 use super::lease::{LeaseId, OfferStep};
@@ -191,13 +191,21 @@ impl State {
     }
 
     fn serve(&mut self, route: RouteId, id: ConnectionId, now: Duration) -> Option<Effect> {
-        let to = &self.waiting.get(&(route, id))?.to;
-        let lease = choose(self, self.routes.get(&route)?, to, now)?.id;
+        let waiting = self.waiting.get(&(route, id))?;
+        let lease = choose_for_retry(
+            self,
+            self.routes.get(&route)?,
+            &waiting.to,
+            &waiting.tried,
+            now,
+        )?
+        .id;
         let waiting = self.waiting.remove(&(route, id))?;
         let connection = Connection {
             to: &waiting.to,
             client_port: waiting.client_port,
             retry: waiting.retry,
+            tried: None,
         };
         let admission = self.admit(route, lease, connection, now)?;
         Some(Effect::Serve(id, admission))
@@ -211,7 +219,8 @@ impl State {
         now: Duration,
     ) -> Option<Effect> {
         let route = self.routes.get(&route_id)?;
-        let session_exit = if purpose == Purpose::Detour {
+        let leaves_exit = purpose == Purpose::Detour && !route.needs_lease_for(&to.domain);
+        let session_exit = if leaves_exit {
             let mut visits = route.visits.iter().map(|record| &record.visit);
             let at_site = visits.find(|visit| visit.to.domain == to.domain);
             at_site.map(|visit| &visit.exit)
@@ -229,7 +238,7 @@ impl State {
             wanted_until: if has_fallback { now + LINGER } else { now },
             wait: Wait::new(now, session_exit.map(|exit| exit.proxy.uid.clone())),
         };
-        if purpose == Purpose::Detour {
+        if leaves_exit {
             let sites = &mut self.routes.get_mut(&route_id)?.detour_sites;
             sites.retain(|(site, until)| *site != request.to.domain && now < *until);
             sites.push((request.to.domain.clone(), now + REMEMBER_DETOUR));
@@ -255,9 +264,7 @@ impl State {
         }
         // The first host of a session says nothing about its site: a browser begins with its own services.
         let has_target = route.key.is_shared() || purpose == Purpose::Detour;
-        spec.target = selection
-            .site
-            .or_else(|| has_target.then(|| to.host.clone()));
+        spec.target = has_target.then(|| to.host.clone()).or(selection.site);
         // The server gives a session its dead proxy again until the probes fail, and `Replace` would move the session for
         // good. So the substitute for a proxy that has failed is a lease without the session.
         let is_required = self.settings.requires_own_exit(route);
@@ -273,6 +280,7 @@ impl State {
         spec.session_waits = (spec.session.is_some() && !is_required).then_some(true);
         if let Some(prefix) = &self.settings.crawl_prefix
             && self.settings.spreads(&route.key)
+            && purpose != Purpose::Detour
         {
             let crawl = spec.crawl.get_or_insert_default();
             crawl.id = format!("{prefix}-{}", route.id.0);
@@ -294,6 +302,7 @@ impl State {
                 ..request.spec.clone()
             },
             is_spare: request.purpose == Purpose::Spare
+                && wait_seconds == 0
                 && (is_extra || !is_held_back(self, route, now)),
             session_proxy: request.wait.session_proxy.clone(),
             unwanted_proxies: unwanted.cloned().collect(),

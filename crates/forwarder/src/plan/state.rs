@@ -8,7 +8,7 @@ use crawl_api::lease::{PoolRef, ProxyLeaseSpec, SessionPolicy};
 
 use super::lease::{ExitIdentity, Lease, LeaseId};
 use super::request::{ConnectionId, OtherWaiter, Request, Wait, WaiterId, WaitingConnection};
-use super::route::{RequestId, Route, RouteId, RouteKey, Visit};
+use super::route::{LimitedSites, RequestId, Route, RouteId, RouteKey, Visit};
 
 /// The part of the configuration that decisions depend on.
 #[derive(Clone, Debug)]
@@ -70,6 +70,8 @@ pub(crate) struct State {
     pub(super) waiting_tenants: Vec<(PoolRef, Wait)>,
     /// The pools in which we are not allowed to see who waits.
     pub(super) hidden_pools: Vec<PoolRef>,
+    /// The limited sites of each pool that has a route.
+    pub(super) limited_sites: HashMap<Option<PoolRef>, LimitedSites>,
     /// The uids of proxies that have failed, and until when new leases avoid them.
     pub(super) failed_proxies: BTreeMap<String, Duration>,
     /// The last exits of sessions whose routes were forgotten, and when that happened.
@@ -93,6 +95,7 @@ impl State {
             next_other_check: Duration::ZERO,
             waiting_tenants: Vec::new(),
             hidden_pools: Vec::new(),
+            limited_sites: HashMap::new(),
             failed_proxies: BTreeMap::new(),
             past_sessions: HashMap::new(),
             client_ports: HashMap::new(),
@@ -162,7 +165,7 @@ impl State {
     /// The pools whose demand matters, because we hold several leases there or have recently given some up.
     pub(crate) fn pools_to_observe(&self) -> Vec<PoolRef> {
         let mut pools: Vec<(&PoolRef, usize)> = Vec::new();
-        let routes = self.routes.values();
+        let routes = self.routes.values().filter(|it| !it.is_reported_crawl());
         for route in routes.filter(|route| self.settings.spreads(&route.key)) {
             let Some(pool) = &route.key.selection.pool else {
                 continue;

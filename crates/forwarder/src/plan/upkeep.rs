@@ -72,6 +72,7 @@ fn should_retire(state: &State, route: &Route, id: LeaseId, lease: &Lease, now: 
     }
     let pool = route.key.selection.pool.as_ref();
     pool.is_some_and(|pool| state.hidden_pools.contains(pool))
+        && !route.is_reported_crawl()
         && now >= lease.granted_at + HIDDEN_POOL_SPARE_AGE
         && is_spare(state, id, route, now)
 }

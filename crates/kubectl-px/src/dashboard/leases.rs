@@ -33,6 +33,7 @@ impl Question {
                 selector: None,
                 target: site.map(str::to_owned),
                 schemes: vec![Scheme::Http, Scheme::Https, Scheme::Socks5],
+                only_limited_sites: None,
             },
         }
     }
@@ -53,6 +54,7 @@ impl Question {
                 selector,
                 target: target.as_deref().and_then(host_of).or_else(domain),
                 schemes,
+                only_limited_sites: None,
             },
         }
     }

@@ -120,6 +120,7 @@ fn wanted_from(group: &Scope) -> LeaseReviewSpec {
         selector: group.pool.is_none().then_some(outside_pools),
         target: Some(SITE.to_owned()),
         schemes: vec![Scheme::Http, Scheme::Https, Scheme::Socks5],
+        only_limited_sites: None,
     }
 }
 

@@ -61,7 +61,7 @@ impl Sites {
             clock,
             site,
             is_closed: AtomicBool::new(false),
-            queue: tokio::sync::Mutex::new(()),
+            queues: Default::default(),
             changed: watch::Sender::new(()),
             answer: watch::Sender::default(),
         });
@@ -86,8 +86,8 @@ pub struct Pacer {
     site: Arc<Site>,
     timekeeper: Mutex<Timekeeper>,
     is_closed: AtomicBool,
-    /// The request whose turn is next holds it.
-    queue: tokio::sync::Mutex<()>,
+    /// One for ordinary requests, and one for urgent ones. The first request of each kind holds it.
+    queues: [tokio::sync::Mutex<()>; 2],
     changed: watch::Sender<()>,
     answer: watch::Sender<Answer>,
 }
@@ -124,11 +124,18 @@ impl Drop for PendingReport<'_> {
 }
 
 /// Counts a request as waiting, until it starts or its future is dropped.
-struct Waiting<'a>(&'a Pacer);
+struct Waiting<'a> {
+    pacer: &'a Pacer,
+    is_urgent: bool,
+}
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.timekeeper.lock().end_wait();
+        self.pacer.timekeeper.lock().end_wait();
+        if self.is_urgent {
+            self.pacer.timekeeper.lock().urgent -= 1;
+            self.pacer.changed.send_replace(());
+        }
     }
 }
 
@@ -154,6 +161,11 @@ impl Pacer {
 
     /// Waits until a request may start. Returns `None` if the lease does not have this proxy any more.
     pub async fn wait_for_turn(&self) -> Option<Turn> {
+        self.wait_in_line(false).await
+    }
+
+    /// Like [`Self::wait_for_turn`], but an urgent request, such as a retry, goes before all that are not.
+    pub async fn wait_in_line(&self, is_urgent: bool) -> Option<Turn> {
         if let Some(turn) = self.try_turn() {
             return Some(turn);
         }
@@ -162,17 +174,23 @@ impl Pacer {
             let mut timekeeper = self.timekeeper.lock();
             let before = timekeeper.report_time();
             timekeeper.begin_wait(self.clock.elapsed());
+            timekeeper.urgent += u32::from(is_urgent);
             timekeeper.report_time() != before
         };
-        let _waiting = Waiting(self);
+        let _waiting = Waiting {
+            pacer: self,
+            is_urgent,
+        };
         if is_report_due {
             self.changed.send_replace(());
         }
-        let _first = self.queue.lock().await;
+        let _first = self.queues[usize::from(is_urgent)].lock().await;
         while !self.is_closed() {
             let next_start = self.timekeeper.lock().next_start();
             let wait = next_start.saturating_sub(self.clock.elapsed());
-            if !wait.is_zero() {
+            if !is_urgent && self.timekeeper.lock().urgent > 0 {
+                drop(changes.changed().await);
+            } else if !wait.is_zero() {
                 tokio::select! {
                     () = self.clock.sleep(wait) => {},
                     _ = changes.changed() => {},
@@ -234,6 +252,24 @@ impl Pacer {
     /// rate from this exit's reports.
     pub fn record_uncounted_requests(&self) {
         self.timekeeper.lock().record_uncounted_requests();
+    }
+
+    /// This turn has opened a tunnel, whose responses nobody records. It counts as one request for the share of a ceiling.
+    pub fn record_tunnel(&self, turn: Turn) {
+        let now = self.clock.elapsed();
+        if self.timekeeper.lock().record_tunnel(turn, now) {
+            self.changed.send_replace(());
+        }
+    }
+
+    /// The program records the response of every page. So the server learns a rate even if pages cause uncounted requests.
+    pub fn set_counts_pages(&self) {
+        self.timekeeper.lock().counts_pages = true;
+    }
+
+    /// Whether a pause has begun since this turn.
+    pub fn has_paused_since(&self, turn: Turn) -> bool {
+        turn < self.timekeeper.lock().present_turn()
     }
 
     /// Pauses the exit at once, and has the refusal reported. Returns `false` if the request was on its way when the last
@@ -450,6 +486,22 @@ mod tests {
         assert_eq!((&mut second).now_or_never(), None);
         clock.advance(Duration::from_millis(500));
         assert!(second.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn an_urgent_request_overtakes_those_that_wait() {
+        let (clock, [pacer]) = pacers(["a.example"]);
+        pacer.adopt(Some(share_of_ceiling(1.0)));
+        let (mut first, mut urgent) = (pin!(pacer.wait_for_turn()), pin!(pacer.wait_in_line(true)));
+        assert_eq!(
+            ((&mut first).now_or_never(), (&mut urgent).now_or_never()),
+            (None, None)
+        );
+        clock.advance(Duration::from_secs(1));
+        assert_eq!((&mut first).now_or_never(), None);
+        assert!(urgent.await.is_some());
+        clock.advance(Duration::from_secs(1));
+        assert!(first.await.is_some());
     }
 
     #[test]

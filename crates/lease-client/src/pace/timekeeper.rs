@@ -45,6 +45,8 @@ pub struct RateRefusal {
     pub(crate) may_move: bool,
     /// It is `None` if the program has decided that the refusal is a rate limit.
     evidence: Option<Evidence>,
+    /// The program has several exits, so this lease need not stay for a first pause.
+    is_compared: bool,
 }
 
 impl RateRefusal {
@@ -66,6 +68,17 @@ impl RateRefusal {
         Self {
             evidence: Some(evidence),
             ..Self::new(http_status, retry_after_seconds)
+        }
+    }
+
+    /// Like [`Self::observed`], for a program that has compared its exits. The lease may get another exit for it.
+    #[must_use]
+    pub fn with_evidence(self, evidence: Evidence) -> Self {
+        Self {
+            evidence: Some(evidence),
+            may_move: true,
+            is_compared: true,
+            ..self
         }
     }
 
@@ -122,6 +135,8 @@ pub(super) struct Timekeeper {
     pub(super) last_start: Option<Duration>,
     latest_turn: Turn,
     waiting: u32,
+    /// Those of the waiting requests that go first.
+    pub(super) urgent: u32,
 
     paused_until: Duration,
     pauses: u32,
@@ -138,8 +153,10 @@ pub(super) struct Timekeeper {
     successes: u32,
     held_back: bool,
     pub(super) refusal: Option<RateRefusal>,
-    /// Requests go through this exit that nobody counts, so the server must not learn a rate from our numbers.
-    has_uncounted_requests: bool,
+    /// It is set once requests go through this exit that nobody counts. The server must then learn no rate from our
+    /// numbers, unless the program still counts all its pages.
+    tunnels: Option<u32>,
+    pub(super) counts_pages: bool,
 
     report_at: Option<Duration>,
     /// `heldBack` of the last report, if there was one.
@@ -266,7 +283,18 @@ impl Timekeeper {
     }
 
     pub(super) fn record_uncounted_requests(&mut self) {
-        self.has_uncounted_requests = true;
+        self.tunnels.get_or_insert(0);
+    }
+
+    /// Nobody will report that a tunnel works. So the first one after a pause ends the refusals, and pauses do not grow.
+    /// Returns whether it has done that.
+    pub(super) fn record_tunnel(&mut self, turn: Turn, now: Duration) -> bool {
+        self.tunnels = Some((self.tunnels.unwrap_or(0) + 1).min(MAX_SUCCESSES));
+        let probed_until = self.probed_until;
+        let is_first = self.refusals_in_a_row > 0 && turn == self.present_turn();
+        let is_cure = is_first && !self.counts_pages && self.record_success(turn, now);
+        self.probed_until = probed_until;
+        is_cure
     }
 
     /// Returns whether this ends the refusals of the exit.
@@ -293,6 +321,13 @@ impl Timekeeper {
         refusal: RateRefusal,
         now: Duration,
     ) -> bool {
+        if refusal.evidence.is_some_and(|evidence| evidence.has_passed) {
+            if turn == self.present_turn() {
+                self.refusal.get_or_insert(refusal);
+                self.report_by(now);
+            }
+            return false;
+        }
         let asked = refusal.retry_after();
         let needs_cooldown = refusal.needs_cooldown() && self.paused_until <= now + MAX_PAUSE;
         let is_new = turn == self.present_turn() || needs_cooldown;
@@ -333,20 +368,24 @@ impl Timekeeper {
     ) -> (PaceReport, Option<RateRefusal>) {
         let mut report = PaceReport::default();
         if let Some(refusal) = self.refusal {
-            report.may_move = refusal.may_move && self.refusals_in_a_row > 1;
             report.evidence = refusal.evidence.map(|mut evidence| {
-                evidence.other_exit_worked = worked_at > self.refused_since + IN_FLIGHT_TIME;
+                evidence.other_exit_worked |= worked_at > self.refused_since + IN_FLIGHT_TIME;
                 evidence
             });
+            // A lease that left without a witness would never prove a ban.
+            let is_clear = |it: Evidence| it.other_exit_worked || !it.unexplained;
+            let may_leave_at_once = refusal.is_compared && report.evidence.is_some_and(is_clear);
+            report.may_move = refusal.may_move && (may_leave_at_once || self.refusals_in_a_row > 1);
         }
         if let Some(pace) = &self.pace {
             (report.serial, report.requests_per_second) =
                 (Some(pace.serial), pace.requests_per_second);
         }
         report.successes = std::mem::take(&mut self.successes);
+        report.tunnels = self.tunnels.as_mut().map(std::mem::take);
         report.held_back = std::mem::replace(&mut self.held_back, self.waiting > 0);
         if let Some(since) = self.since.replace(now)
-            && !self.has_uncounted_requests
+            && (self.tunnels.is_none() || self.counts_pages)
         {
             let covered = now.saturating_sub(since).as_millis().max(1);
             report.milliseconds = covered.try_into().unwrap_or(u64::MAX);

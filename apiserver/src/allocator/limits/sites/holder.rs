@@ -31,6 +31,8 @@ pub(super) struct Holder {
     /// The last pace that it got, and when.
     pub(super) told: Option<(Pace, f64)>,
     pub(super) demand: Demand,
+    /// It keeps no pace, or has reported requests that it cannot count.
+    pub(super) is_unpaced: bool,
     /// The hosts that it has sent to before its last report, if it keeps their paces apart.
     pub(super) hosts: Option<Vec<String>>,
     /// The learned rate that keeps it from using a larger share of a ceiling.

@@ -232,6 +232,18 @@ impl Host {
         }
     }
 
+    /// A refusal that is reported after the lease has left the exit teaches no rate, and proves no ban.
+    pub(super) fn pause_exit(&mut self, exit: &str, refusal: Refusal, now: f64) {
+        self.last_refusal = now;
+        if refusal.evidence.is_none_or(|it| !it.has_passed) {
+            let visitor = self.visitors.entry(exit.into());
+            let visitor = visitor.or_insert_with(|| Visitor::new(now));
+            visitor.has_witness &= visitor.exit.pause().is_some();
+            let asked = refusal.retry_after.unwrap_or_default();
+            visitor.exit.refuse(asked, now);
+        }
+    }
+
     /// Whether the host refuses this exit because of its address.
     fn is_to_blame(&self, visitor: &Visitor, pause: Pause, refusal: Refusal, now: f64) -> bool {
         if self.works(now) {

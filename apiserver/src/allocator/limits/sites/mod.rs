@@ -127,6 +127,14 @@ impl Sites {
         scopes.map(|(_, scope)| scope.limits)
     }
 
+    pub(crate) fn limited(&self, namespace: &str, proxy_namespace: &str) -> Vec<String> {
+        let limited = self.by_domain.iter().filter(|(_, site)| {
+            let mut scopes = site.scopes_of(namespace, proxy_namespace);
+            scopes.any(|(_, scope)| scope.limits.blocked || scope.limits.has_ceiling())
+        });
+        limited.map(|(domain, _)| domain.to_string()).collect()
+    }
+
     /// Whether a namespace has blocked any site.
     pub(crate) fn blocks_any(&self, namespace: &str) -> bool {
         self.by_domain.values().any(|site| {
@@ -230,6 +238,29 @@ impl Sites {
             },
             changes: observed.changes,
             pace: site.tell(uid, self.last_serial, times.0),
+        }
+    }
+
+    /// Pauses an exit that the lease has left.
+    pub(crate) fn pause_exit(
+        &mut self,
+        domain: &str,
+        uid: &str,
+        exit: &str,
+        refusal: Refusal,
+        now: Duration,
+    ) {
+        if let Some(site) = self.by_domain.get_mut(&*spelling(domain))
+            && let Some(own) = site.lease(uid).filter(|it| it.exit.is_some()).cloned()
+            && (site.is_learning(&own.namespace) || count_site(&mut self.learning, &own.namespace))
+        {
+            let now = now.as_secs_f64();
+            let scope = site.scope(&own.namespace);
+            let name = scope.host_of_lease(&own.host, own.is_whole_domain);
+            if let Some((_, host)) = scope.host_for_report(&name, true, now) {
+                host.pause_exit(exit, refusal, now);
+            }
+            site.count(&own, 0, true, now);
         }
     }
 

@@ -85,6 +85,7 @@ impl Site {
             }
         }
         let holder = Holder {
+            is_unpaced: !lease.keeps_pace,
             lease,
             held,
             told: None,
@@ -182,14 +183,10 @@ impl Site {
         times @ (now, _): (f64, f64),
     ) -> Observed {
         let mut observed = Observed::default();
-        let Some((lease, told_at)) = self.update_holder(uid, report) else {
+        let Some((lease, told_at)) = self.update_holder(uid, report, now) else {
             return observed;
         };
-        for (name, scope) in &mut self.scopes {
-            if lease.is_in(name) {
-                scope.count(report.successes, refusal.is_some(), now);
-            }
-        }
+        self.count(&lease, report.successes, refusal.is_some(), now);
         let (Some(scope), Some(exit)) = (self.scopes.get_mut(&lease.namespace), &lease.exit) else {
             return observed;
         };
@@ -226,8 +223,20 @@ impl Site {
         observed
     }
 
+    /// Counts requests in the scopes that bind their lease.
+    pub(super) fn count(&mut self, lease: &SiteLease, successes: u32, is_refusal: bool, now: f64) {
+        for (_, scope) in self.scopes.iter_mut().filter(|(name, _)| lease.is_in(name)) {
+            scope.count(successes, is_refusal, now);
+        }
+    }
+
     /// Returns the lease, and when its holder was told the pace that it keeps.
-    fn update_holder(&mut self, uid: &str, report: &PaceReport) -> Option<(SiteLease, f64)> {
+    fn update_holder(
+        &mut self,
+        uid: &str,
+        report: &PaceReport,
+        now: f64,
+    ) -> Option<(SiteLease, f64)> {
         self.count_claim(uid, -1.0);
         let holder = self.holders.get_mut(uid)?;
         let confirmed = holder.told.as_ref();
@@ -239,8 +248,13 @@ impl Site {
         } else if matches!(holder.held, Held::AtMost(_)) {
             holder.held = kept.map_or(Held::Unlimited, Held::Rate);
         }
-        let seconds = Duration::from_millis(report.milliseconds).as_secs_f64();
-        let sent = Stretch::default().plus(report.successes.into(), seconds);
+        let seconds = match (&holder.told, report.milliseconds) {
+            (Some((_, at)), 0) if report.tunnels.is_some() => now - at,
+            (_, covered) => Duration::from_millis(covered).as_secs_f64(),
+        };
+        let turns = report.successes.saturating_add(report.tunnels.unwrap_or(0));
+        let sent = Stretch::default().plus(turns.into(), seconds);
+        holder.is_unpaced |= report.tunnels.is_some();
         (holder.last_request, holder.overdue) = (None, 0.0);
         holder.demand.update(sent, report.held_back, kept);
         if !report.hosts.is_empty() {
@@ -485,7 +499,7 @@ impl Site {
             limited_by: (self.reached_limit(namespace, now))
                 .or_else(|| limits.max_by_key(|limit| limit.yields_to_more_exits())),
             leases: holders().count(),
-            unpaced_leases: holders().filter(|it| !it.lease.keeps_pace).count(),
+            unpaced_leases: holders().filter(|it| it.is_unpaced).count(),
             successes: scope.successes,
             refusals: scope.refusals,
         })

@@ -238,11 +238,13 @@ impl World {
             pool: Some(pool()),
             session: client.habit.session.clone(),
             site: client.habit.site.clone(),
+            exit: None,
         };
         let connection = Connection {
             to: &client.to,
             client_port: index.try_into().unwrap(),
             retry,
+            tried: None,
         };
         let key = RouteKey::new(selection, &client.to.domain);
         let state = &mut self.forwarders[client.forwarder].state;

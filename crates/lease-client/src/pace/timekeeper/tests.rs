@@ -141,3 +141,17 @@ fn a_503_is_a_refusal_for_rate_only_with_retry_after() {
         Some(86_400)
     );
 }
+
+#[test]
+fn tunnels_count_as_use_and_their_pauses_do_not_grow() {
+    let mut keeper = Timekeeper::new(ms(0));
+    for second in 0..5 {
+        let now = ms(1000 * second);
+        assert_eq!(keeper.next_start(), now);
+        let turn = keeper.start(now);
+        keeper.record_tunnel(turn, now);
+        assert!(keeper.record_refusal(turn, RateRefusal::default(), now));
+    }
+    let tunnels = [5000, 6000].map(|now| keeper.take_report(ms(now), ms(0)).0.tunnels);
+    assert_eq!(tunnels, [Some(5), Some(0)]);
+}
