@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Prints a `node_modules` folder with the packages of hack/setup/node/package-lock.json: Prism, a rate limiter, and what the examples
-# of the docs import.
+# Prints a `node_modules` folder with the packages of a package-lock.json: node-modules.sh [FOLDER]
+# The default is hack/setup/node, with Prism, a rate limiter, and what the examples of the docs import.
 # Installs them into the user's cache folder if they are not there.
 set -euo pipefail
-cd "$(dirname "$0")/node"
+source=${1:-hack/setup/node}
+cd "$(dirname "$0")/../../$source"
 
 key=$(cat package.json package-lock.json | sha256sum | cut -c1-12)
 cache=${PROXY_OPERATOR_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/proxy-operator}
@@ -13,7 +14,7 @@ mkdir -p "$cache"
 exec 9>"$folder.lock"
 flock 9
 if [ ! -f "$folder/complete" ]; then
-    echo "installing the npm packages of hack/setup/node/package-lock.json" >&2
+    echo "installing the npm packages of $source/package-lock.json" >&2
     mkdir -p "$folder"
     cp package.json package-lock.json "$folder"
     env --chdir="$folder" npm ci --ignore-scripts --no-audit --no-fund >&2

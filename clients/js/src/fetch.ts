@@ -1,0 +1,143 @@
+import { type ConnectionOptions, createSecureContext } from "node:tls";
+import * as undici from "undici";
+import { LeaseError } from "./forwarder.js";
+import { check, type LeaseOptions } from "./options.js";
+import { type HttpRequest, redirected } from "./redirects.js";
+import { type Reply, Turns } from "./turns.js";
+
+const IDLE_MS = 5000;
+/** The codes with which undici rejects a request before it sends anything. */
+const INVALID_REQUEST = /^UND_ERR_(INVALID_ARG|NOT_SUPPORTED|REQ_CONTENT_LENGTH_MISMATCH)$/;
+
+export interface FetchOptions extends LeaseOptions {
+  /** How many requests to one host run at a time. The default is 16. */
+  concurrency?: number;
+  /** After how many seconds without data an attempt fails. The default is 60. */
+  timeout?: number;
+  /** Options for the TLS connections to sites, such as `ca`. */
+  tls?: ConnectionOptions;
+}
+
+export interface FetchInit extends RequestInit {
+  /** Returns a good response before its body has come. Use it for large downloads. */
+  stream?: boolean;
+}
+
+/** Returns a `fetch` that sends every request through a leased proxy. It does not have to be closed. */
+export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: FetchOptions = {}) {
+  check(concurrency >= 1, "concurrency must be a number, 1 or more");
+  check(timeout > 0 && Number.isFinite(timeout), "timeout must be a number of seconds above 0");
+  const turns = new Turns<HttpRequest>(options);
+  const { forwarder } = turns;
+  const limit = hostLimit(concurrency);
+  const timeouts = { headersTimeout: Math.ceil(1000 * timeout), bodyTimeout: Math.ceil(1000 * timeout) };
+  const secureContext = createSecureContext(tls);
+  const pools = new Map<string, { pool: undici.Dispatcher; idle: NodeJS.Timeout }>();
+
+  function openPool(user: string, { protocol, origin, host, hostname, port }: URL): undici.Dispatcher {
+    // Many proxies allow no tunnel to port 80.
+    if (protocol === "http:") {
+      return new undici.Pool(forwarder.origin, timeouts).compose((dispatch) => (request, handler) => {
+        const headers = { ...(request.headers as object), host, ...forwarder.authorization(user) };
+        return dispatch({ ...request, origin: forwarder.origin, path: origin + request.path, headers }, handler);
+      });
+    }
+    // Each pool has its own TLS sessions, because a resumed session would show the site that two exits belong together.
+    const startTls = undici.buildConnector({ secureContext, ...tls });
+    const connect: undici.buildConnector.connector = (target, done) =>
+      forwarder
+        .tunnel(user, `${hostname}:${port || 443}`)
+        .then((httpSocket) => startTls({ ...target, httpSocket }, done))
+        .catch((error) => done(error, null));
+    return new undici.Pool(origin, { ...timeouts, connect });
+  }
+
+  function poolFor(user: string, url: URL): undici.Dispatcher {
+    const key = `${url.origin} ${user}`;
+    const { pool = openPool(user, url), idle } = pools.get(key) ?? {};
+    clearTimeout(idle);
+    // A pool that is closed still finishes its requests.
+    pools.set(key, { pool, idle: setTimeout(() => pools.delete(key) && pool.close(), IDLE_MS).unref() });
+    return pool;
+  }
+
+  async function send(
+    { url, ...request }: HttpRequest,
+    user: string,
+    init: FetchInit,
+  ): Promise<Reply<undici.Response>> {
+    const dispatcher = poolFor(user, new URL(url));
+    const value = await undici
+      .fetch(url, { ...(init as object), ...request, dispatcher, redirect: "manual" })
+      .catch((error) => {
+        throw error?.cause instanceof LeaseError ? error.cause : error;
+      });
+    const reply = { url, status: value.status, headers: Object.fromEntries(value.headers), value };
+    if (init.stream && value.ok) return { ...reply, discard: () => value.body?.cancel() };
+    return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
+  }
+
+  return async function fetch(input: string | URL | Request, init: FetchInit = {}): Promise<Response> {
+    check(!init.dispatcher, "leave out dispatcher, because every request goes through the forwarder");
+    // The classes of undici and those of Node.js do not recognise each other.
+    const isUndici = input instanceof undici.Request || init.body instanceof undici.FormData;
+    const given = new (isUndici ? (undici.Request as typeof Request) : Request)(input, { ...init, signal: null });
+    const source = init.signal ?? (input as Request).signal;
+    // Thousands of requests may share the caller's signal, and Node.js warns about so many listeners.
+    const signal = source ? AbortSignal.any([source]) : undefined;
+    const sender = {
+      send: (request: HttpRequest, user: string) => send(request, user, { ...init, signal: source }),
+      isLocal: (error: unknown) => INVALID_REQUEST.test(`${(error as { cause?: { code?: string } }).cause?.code}`),
+      signal,
+    };
+    const body = given.body ? Buffer.from(await given.arrayBuffer()) : undefined;
+    let request: HttpRequest = {
+      url: given.url,
+      method: given.method,
+      headers: Object.fromEntries(given.headers),
+      body,
+    };
+    for (let count = 0; ; count++) {
+      const reply = await limit(new URL(request.url).hostname, signal, () => turns.load(request, sender));
+      const next = given.redirect !== "manual" && redirected(request, reply, count);
+      if (!next) return toResponse(reply, count > 0);
+      check(given.redirect === "follow", 'the page redirects, but redirect is "error"');
+      request = next;
+    }
+  };
+}
+
+function toResponse({ value, body }: Reply<undici.Response>, redirected: boolean): Response {
+  const { status, statusText, headers, url } = value;
+  // Some sites answer 999, which the constructor rejects.
+  const init = { status: Math.min(status, 599), statusText, headers: [...headers] };
+  const properties = { status: { value: status }, url: { value: url }, redirected: { value: redirected } };
+  return Object.defineProperties(new Response(value.body && (body ?? value.body), init), properties);
+}
+
+/** Returns a function that runs at most so many tasks for a host at a time, in the order of their arrival. */
+function hostLimit(concurrency: number) {
+  const hosts = new Map<string, { running: number; waiting: Set<() => void> }>();
+  return async <T>(name: string, signal: AbortSignal | undefined, task: () => Promise<T>): Promise<T> => {
+    signal?.throwIfAborted();
+    const host = hosts.get(name) ?? { running: 0, waiting: new Set() };
+    hosts.set(name, host);
+    if (host.running < concurrency) host.running++;
+    else {
+      await new Promise<void>((resolve, reject) => {
+        const leave = () => {
+          host.waiting.delete(leave);
+          signal?.removeEventListener("abort", leave);
+          return signal?.aborted ? reject(signal.reason) : resolve();
+        };
+        host.waiting.add(leave);
+        signal?.addEventListener("abort", leave);
+      });
+    }
+    return task().finally(() => {
+      const [next] = host.waiting;
+      if (next) next();
+      else if (--host.running === 0) hosts.delete(name);
+    });
+  };
+}

@@ -1,0 +1,120 @@
+// Requests to the forwarder. docs/turns.md describes its protocol.
+import { once } from "node:events";
+import { Agent, type IncomingMessage, type RequestOptions, request } from "node:http";
+import type { Socket } from "node:net";
+import { text } from "node:stream/consumers";
+import { check, type LeaseOptions } from "./options.js";
+
+const DEFAULT_URL = "http://127.0.0.1:3128";
+/** The sidecar's variables name this port, on which a browser would not send its user name. */
+const URL_WITHOUT_AUTH = "http://127.0.0.1:3129";
+const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
+const TURN = { method: "POST", path: "http://px.invalid/turn" };
+const IDLE_MS = 4000;
+
+/** Says why a request got no exit, or why its page did not come. */
+export class LeaseError extends Error {
+  override name = "LeaseError";
+
+  constructor(
+    /** An error of the forwarder, such as `NoProxyAvailable`, or `NoForwarder`, `ForwarderTooOld` or `PageRefused`. */
+    readonly reason: string,
+    details: string,
+    /** Why no proxy can be leased, such as `InCooldown`. */
+    readonly causes: string[] = [],
+  ) {
+    super(`${[reason, ...causes].join(" ")}: ${details}`);
+  }
+}
+
+/** Returns the error if these headers come from the forwarder, and not from a site. */
+export function forwarderError(headers: Record<string, unknown>): LeaseError | undefined {
+  const [, names, details = ""] = /^kubectl-px;.*? details="([\w ]+): (.*)"$/.exec(`${headers["proxy-status"]}`) ?? [];
+  const [reason, ...causes] = names?.split(" ") ?? [];
+  return reason ? new LeaseError(reason, details.replace(/\\(.)/g, "$1"), causes) : undefined;
+}
+
+export interface Turn {
+  action: "Fetch" | "Retry" | "Control" | "Stop";
+  id: string;
+  user: string;
+}
+
+function defaultUrl(): string {
+  const url = process.env.HTTPS_PROXY || process.env.https_proxy || "";
+  return LOOPBACK.test(url) && url !== URL_WITHOUT_AUTH ? url : DEFAULT_URL;
+}
+
+export class Forwarder {
+  readonly origin: string;
+  readonly user: string;
+  readonly password: string;
+  hasAnswered = false;
+  readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
+
+  constructor({ forwarder = defaultUrl(), pool, session, site }: LeaseOptions) {
+    check(/^http:\/\//.test(forwarder) && URL.canParse(forwarder), `forwarder must be a URL such as ${DEFAULT_URL}`);
+    const url = new URL(forwarder);
+    const name = decodeURIComponent(url.username).replace(/^-$/, "");
+    let parts = name.includes("=") ? name.split(",") : name ? [`session=${name}`] : [];
+    for (const [key, value] of Object.entries({ pool, session, site })) {
+      if (value) parts = [...parts.filter((part) => !part.startsWith(`${key}=`)), `${key}=${value}`];
+    }
+    this.origin = url.origin;
+    this.user = parts.join(",") || "-";
+    this.password = decodeURIComponent(url.password) || "x";
+  }
+
+  proxyUrl(user: string): string {
+    return this.origin.replace("//", `//${encodeURIComponent(user)}:${encodeURIComponent(this.password)}@`);
+  }
+
+  authorization(user: string): Record<string, string> {
+    return { "proxy-authorization": `Basic ${Buffer.from(`${user}:${this.password}`).toString("base64")}` };
+  }
+
+  async turn(fields: object, signal?: AbortSignal): Promise<Turn> {
+    const headers = { ...this.authorization(this.user), host: "px.invalid", "content-type": "application/json" };
+    const [response] = await this.#send("response", { ...TURN, headers, signal }, JSON.stringify(fields));
+    const body = await text(response).catch(() => "");
+    const error = forwarderError(response.headers);
+    if (!error && !/^\{.*"action":/.test(body)) throw this.#missing();
+    this.hasAnswered = true;
+    // A forwarder before 0.4.0 has no reason of its own for an unknown path, but it lists the paths that it knows.
+    if (error?.reason === "InvalidRequest" && body.includes("/rotate") && !body.includes("/turn")) {
+      throw new LeaseError("ForwarderTooOld", "update kubectl-px or the sidecar's image to 0.4.0 or newer");
+    }
+    if (error) throw error;
+    return JSON.parse(body);
+  }
+
+  async tunnel(user: string, address: string): Promise<Socket> {
+    const headers = { ...this.authorization(user), host: address };
+    const [response, socket] = await this.#send("connect", { method: "CONNECT", path: address, headers, agent: false });
+    if (response.statusCode === 200) return socket.setNoDelay();
+    socket.destroy();
+    throw forwarderError(response.headers) ?? this.#missing();
+  }
+
+  async asksForUserName(): Promise<boolean> {
+    const [response] = await this.#send("response", TURN);
+    return response.resume().statusCode === 407;
+  }
+
+  async #send(event: string, options: RequestOptions, body?: string): Promise<[IncomingMessage, Socket]> {
+    const sent = request(this.origin, { agent: this.#agent, ...options });
+    // An error after the headers shows when the body is read.
+    sent.on("error", () => {}).end(body);
+    try {
+      return (await once(sent, event)) as [IncomingMessage, Socket];
+    } catch (cause) {
+      options.signal?.throwIfAborted();
+      throw Object.assign(this.#missing(), { cause });
+    }
+  }
+
+  #missing(): LeaseError {
+    const remedy = "Start one with `kubectl px connect --pool NAME`, or set the option forwarder";
+    return new LeaseError("NoForwarder", `no forwarder answers at ${this.origin}. ${remedy}`);
+  }
+}

@@ -1,0 +1,41 @@
+export const RESULTS = ["OK", "Banned", "RateLimited", "Error"] as const;
+export type Result = (typeof RESULTS)[number];
+
+/** A response as a rule sees it. The names of the headers are in lower case. */
+export interface SiteResponse {
+  url: string;
+  status: number;
+  headers: Record<string, string | string[] | undefined>;
+  text: string;
+}
+
+export interface LeaseOptions {
+  /** `NAME` or `NAMESPACE/NAME`. The default is the pool of the forwarder. */
+  pool?: string;
+  /** An account, which keeps its exit. */
+  session?: string;
+  /** The host that leases are taken for, whatever host a request goes to. Name it for a browser context. */
+  site?: string;
+  /** Recognises a ban, such as a captcha. If it returns nothing, the status code decides. */
+  rule?: (response: SiteResponse) => Result | false | null | undefined;
+  /** For how many seconds a request asks again if the forwarder has no exit. By default there is no limit. */
+  wait?: number;
+  /** The forwarder's URL. The default is `HTTPS_PROXY` if that is on loopback, or else `http://127.0.0.1:3128`. */
+  forwarder?: string;
+}
+
+export function check(isValid: unknown, problem: string): asserts isValid {
+  if (!isValid) throw new TypeError(`crawl-leases: ${problem}`);
+}
+
+export function checkOptions(options: LeaseOptions): void {
+  const { pool, session, site, rule, wait = 0, forwarder: _, ...others } = options;
+  const [unknown] = Object.keys(others);
+  check(unknown !== "0", 'the options must be an object, such as { pool: "eu" }');
+  check(!unknown, `there is no option ${unknown}. The options are listed in docs/nodejs.md`);
+  for (const [name, value = "-"] of Object.entries({ pool, session, site })) {
+    check(typeof value === "string" && /^[^,:]+$/.test(value), `${name} must be a name without a comma or colon`);
+  }
+  check(!rule || typeof rule === "function", "rule must be a function");
+  check(typeof wait === "number" && wait >= 0, "wait must be a number of seconds, 0 or more");
+}

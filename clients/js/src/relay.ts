@@ -1,0 +1,49 @@
+import { once } from "node:events";
+import { createServer, request } from "node:http";
+import type { AddressInfo, Socket } from "node:net";
+import { pipeline } from "node:stream";
+import type { Forwarder } from "./forwarder.js";
+
+export type Relay = Awaited<ReturnType<typeof openRelay>>;
+
+/**
+ * Starts a proxy on loopback that adds a user name, and passes everything on to the forwarder. Crawlee opens a page
+ * before its turn is known, and a browser cannot change the user name of an open page.
+ */
+export async function openRelay(forwarder: Forwarder) {
+  let user = forwarder.user;
+  const sockets = new Set<Socket>();
+  // A failed pipeline closes its sockets, which is how the browser learns of the error.
+  const ignore = () => {};
+  const server = createServer((incoming, outgoing) => {
+    const headers = [...incoming.rawHeaders, ...Object.entries(forwarder.authorization(user)).flat()];
+    const sent = request(forwarder.origin, { method: incoming.method, path: incoming.url, headers, agent: false });
+    sent.on("response", (got) =>
+      pipeline(got, outgoing.writeHead(Math.max(got.statusCode ?? 0, 100), got.rawHeaders), ignore),
+    );
+    outgoing.on("close", () => sent.destroy());
+    incoming.pipe(sent).on("error", () => outgoing.destroy());
+  });
+  server.on("connection", (socket) =>
+    sockets.add(socket.on("error", ignore).on("close", () => sockets.delete(socket))),
+  );
+  server.on("connect", async ({ url = "" }, socket) => {
+    const tunnel = await forwarder.tunnel(user, url).catch(ignore);
+    if (socket.destroyed) return tunnel?.destroy();
+    if (!tunnel) return socket.end("HTTP/1.1 503 No Tunnel\r\n\r\n");
+    socket.write("HTTP/1.1 200 OK\r\n\r\n");
+    return pipeline(socket, tunnel, socket, ignore);
+  });
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  return {
+    url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
+    use(next: string): void {
+      if (next !== user) for (const socket of sockets) socket.destroy();
+      user = next;
+    },
+    close(): void {
+      server.close();
+      for (const socket of sockets) socket.destroy();
+    },
+  };
+}
