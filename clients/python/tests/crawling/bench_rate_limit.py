@@ -10,14 +10,27 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from subprocess import CalledProcessError
 
 from .bench import RESULTS
-from .endless import Crawler
+from .endless import NODE_LIBRARIES, Crawler
 from .limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
-from .limits import BanningBucket, BanningWindow, Blocklist, Bucket, Hit, Limit, Lottery, Outage, Window, most_within
+from .limits import (
+    BanningBucket,
+    BanningWindow,
+    Blocklist,
+    Bucket,
+    ForbiddenPages,
+    Hit,
+    Limit,
+    Lottery,
+    Outage,
+    Window,
+    most_within,
+)
+from .node import connect
 from .proxy_sites import apply_site, site_status
 from .run import MIDDLEWARE
 from .system import cooldowns, killed, pod, pools, wait_for
@@ -35,7 +48,9 @@ PAGE_SECONDS, SLOW_PAGE_SECONDS = 0.1, 0.5
 CEILING = 20
 #: Without a selection, the peers crawl only some sites, and only Scrapy crawls the real limiters.
 DEFAULT_CASES = (
-    r"^(?!real-).*/(scrapy|requests|mixed)$|^(bans|nginx)/|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
+    r"^(?!real-|tls-.*scrapy).*/(scrapy|requests|mixed)$|^(bans|nginx)/peer"
+    r"|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
+    r"|^tls-.*/(fetch.*|cheerio|crawlee-list)$|^list-.*-100/(fetch|cheerio|crawlee-list)$"
 )
 
 
@@ -133,8 +148,28 @@ KINDS |= {
     "random-403": _refusing("403 at random, 2 %", partial(Lottery, 0.02, 403), 3.2, 1.5),
     "outage": _refusing("an outage of 20 s", partial(Outage, 20), 3.2 * 70 / 90, 1.5),
 }
+#: The sites on which Node.js is compared with Python. The forwarder sees none of their responses.
+KINDS |= {
+    "tls-nginx-429": replace(KINDS["nginx"], title="HTTPS, nginx, 3 a second, 429", exits=4, length=2, warm_up=0.5),
+    "tls-nginx-503": replace(KINDS["real-nginx-4"], title="HTTPS, nginx, 1 a second, 503"),
+    "tls-haproxy-403": replace(KINDS["real-haproxy-deny-4"], title="HTTPS, HAProxy, 10 in 10 s, 403"),
+    "tls-forbidden": _slow(
+        "HTTPS, one exit is banned, every eighth page forbidden",
+        ForbiddenPages,
+        None,
+        3.4,
+        exits=4,
+        page_seconds=1,
+        goals=(0, 1),
+    ),
+    "tls-unlimited": _slow("HTTPS, no limit", Limit, None, 0.75, warm_up=1 / 3),
+}
 OURS = {"scrapy": "our Scrapy middleware", "requests": "our requests adapter"}
 PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal": "peer, ideal delay"}
+PEERS |= {"crawlee-list": "Crawlee, its own list"}
+#: Each has a forwarder of its own, whose processor time is not counted.
+FORWARDED = {"fetch": "our `fetch`", "cheerio": "our `CheerioCrawler`", "fetch-no-reports": "undici, no reports"}
+CLIENTS = OURS | FORWARDED | PEERS
 
 
 @dataclass
@@ -174,7 +209,7 @@ class Case:
 
     def disturbs(self, other: "Case") -> bool:
         restarts_server = self.site == "second" and other.client not in PEERS
-        return restarts_server or self.site == "unlimited"
+        return restarts_server or self.site.endswith("unlimited")
 
 
 class Bench(Web):
@@ -194,6 +229,8 @@ class Bench(Web):
         with self._site(case.kind) as (site, limit, url), self._crawler(case.client, case.kind, url) as crawler:
             result = self._watch(case.kind, limit, [crawler])
             result.extras = limit.figures()
+            if isinstance(limit, ForbiddenPages):
+                result.extras.append(("healthy exits in cooldown", len(cooldowns(site) - limit.banned), None))
             if case.kind.exits == len(EXITS):
                 result.extras.append(("MiB of memory", crawler.peak_mebibytes, 200))
             return result if case.client in PEERS else _with_status(result, site)
@@ -236,13 +273,19 @@ class Bench(Web):
 
     @contextmanager
     def _crawler(self, client: str, kind: Kind, url: str) -> Iterator[Crawler]:
-        library = "requests" if client == "requests" else "scrapy"
-        with pod() as kubeconfig, Crawler(library, url, kubeconfig, **self._options(client, kind)) as crawler:
-            yield crawler
+        library = client if client in ("requests", *NODE_LIBRARIES) else "scrapy"
+        with pod() as kubeconfig, ExitStack() as stack:
+            if client in FORWARDED:
+                options = {"forwarder": stack.enter_context(connect(kind.pool, kubeconfig=kubeconfig))}
+            else:
+                options = self._options(client, kind)
+            yield stack.enter_context(Crawler(library, url, kubeconfig, **options))
 
     def _options(self, client: str, kind: Kind) -> dict[str, object]:
         if client == "requests":
             return {"pool": kind.pool}
+        if client == "crawlee-list":
+            return {"proxyUrls": self.proxies[: kind.exits]}
         if client == "scrapy":
             return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool}
         middlewares = {
@@ -272,7 +315,8 @@ class Bench(Web):
         if kind.later_rate:
             limit.rate = kind.later_rate
         time.sleep(max(0, start + seconds - time.time()))
-        used, lost = processor_seconds() - used, sum(len(crawler.lost) for crawler in crawlers)
+        used = processor_seconds() - used
+        lost = sum(not limit.forbids(line) for crawler in crawlers for line in crawler.lost)
         # nginx logs a request when it has answered it.
         time.sleep(2 * kind.page_seconds)
         hits = [hit for hit in limit.hits if kind.warm_up <= (hit.at - start) / seconds < 1]
@@ -292,10 +336,16 @@ def _with_status(result: Result, site: Site) -> Result:
 
 def all_cases() -> Iterator[Case]:
     for site, kind in KINDS.items():
-        for client in OURS | PEERS:
-            # With its defaults, the peer does not slow down when it is refused.
-            rate = kind.allowed if kind.allowed and client != "peer" else min(100, 16 / kind.page_seconds)
-            yield Case(site, client, kind, Bench.one_crawl, 0.02 + rate * (0.004 if client == "requests" else 0.009))
+        for client in CLIENTS:
+            # With their defaults, the peers do not slow down when they are refused.
+            rate = (
+                kind.allowed
+                if kind.allowed and client not in ("peer", "crawlee-list", "fetch-no-reports")
+                else min(100, 16 / kind.page_seconds)
+            )
+            yield Case(
+                site, client, kind, Bench.one_crawl, 0.02 + rate * (0.004 if client in ("requests", "fetch") else 0.009)
+            )
     second = Kind("5 a second, second crawl after a restart", KINDS["bans"].limit, 5, 0.5, goals=(0.9, 0.005))
     yield Case("second", "scrapy", second, Bench.second_crawl, 0.5)
     ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / Kind.exits, goals=(0.85, 0))
@@ -310,7 +360,9 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
         is_disturbed = any(case.disturbs(other) or other.disturbs(case) for other in others)
         return not others or (not is_disturbed and case.load + sum(other.load for other in others) <= cores)
 
-    waiting = sorted(cases, key=lambda case: (case.site != "unlimited", case.site != "second", -case.kind.length))
+    waiting = sorted(
+        cases, key=lambda case: (not case.site.endswith("unlimited"), case.site != "second", -case.kind.length)
+    )
     running: dict[Future[Result], Case] = {}
     with ThreadPoolExecutor(len(cases)) as threads:
         while waiting or running:
@@ -350,13 +402,15 @@ class Report:
     def _allowed(self, case: Case) -> float | None:
         """A site that allows any rate is compared with the site without a limit, and that one with the peer."""
         reference = self._results.get(f"unlimited/{'peer' if case.site == 'unlimited' else case.client}")
+        if case.site.startswith("tls-"):
+            reference = self._results.get("tls-unlimited/crawlee-list") if case.site == "tls-unlimited" else None
         return case.kind.allowed or (reference and reference.rate)
 
     def _row(self, case: Case) -> str:
         result, allowed = self._results[case.name], self._allowed(case)
         cells = [
             case.kind.title,
-            (OURS | PEERS).get(case.client, "four processes"),
+            CLIENTS.get(case.client, "four processes"),
             f"{result.rate:.1f}",
             f"{100 * result.rate / allowed:.0f} %" if allowed and case.site != "unlimited" else "",
             f"{100 * result.refused / max(1, len(result.hits)):.1f} %",
@@ -382,7 +436,7 @@ class Report:
             text = f"{sign} {goal}" if goal else "none"
             return names | {"ours": ours, "peer": peer, "ratio": ratio, "goal": text, "met": is_met}
 
-        if case.client in PEERS:
+        if case.client in (*PEERS, "fetch-no-reports"):
             return
         result, (least, most) = self._results[case.name], case.kind.goals
         reference, least = ("peer", 1) if case.site == "unlimited" else ("allowed", least)

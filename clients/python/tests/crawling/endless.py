@@ -21,15 +21,22 @@ THREADS = 20
 BACKLOG = 200
 #: The usual limit on open files.
 OPEN_FILES = 1024
+#: These are in endless.mjs.
+NODE_LIBRARIES = ("fetch", "fetch-no-reports", "cheerio", "crawlee-list")
 
 
 class Crawler:
     def __init__(self, library: str, url: str, kubeconfig: str | None = None, **options: object) -> None:
-        """`library` is `scrapy` or `requests`. `options` are Scrapy's settings, or the arguments of `LeaseSession`."""
+        """`library` is `scrapy`, `requests` or in NODE_LIBRARIES. `options` are its settings or arguments."""
         self._folder = tempfile.TemporaryDirectory()
         self._lost, self._log = Path(self._folder.name, "lost"), Path(self._folder.name, "log")
         tests = Path(__file__).resolve().parents[1]
         command = [sys.executable, "-u", "-m", __name__, library, url, json.dumps(options)]
+        if library in NODE_LIBRARIES:
+            # The crawlers in Python import this module too, and must not load the test system.
+            from .node import write_program
+
+            command[:4] = ["node", str(write_program(Path(__file__).with_suffix(".mjs").read_text()))]
         # With this variable, a benchmark measures the source of another release.
         source = os.environ.get("BENCH_CLIENT_SOURCE", tests.parent / "src")
         environment = {
@@ -101,7 +108,7 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
             yield self.next_page()
 
         def failed(self, failure):
-            print(repr(failure.value))
+            print(repr(failure.value), "for url:", failure.request.url)
             yield self.next_page()
 
     quiet = {"LOG_LEVEL": "INFO", "TELNETCONSOLE_ENABLED": False, "REMOTE_CONTROL_ENABLED": False}
@@ -120,7 +127,7 @@ def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
             try:
                 session.get(f"{url}/{next(numbers)}", verify=False).raise_for_status()
             except Exception as error:
-                sys.stdout.write(f"{error!r}\n")
+                sys.stdout.write(f"{type(error).__name__}: {error}\n")
 
     signals = {signal.SIGINT, signal.SIGTERM}
     signal.pthread_sigmask(signal.SIG_BLOCK, signals)

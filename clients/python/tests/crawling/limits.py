@@ -45,13 +45,17 @@ class Limit:
         """What else a benchmark shows for this site: names, values and upper limits."""
         return []
 
+    def forbids(self, url: str) -> bool:
+        """Whether no exit gets this page."""
+        return False
+
     @contextmanager
     def guarding(self, site: Site) -> Iterator[str]:
         """Applies the limit to the site, and yields the URL for crawlers."""
 
         def policy(visit: Visit) -> Response | None:
             now = time.time()
-            refusal = self.refusal(visit.address, now)
+            refusal = self.refusal(visit.address, now) or (FORBIDDEN if self.forbids(visit.path) else None)
             self._hits.append(Hit(now, visit.path, refusal is not None))
             return refusal
 
@@ -162,3 +166,19 @@ class Outage(Limit):
 
     def refusal(self, address: str, now: float) -> Response | None:
         return (503, {}, "Down") if len(self._hits) >= 100 and now < self._hits[99].at + self._seconds else None
+
+
+class ForbiddenPages(Limit):
+    """Bans the first exit that it sees, and forbids every eighth page to all exits."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.banned: set[str] = set()
+
+    def forbids(self, url: str) -> bool:
+        number = url.rpartition("/")[2]
+        return number.isdigit() and int(number) % 8 == 7
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        self.banned = self.banned or {address}
+        return FORBIDDEN if address in self.banned else None

@@ -1,0 +1,52 @@
+// The crawlers of endless.py for Node.js: node endless.mjs LIBRARY URL OPTIONS
+const CONCURRENCY = 16;
+const BACKLOG = 200;
+/** The client without reports retries a page as often as the Python adapters do. */
+const RETRIES = 5;
+
+const [library, site, json] = process.argv.slice(2);
+const { proxyUrls, ...options } = JSON.parse(json);
+const tls = { rejectUnauthorized: false };
+let pages = 0;
+const nextPage = () => `${site}/${pages++}`;
+const lose = (url, error) => console.log(`${error}`.split("\n")[0], "for url:", url);
+
+function crawlWithFetch(fetch, retries) {
+  const load = async (url) => {
+    const response = await fetch(url);
+    await response.arrayBuffer();
+    if (!response.ok) throw new Error(response.status);
+  };
+  const retry = (url, left) => load(url).catch((error) => (left ? retry(url, left - 1) : lose(url, error)));
+  Array.from({ length: CONCURRENCY }, async () => {
+    for (;;) await retry(nextPage(), retries);
+  });
+}
+
+if (library === "fetch") {
+  const { leaseFetch } = await import("crawl-leases/fetch");
+  crawlWithFetch(leaseFetch({ ...options, tls }), 0);
+} else if (library === "fetch-no-reports") {
+  const { fetch, ProxyAgent } = await import("undici");
+  const dispatcher = new ProxyAgent({ uri: options.forwarder.replace("//", "//-:x@"), requestTls: tls });
+  crawlWithFetch((url) => fetch(url, { dispatcher }), RETRIES);
+} else {
+  Object.assign(process.env, { CRAWLEE_LOG_LEVEL: "OFF", CRAWLEE_PERSIST_STORAGE: "false" });
+  const { CheerioCrawler, ProxyConfiguration } = await import("@crawlee/cheerio");
+  const { leaseCrawler } = await import("crawl-leases/crawlee");
+  const addPage = () => crawler.requestQueue.addRequest({ url: nextPage() });
+  const settings = {
+    minConcurrency: CONCURRENCY,
+    maxConcurrency: CONCURRENCY,
+    autoscaledPoolOptions: { desiredConcurrency: CONCURRENCY },
+    requestHandler: addPage,
+    failedRequestHandler({ request }, error) {
+      lose(request.url, error);
+      return addPage();
+    },
+  };
+  const crawler = proxyUrls
+    ? new CheerioCrawler({ ...settings, proxyConfiguration: new ProxyConfiguration({ proxyUrls }) })
+    : leaseCrawler(CheerioCrawler, options, settings);
+  await crawler.run(Array.from({ length: BACKLOG }, nextPage));
+}

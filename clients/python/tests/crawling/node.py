@@ -1,0 +1,64 @@
+"""Installs the npm package of clients/js as its users do, and starts forwarders for it."""
+
+import atexit
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+
+from .limiters import REPOSITORY
+from .system import reserve_port, wait_for
+
+_installing = threading.Lock()
+
+
+@cache
+def _install() -> Path:
+    """Installs the packed file into an empty project. Node.js finds the other libraries in the folder above."""
+    parent = Path(tempfile.mkdtemp())
+    atexit.register(shutil.rmtree, parent)
+    # With this variable, the tests use other versions of the libraries.
+    libraries = os.environ.get("TEST_NODE_MODULES")
+    libraries = libraries or subprocess.check_output([REPOSITORY / "hack/setup/node-modules.sh"], text=True).strip()
+    (parent / "node_modules").symlink_to(libraries)
+    pack = [REPOSITORY / "hack/lib/npm-in-package.sh", "pack", "--silent", "--pack-destination", parent]
+    subprocess.run(pack, check=True, stdout=2)
+    (project := parent / "project").mkdir()
+    (project / "package.json").write_text("{}")
+    install = ["npm", "install", "--offline", "--no-audit", "--no-fund", *parent.glob("*.tgz")]
+    subprocess.run(install, cwd=project, check=True, stdout=subprocess.DEVNULL)
+    return project
+
+
+def write_program(text: str, name: str = "crawler.mjs") -> Path:
+    """Writes a program into a new folder of the project."""
+    with _installing:
+        file = Path(tempfile.mkdtemp(dir=_install()), name)
+    file.write_text(text)
+    return file
+
+
+@contextmanager
+def connect(pool: str, *flags: str, kubeconfig: str | None = None, without_auth: str = "none") -> Iterator[str]:
+    """Runs `kubectl px connect`, and yields its URL."""
+    port = reserve_port()
+    flags += (f"--pool={pool}", f"--listen=127.0.0.1:{port}", f"--listen-without-auth={without_auth}")
+    environment = {**os.environ, "KUBECONFIG": kubeconfig or os.environ["KUBECONFIG"]}
+
+    def listens() -> bool:
+        assert process.poll() is None, "the forwarder has ended"
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    with subprocess.Popen(["kubectl-px", "connect", *flags], env=environment, stdout=subprocess.DEVNULL) as process:
+        try:
+            wait_for("the forwarder", listens)
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            process.terminate()
