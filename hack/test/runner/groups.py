@@ -24,10 +24,12 @@ GROUPS: Groups = {
     "browsers": {
         PYTHON + "test_dashboard::(?!test_only_the_printed_url)": [CHROMIUM],
         PYTHON + r"\w+::\w*(browser|chromium)": [CHROMIUM],
+        PYTHON + r"test_nodejs::.*-chromium\]": [CHROMIUM],
     },
-    # The recipes for Node.js.
+    # The npm package, and the recipes for Node.js.
     "node": {
         PYTHON + r"\w+::\w*_(in|for)_node": [npm_packages],
+        PYTHON + "test_nodejs::": [npm_packages],
     },
     # The recipes for Go, Java and Redis.
     "other-clients": {

@@ -12,23 +12,31 @@ from functools import partial
 
 import pytest
 from conftest import REPOSITORY
-from crawling.system import objects, reserve_port, wait_for
+from crawling.run import pages
+from crawling.system import cooldowns, objects, reserve_port, wait_for
 from crawling.web import EXITS
 from test_docs import FORWARDER_BLOCKS, prepare_command
 
 START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT, GO = FORWARDER_BLOCKS
 OTHER_CLIENTS = (REPOSITORY / "docs/other-clients.md").read_text()
 UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
+(OTHER_START,) = re.findall(r"^kubectl px connect .*", OTHER_CLIENTS, re.MULTILINE)
+(GO_LOOP,) = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 SITE = "shop.example.com"
 
 
-def with_installed_chromium(recipe):
-    """Lets a recipe for Playwright use the Chromium of this machine, and keeps that on loopback."""
+def installed_chromium():
+    """The Chromium of this machine, and flags that keep it on loopback."""
     if not (chromium := shutil.which("chromium")):
         pytest.skip("chromium is not installed")
     flags = "--disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update"
     flags = [*flags.split(), "--disable-sync", "--ignore-certificate-errors"]
     flags.append("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*")
+    return chromium, flags
+
+
+def with_installed_chromium(recipe):
+    chromium, flags = installed_chromium()
     return recipe.replace("launch(", f"launch(executable_path={chromium!r}, args={flags}, ")
 
 
@@ -70,14 +78,24 @@ class Forwarder:
                 process.send_signal(signal.SIGTERM)
 
 
-@pytest.fixture
-def forwarder(web, shop, tmp_path):
+def run_forwarder(start, web, shop, tmp_path):
+    """The body of a fixture. `start` is the command of a page."""
     web.name(shop, [SITE])
     forwarder = Forwarder(web, tmp_path)
-    command = START.replace("--pool eu", "--pool six").strip().removesuffix("&").split()
+    command = start.replace("--pool eu", "--pool six").strip().removesuffix("&").split()
     with forwarder.running(*command):
         yield forwarder
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
+
+
+@pytest.fixture
+def forwarder(web, shop, tmp_path):
+    yield from run_forwarder(START, web, shop, tmp_path)
+
+
+@pytest.fixture
+def other_forwarder(web, shop, tmp_path):
+    yield from run_forwarder(OTHER_START, web, shop, tmp_path)
 
 
 def leased_exits():
@@ -126,11 +144,22 @@ def test_go_reads_the_environment(forwarder, shop):
     assert output == f"Hello, {leased_exits()['account-7']}."
 
 
+def test_the_loop_in_go_gets_every_page_that_is_not_forbidden(web, other_forwarder):
+    # What the server learns about this site does not concern the other recipes.
+    shop = web.site()
+    shop.ban_first()
+    good = pages(shop.http, 8)
+    urls = [f"https://{SITE}/", *good[:4], *pages(shop.http, 2, "forbidden"), *good[4:]]
+    command = prepare_command("go", other_forwarder.adapt(GO_LOOP), other_forwarder.folder)
+    assert [line.split()[0] for line in other_forwarder.run(*command, *urls).splitlines()] == [urls[0], *good]
+    assert cooldowns(shop) <= {shop.addresses()[0]}
+    assert sum(not visit.was_refused for visit in shop.visits) > len(good), "it makes control requests"
+
+
 @pytest.fixture
-def node(forwarder):
+def node(other_forwarder):
     """Runs a recipe in JavaScript, and returns its output."""
-    assert START in OTHER_CLIENTS, "both pages start the same forwarder"
-    return partial(forwarder.run_block, "js")
+    return partial(other_forwarder.run_block, "js")
 
 
 def test_undici_in_node_has_an_exit_for_each_account_and_reports_a_ban(leases, node, shop):
@@ -142,13 +171,19 @@ def test_undici_in_node_has_an_exit_for_each_account_and_reports_a_ban(leases, n
     assert banned in [cooldown["spec"]["exitIP"] for cooldown in objects("proxycooldowns")]
 
 
+def test_undici_in_node_does_not_report_a_forbidden_page(leases, node):
+    before = objects("proxycooldowns")
+    assert node(UNDICI.replace(f"{SITE}/", f"{SITE}/forbidden")) == "account-7 Forbidden\naccount-8 Forbidden\n"
+    assert len(objects("proxycooldowns")) <= len(before)
+
+
 def test_a_session_of_crawlee_in_node_is_a_session_of_the_forwarder(node):
     output = node(CRAWLEE, CRAWLEE_LOG_LEVEL="WARNING")
     ((session, exit),) = leased_exits().items()
-    assert output == f"{session} Hello, {exit}.\n"
+    assert output == f"session={session},site={SITE} Hello, {exit}.\n"
 
 
-def test_axios_in_node_reads_the_environment(node, forwarder):
+def test_axios_in_node_reads_the_environment(node, other_forwarder):
     (proxy,) = re.findall(r"`https_proxy=(.*?)`", OTHER_CLIENTS)
-    output = node(AXIOS, https_proxy=forwarder.adapt(proxy))
+    output = node(AXIOS, https_proxy=other_forwarder.adapt(proxy))
     assert output == f"Hello, {leased_exits()['account-7']}.\n"

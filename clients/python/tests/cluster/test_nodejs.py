@@ -1,0 +1,341 @@
+"""The npm package of clients/js, installed from its packed file, and the code blocks of docs/nodejs.md."""
+
+import gzip
+import json
+import os
+import subprocess
+import tomllib
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from conftest import REPOSITORY
+from crawling.limits import Bucket
+from crawling.node import connect, write_program
+from crawling.proxy_sites import apply_site, site_status
+from crawling.run import Run, pages
+from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
+from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN
+from test_docs import code_blocks
+from test_forwarder import installed_chromium, run_forwarder
+
+from crawl_leases import lease
+
+(_, _, START), *BLOCKS = code_blocks(REPOSITORY / "docs/nodejs.md")
+FETCH = 'import { leaseFetch } from "crawl-leases/fetch";'
+CRAWLEE = 'import { leaseCrawler } from "crawl-leases/crawlee";'
+CHEERIO = CRAWLEE + 'import { CheerioCrawler } from "@crawlee/cheerio";'
+QUIET = {"CRAWLEE_LOG_LEVEL": "OFF", "CRAWLEE_PERSIST_STORAGE": "false"}
+
+
+def launch_options():
+    chromium, flags = installed_chromium()
+    return {"executablePath": chromium, "args": [*flags, "--no-sandbox"]}
+
+
+@contextmanager
+def started(forwarder, text, wrapper=(), **constants):
+    """Starts a program with these constants. After the block, it must end by itself, with all its assertions true."""
+    constants["tls"] = {"rejectUnauthorized": False}
+    head = f'import assert from "node:assert/strict"; const {{ {", ".join(constants)} }} = {json.dumps(constants)};\n'
+    file = write_program(head + text)
+    environment = {**os.environ, **QUIET, "HTTPS_PROXY": forwarder}
+    with subprocess.Popen(
+        [*wrapper, "node", file], cwd=file.parent, env=environment, stdout=subprocess.PIPE
+    ) as process:
+        try:
+            yield process
+            assert process.wait(300) == 0
+        finally:
+            process.kill()
+
+
+def run(forwarder, text, **constants):
+    with started(forwarder, text, **constants):
+        pass
+
+
+def requests_for(shop, path):
+    return [visit for visit in shop.visits if visit.path == path]
+
+
+@pytest.fixture
+def forwarder(shop):
+    with connect("six") as url:
+        yield url
+    assert DIRECT not in shop.addresses()
+    assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
+
+
+@pytest.fixture
+def documented(web, shop, tmp_path):
+    yield from run_forwarder(START, web, shop, tmp_path)
+
+
+def block_id(heading, text):
+    return heading.replace(" ", "-") + ("-chromium" if "page." in text else "")
+
+
+@pytest.mark.parametrize("text", [pytest.param(text, id=block_id(heading, text)) for heading, _, text in BLOCKS])
+def test_a_code_block_works(documented, shop, text):
+    if "page." in text:
+        options = json.dumps(launch_options())
+        text = text.replace('{ channel: "chrome" }', "").replace("launch()", f"launch({options})")
+        text = text.replace("requestHandler:", f"launchContext: {{ launchOptions: {options} }}, requestHandler:")
+    file = write_program(text.replace('"eu"', '"six"'))
+    output = documented.run("node", file, HTTPS_PROXY=f"http://{documented.address}", **QUIET)
+    (exit,) = shop.addresses()
+    assert exit in EXITS and output == f"Hello, {exit}.\n"
+
+
+def test_the_package_has_types_and_the_version_of_the_workspace_and_can_be_required():
+    text = """
+        import { LeaseError } from "crawl-leases";
+        import { leaseContext } from "crawl-leases/playwright";
+        export const fetch: typeof globalThis.fetch = leaseFetch({ rule: ({ status }) => status === 451 && "Banned" });
+        export const others = [LeaseError, leaseContext];
+        // @ts-expect-error
+        export const wrong = () => leaseFetch({ pool: 7 });
+        export const crawler = (): CheerioCrawler => leaseCrawler(CheerioCrawler, {}, {
+            requestHandler: ({ $ }) => console.log($("title").text()),
+        });"""
+    folder = write_program(FETCH + CHEERIO + text, "required.cts").parent
+    (folder / "imported.mts").write_text(FETCH + CHEERIO + text)
+    tsc = [
+        folder / "../../node_modules/.bin/tsc",
+        "--strict",
+        "--skipLibCheck",
+        "--module",
+        "node16",
+        "--types",
+        "node",
+    ]
+    subprocess.run([*tsc, "required.cts", "imported.mts"], cwd=folder, check=True)
+    subprocess.run(["node", "required.cjs"], cwd=folder, check=True)
+    (installed,) = folder.parent.glob("node_modules/*/package.json")
+    workspace = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]
+    assert json.loads(installed.read_text())["version"] == workspace["version"]
+
+
+def test_mistakes_are_named_with_a_remedy(shop):
+    old = "InvalidRequest: px.invalid has only POST /report and POST /rotate"
+    shop.policy = lambda _: (400, {"Proxy-Status": f'kubectl-px; error=http_request_error; details="{old}"'}, old)
+    text = """
+        assert.throws(() => leaseFetch("eu"), /must be an object/);
+        assert.throws(() => leaseFetch({ pools: "eu" }), /no option pools/);
+        for (const [name, value] of Object.entries({ session: "a,pool=b", wait: -1, concurrency: 0, forwarder: "x:1" }))
+            assert.throws(() => leaseFetch({ [name]: value }), new RegExp(`${name} must`));
+        assert.throws(() => leaseCrawler(CheerioCrawler, {}, { proxyConfiguration: {} }), /leave out/);
+        await assert.rejects(leaseFetch()(site), { reason: "NoForwarder", message: /kubectl px connect/ });
+        await assert.rejects(leaseFetch({ forwarder: site })(site), { reason: "ForwarderTooOld", message: /update/ });
+        const crawler = leaseCrawler(CheerioCrawler, { wait: 0 }, { requestHandler() {} });
+        await assert.rejects(crawler.run([site]), { reason: "NoForwarder" });"""
+    run(f"http://127.0.0.1:{reserve_port()}", FETCH + CHEERIO + text, site=shop.http)
+    assert [visit.path for visit in shop.visits] == ["http://px.invalid/turn"]
+
+
+def test_fetch_finds_the_forwarder_of_hold_with_its_password(shop):
+    hold = ["kubectl-px", "lease", "hold", "--pool", "six", "--forward", "--"]
+    run("", FETCH + "assert((await leaseFetch({ tls })(site)).ok);", wrapper=hold, site=shop.https)
+    assert shop.addresses()[0] in EXITS
+
+
+def test_fetch_tells_a_refused_exit_from_a_forbidden_page(forwarder, shop):
+    shop.ban_first(response=CAPTCHA)
+    text = """
+        const fetch = leaseFetch({ tls, concurrency: 4, rule: ({ text }) => text.includes("captcha") && "Banned" });
+        await Promise.all(urls.map(async (url) => assert.match(await (await fetch(url)).text(), /Hello/)));
+        const [forbidden] = await Promise.all([
+            fetch(`${site}/forbidden`),
+            assert.rejects(fetch(`${site}/captcha`), { reason: "PageRefused" }),
+        ]);
+        assert.deepEqual([forbidden.status, await forbidden.text()], [403, "Forbidden"]);"""
+    run(forwarder, FETCH + text, site=shop.https, urls=pages(shop.https, 20))
+    assert cooldowns(shop) <= {shop.addresses()[0]}
+    assert sum(not visit.was_refused for visit in shop.visits) > 20, "it makes control requests"
+
+
+def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarder, shop):
+    shop.delay = 0.2
+    text = """
+        const [crawl, account] = [leaseFetch({ tls }), leaseFetch({ tls, session: "account-7" })];
+        const exits = new Set();
+        while (exits.size < 5) {
+            await Promise.all([account(`${site}/account`), crawl(site), crawl(site)].map(async (page) => {
+                exits.add(await (await page).text());
+            }));
+        }"""
+    run(forwarder, FETCH + text, site=shop.https)
+    assert len({visit.address for visit in requests_for(shop, "/account")}) == 1
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_fetch_behaves_like_the_standard_and_repeats_a_post_only_if_that_is_safe(web, forwarder, shop, scheme):
+    other, blocked = web.site(), web.site()
+    apply_site(blocked, blocked=True)
+    answers = {
+        "/form": (303, {"Location": other.https}, ""),
+        "/moved": (307, {"Location": "/new"}, ""),
+        "/to-blocked": (302, {"Location": blocked.https}, ""),
+        "/loop": (302, {"Location": "/loop"}, ""),
+        "/empty": (204, {}, ""),
+        "/odd": (999, {}, "Odd"),
+    }
+    once = {"/order": (429, {"Retry-After": "soon"}, "")}
+    shop.policy = lambda visit: answers.get(visit.path) or once.pop(visit.path, None)
+    text = """
+        const fetch = leaseFetch({ tls });
+        const post = { method: "POST", body: "a=1", headers: { Authorization: "secret" } };
+        const response = await fetch(new Request(`${site}/form`, post));
+        assert.deepEqual([response.url, response.redirected], [`${other}/`, true]);
+        await fetch(`${site}/moved`, post);
+        assert.equal((await fetch(`${site}/loop`, { redirect: "manual" })).status, 302);
+        await assert.rejects(fetch(`${site}/loop`), /20 redirects/);
+        await assert.rejects(fetch(`${site}/to-blocked`), { reason: "NoProxyAvailable", causes: ["SiteBlocked"] });
+        await assert.rejects(leaseFetch({ tls, rule: () => true })(site), /rule must return/);
+        assert.equal((await fetch(`${site}/empty`)).body, null);
+        assert.equal((await fetch(`${site}/odd`)).status, 999);
+        assert.match(await (await fetch(site, { stream: true })).text(), /Hello/);
+        assert.equal((await fetch(`${site}/crash`, post)).status, 500);
+        assert.equal((await fetch(`${site}/order`, post)).status, 200);"""
+    run(forwarder, FETCH + text, site=getattr(shop, scheme), other=other.https)
+    ((elsewhere,), (new,)) = other.visits, requests_for(shop, "/new")
+    assert (elsewhere.method, elsewhere.headers.get("authorization"), elsewhere.body) == ("GET", None, b"")
+    assert (new.method, new.headers["authorization"], new.body) == ("POST", "secret", b"a=1")
+    assert [visit.body for visit in requests_for(shop, "/order")] == [b"a=1"] * 2
+    assert (len(requests_for(shop, "/crash")), blocked.visits) == (1, [])
+
+
+def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop):
+    """The program has its own stand-in for the forwarder, which answers no page."""
+    text = """
+        import { createServer } from "node:http";
+        import { json } from "node:stream/consumers";
+        const [abort, posts] = [new AbortController(), []];
+        let running = 0;
+        const server = createServer(async (request, response) => {
+            if (request.method === "GET") return ++running === 16 && abort.abort(new Error("enough"));
+            response.end(JSON.stringify({ action: "Fetch", id: `${posts.push(await json(request))}`, user: "exit=a" }));
+        });
+        await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
+        const fetch = leaseFetch({ forwarder: `http://127.0.0.1:${server.address().port}` });
+        await Promise.all(urls.map((url) => assert.rejects(fetch(url, { signal: abort.signal }), /enough/)));
+        assert.deepEqual(posts.flatMap(Object.keys), [...Array(16).fill("target"), ...Array(16).fill("id")]);
+        server.closeAllConnections();"""
+    run("", FETCH + text, urls=pages(shop.http, 40))
+
+
+def test_crawlee_waits_for_an_exit_for_longer_than_its_timeouts(shop):
+    text = """
+        const brief = { navigationTimeoutSecs: 10, maxRequestRetries: 0, requestHandler() {} };
+        const crawl = leaseCrawler(CheerioCrawler, {}, { ...brief, requestHandlerTimeoutSecs: 1 }).run([site]);
+        // Crawlee 3 allows the sum of both timeouts, and ten seconds more.
+        await assert.rejects(leaseFetch({ wait: 24 })(site), { reason: "NoProxyAvailable", message: /AtCapacity/ });
+        console.log("waited");
+        assert.equal((await crawl).requestsFinished, 1);"""
+    with connect("one", "--wait=1s") as forwarder, ExitStack() as held:
+        held.enter_context(lease("one"))
+        with started(forwarder, FETCH + CHEERIO + text, site=shop.https) as process:
+            process.stdout.readline()
+            held.close()
+
+
+def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_once(forwarder, shop):
+    answers = {
+        "/robots.txt": (200, {}, "User-agent: *\nDisallow: /private"),
+        "/login": (302, {"Location": "/home", "Set-Cookie": "user=7"}, ""),
+        "/home": (200, {"Content-Encoding": "gzip"}, gzip.compress(b"Welcome")),
+        "/api": (200, {"Content-Type": "application/json"}, '{"price": 7}'),
+        "/film": (200, {"Content-Type": "video/mp4"}, "film"),
+    }
+    shop.policy = lambda visit: answers.get(visit.path)
+    text = """
+        const results = {};
+        await leaseCrawler(CheerioCrawler, {}, {
+            respectRobotsTxtFile: true,
+            async requestHandler({ request, $, sendRequest }) {
+                assert.equal(request.retryCount, 1, "Crawlee still retries after an error of the handler");
+                const api = await sendRequest({ url: `${site}/api`, responseType: "json" });
+                results[new URL(request.loadedUrl).pathname] = [$.text(), api.json ? await api.json() : api.body];
+            },
+            failedRequestHandler: ({ request }) => void (results[new URL(request.url).pathname] = request.retryCount),
+        }).run(["login", "private", "forbidden", "film"].map((path) => `${site}/${path}`));
+        assert.deepEqual(results, { "/home": ["Welcome", { price: 7 }], "/forbidden": 0, "/film": 0 });"""
+    run(forwarder, CHEERIO + text, site=shop.http)
+    headers = requests_for(shop, "/home")[0].headers
+    assert headers["cookie"] == "user=7" and "Mozilla" in headers["user-agent"]
+    assert cooldowns(shop) == set()
+
+
+def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(web, forwarder, shop):
+    shop.ban_first(response=(403, {}, ""))
+    cdn = web.site()
+    cdn.policy = lambda visit: (200, {"Access-Control-Allow-Origin": "*"}, f"Hello, {visit.address}.")
+    text = """
+        import { PlaywrightCrawler } from "@crawlee/playwright";
+        const failed = [];
+        await leaseCrawler(PlaywrightCrawler, {}, {
+            launchContext: { launchOptions },
+            maxConcurrency: 1,
+            async requestHandler({ page, request }) {
+                const text = await page.evaluate(async (url) => (await fetch(url)).text(), cdn);
+                assert.deepEqual([await page.innerText("body"), request.retryCount], [text, 0]);
+            },
+            failedRequestHandler: ({ request }) => void failed.push(request),
+        }).run(urls);
+        const errors = failed.flatMap((request) => request.errorMessages).join();
+        assert.deepEqual(failed.map(({ url, retryCount }) => [url, retryCount]), [[urls[2], 0]], errors);"""
+    urls = [f"{shop.https}/1#top", f"{shop.http}/2", f"{shop.https}/forbidden"]
+    run(forwarder, CRAWLEE + text, urls=urls, cdn=cdn.https, launchOptions=launch_options())
+    assert cooldowns(shop) <= {shop.addresses()[0]}
+
+
+def test_each_browser_context_keeps_an_exit_of_its_own(shop):
+    shop.ban_first()
+    text = """
+        import { leaseContext } from "crawl-leases/playwright";
+        import { chromium } from "playwright";
+        const browser = await chromium.launch(launchOptions);
+        const open = async (options) => (await leaseContext(browser, options)).newPage();
+        const read = async (page) => (await page.goto(site)).text();
+        const [first, second] = [await open({ site: host }), await open()];
+        const exits = [await read(first), await read(second)];
+        assert.match(exits.join(), /Hello.*Hello/);
+        assert.notEqual(...exits);
+        assert.equal((await first.goto(`${site}/forbidden`)).status(), 403);
+        assert.doesNotMatch(await first.content(), /Hello/);
+        assert.deepEqual([await read(first), await read(second)], exits);
+        await assert.rejects(read(await open({ forwarder: `http://${anonymous}` })), /asks for a user name/);
+        await browser.close();"""
+    anonymous = f"127.0.0.1:{reserve_port()}"
+    with connect("six", without_auth=anonymous) as forwarder:
+        run(forwarder, text, site=shop.https, host=shop.host, anonymous=anonymous, launchOptions=launch_options())
+    assert DIRECT not in shop.addresses()
+
+
+def test_crawlee_and_scrapy_share_a_rate_and_a_ban(web, shop, tmp_path):
+    """Crawlee finds the ban alone. Then Scrapy joins it, and Crawlee goes on until Scrapy has all its pages."""
+    text = """
+        import { existsSync } from "node:fs";
+        let count = 0;
+        const next = () => `${site}/crawlee/${count++}`;
+        const crawler = leaseCrawler(CheerioCrawler, {}, {
+            requestHandler: ({ addRequests }) => existsSync(done) || addRequests([next()]),
+        });
+        assert.equal((await crawler.run(Array.from({ length: 8 }, next))).requestsFinished, count);"""
+    banned, done, urls = EXITS[0], tmp_path / "done", pages(shop.https, 20, "scrapy")
+    pool = {"both": (web.static[:3], {"maxLeases": 2})}
+    with pools(web, pool), connect("both") as forwarder, Bucket(1, 2).guarding(shop):
+        limit = shop.policy
+        shop.policy = lambda visit: FORBIDDEN if visit.address == banned else limit(visit)
+        with started(forwarder, CHEERIO + text, site=shop.https, done=str(done)):
+            wait_for("the cooldown", lambda: cooldowns(shop), timeout=240)
+            with Run(tmp_path, urls, CRAWL_LEASES_POOL="both") as spider:
+                pass
+            done.touch()
+        assert spider.parsed == set(urls)
+        assert cooldowns(shop) == {banned}
+        assert banned not in {visit.address for visit in shop.visits if visit.path.startswith("/scrapy")}
+        wait_for("a learned rate", lambda: site_status(shop).get("learnedRequestsPerSecond"))
+        header, *rows = kubectl("get", "proxysites").splitlines()
+        (row,) = (row for row in rows if row.startswith(f"{shop.host} "))
+        assert 0 < float(row[header.index("LEARNED") :].split()[0]) <= 2
