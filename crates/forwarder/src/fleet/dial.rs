@@ -245,7 +245,7 @@ pub(crate) async fn dial_proxy(
     };
     tokio::select! {
         biased;
-        () = usage.exit.worsened() => Err(AttemptError::ExitWorsened),
+        () = usage.exit.worsened(), if !usage.is_pinned => Err(AttemptError::ExitWorsened),
         dialed = dial => dialed,
     }
 }

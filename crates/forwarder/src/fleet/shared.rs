@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease_client::{LeaseClient, Pacer};
+use lease_client::{LeaseClient, Notice, Pacer};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 use serde_json::Value;
@@ -81,8 +81,11 @@ impl Fleet {
             .with_manual_turns()
             .with_clock(Arc::clone(&clock))
             .on_notice(move |notice| {
-                let text = notice.to_string();
-                notices.warn(&text, &text);
+                // The leases of a crawl move all the time, and a session has a warning of its own.
+                if !matches!(notice, Notice::OtherExit { .. }) {
+                    let text = notice.to_string();
+                    notices.warn(&text, &text);
+                }
             });
         let table = Table {
             state: State::new(settings.clone()),

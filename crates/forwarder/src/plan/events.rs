@@ -213,7 +213,8 @@ impl State {
         self.lease_mut(visit.lease).is_some_and(|lease| {
             lease.open_connections -= 1;
             lease.used_at = now;
-            lease.open_connections == 0 && (lease.is_retired || lease.paused_at.is_some())
+            let may_leave = lease.is_retired || lease.paused_at.is_some() || lease.is_emptying();
+            lease.open_connections == 0 && (may_leave || lease.pace.is_some())
         })
     }
 

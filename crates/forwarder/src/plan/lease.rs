@@ -25,9 +25,12 @@ pub(crate) struct ExitIdentity {
 }
 
 impl ExitIdentity {
-    /// The value of the header `Px-Exit`.
+    /// The value of the header `Px-Exit`. Each proxy counts its own tokens, so a lease may get the same token twice.
     pub(crate) fn name(&self) -> String {
-        format!("{}.{}", self.lease, self.binding.token)
+        format!(
+            "{}.{}.{:.8}",
+            self.lease, self.binding.token, self.proxy.uid
+        )
     }
 
     /// The exit IP, or the name of the proxy if that is unknown.

@@ -1,7 +1,7 @@
 //! When a lease offers its exit to the server, which decides what the lease gets for it.
 //!
 //! Only a lease without connections can leave its exit. So it first asks in a dry run, and new connections avoid it only if
-//! that would lead somewhere. A route empties one lease at a time. A refused exit stays until the server has judged it.
+//! that would lead somewhere. A refused exit stays until the server has judged it.
 
 use std::time::Duration;
 
@@ -30,6 +30,8 @@ const REPORT_TIME: Duration = Duration::from_millis(100);
 /// The shortest and the longest wait for the next offer of a route, after a lease has kept its exit.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// While exchanges succeed, a crawl that takes turns offers up to so many exits at a time.
+const MAX_OFFERS: usize = 8;
 /// With a shorter `--wait`, a route keeps its last lease, because it would refuse connections before it got another one.
 const MIN_WAIT_TO_GIVE_WAY: Duration = Duration::from_secs(15);
 
@@ -42,8 +44,11 @@ pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
         .collect()
 }
 
-fn is_idle(lease: &Lease, now: Duration) -> bool {
-    lease.idle_for(now) >= Some(REPORT_TIME)
+/// A turn ends with its report, so none is awaited afterwards.
+fn is_idle(route: &Route, lease: &Lease, now: Duration) -> bool {
+    lease
+        .idle_for(now)
+        .is_some_and(|idle| idle >= REPORT_TIME || route.is_reported_crawl())
 }
 
 fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
@@ -55,7 +60,7 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
         else {
             return None;
         };
-        if is_idle(lease, now) {
+        if is_idle(route, lease, now) {
             let only_if_needed = only_if_needed || lease.is_refused();
             return Some(Action::Offer(Offer {
                 route: route.id,
@@ -76,15 +81,29 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
 
 fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     let leases = || state.leases_in(&route.leases);
-    if now < route.next_offer || leases().any(|(_, it)| it.offer.is_some() && !it.is_emptying()) {
+    let at_once = if route.finds_exits && route.is_reported_crawl() {
+        (route.leases.len() / 2).clamp(1, MAX_OFFERS)
+    } else {
+        1
+    };
+    let offering = leases().filter(|(_, it)| it.offer.is_some()).count();
+    let emptying = leases().filter(|(_, it)| it.is_emptying()).count();
+    if now < route.next_offer || offering - emptying >= at_once {
         return None;
     }
-    let is_one_emptying = leases().any(|(_, lease)| lease.is_emptying());
+    // A further lease is cheaper than an exchange for each page.
+    let most_leases = route.available_exits.min(state.settings.leases_with_extras);
+    let can_grow =
+        route.next_growth.is_none() && route.leases.len() + route.requests.len() < most_leases;
     let mut paces = leases().filter_map(|(_, lease)| lease.pace);
     let is_waiting = paces.any(|it| !it.is_shared_by_exits && now + it.interval < it.next_turn);
     let skips_wait = |lease: &Lease| {
         let is_far = lease.pace.is_some_and(|it| it.next_turn > now + LONG_WAIT);
-        is_waiting && is_far && is_idle(lease, now) && lease.total_connections > 0
+        is_waiting
+            && !can_grow
+            && is_far
+            && is_idle(route, lease, now)
+            && lease.total_connections > 0
     };
     let due = leases().filter(|(_, lease)| {
         let visit = if lease.began_as_spare {
@@ -97,7 +116,8 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
             && lease.is_in_contact
             && now >= lease.next_offer
             && now < route.used_at.max(lease.used_at) + ACTIVE_TIME
-            && (!is_one_emptying || is_idle(lease, now))
+            && lease.offer.is_none()
+            && (offering < at_once || is_idle(route, lease, now))
             && (now >= lease.granted_at + visit || skips_wait(lease))
     });
     let (id, lease) = due.min_by_key(|(_, lease)| (!skips_wait(lease), lease.next_offer))?;
@@ -124,6 +144,9 @@ impl State {
         let free = answer.and_then(|it| it.free_exits.try_into().ok());
         route.available_exits = route.leases.len() + free.unwrap_or(0);
         let (outcome, wait) = (answer.map(|it| it.outcome), self.settings.wait);
+        if !offer.only_if_needed {
+            route.finds_exits = outcome == Some(RotationOutcome::Exchanged);
+        }
         let may_give_way =
             !offer.is_dry_run || route.leases.len() > 1 || wait >= MIN_WAIT_TO_GIVE_WAY;
         let leaves = outcome == Some(RotationOutcome::Exchanged)

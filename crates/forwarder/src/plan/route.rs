@@ -116,6 +116,8 @@ pub(super) struct Route {
     pub(super) needed_at: Vec<Duration>,
     /// The number of its leases and of the free exits, at its last offer.
     pub(super) available_exits: usize,
+    /// Whether its last wish for another exit was met.
+    pub(super) finds_exits: bool,
     /// None of its leases begins an offer before this time.
     pub(super) next_offer: Duration,
     /// When its latest connection arrived.
@@ -145,6 +147,7 @@ impl Route {
             total_connections: 0,
             needed_at: Vec::new(),
             available_exits: 0,
+            finds_exits: false,
             next_offer: now,
             used_at: now,
             next_growth: None,

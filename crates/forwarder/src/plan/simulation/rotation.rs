@@ -131,3 +131,26 @@ fn a_crawl_that_waits_for_a_rate_takes_free_exits_unless_the_user_has_set_a_limi
         world.finish();
     }
 }
+
+#[test]
+fn a_crawl_that_takes_turns_spreads_although_the_api_is_slow() {
+    let mut world = crawl(0, 100, 0, settings());
+    (world.takes_turns, world.latency) = (true, Duration::from_millis(800));
+    for _ in 0..16 {
+        world.add_client(
+            0,
+            Habit {
+                connection_time: 900..1100,
+                ..shop_crawler()
+            },
+        );
+    }
+    world.run(90);
+    let mut pages = [0; 100];
+    for exit in world.clients.iter().flat_map(|it| &it.exits) {
+        pages[*exit] += 1;
+    }
+    assert!(pages.iter().all(|it| *it <= 30), "{pages:?}");
+    assert!(pages.iter().sum::<usize>() > 1100, "{pages:?}");
+    world.finish();
+}

@@ -117,6 +117,7 @@ pub(super) struct World {
     pub(super) now: Duration,
     pub(super) server: Server,
     pub(super) is_api_down: bool,
+    pub(super) takes_turns: bool,
     pub(super) latency: Duration,
     /// The pace that new leases get. The clients do not wait for it.
     pub(super) pace: Option<Outlook>,
@@ -149,6 +150,7 @@ impl World {
             now: Duration::ZERO,
             server,
             is_api_down: false,
+            takes_turns: false,
             pace: None,
             forwarders: forwarders.collect(),
             clients: Vec::new(),
@@ -244,7 +246,7 @@ impl World {
             to: &client.to,
             client_port: index.try_into().unwrap(),
             retry,
-            tried: None,
+            tried: self.takes_turns.then_some(&[]),
         };
         let key = RouteKey::new(selection, &client.to.domain);
         let state = &mut self.forwarders[client.forwarder].state;
