@@ -307,7 +307,7 @@ fn keep_needed(
         if group.field_for_scaling() == Some(Field::Waiting) {
             let heirs = group.leases.min(unclaimed);
             if heirs > 0 {
-                if crawls.would_give_way(state, request) {
+                if state.would_get(request, &crawls.yielding) {
                     group.leases -= heirs;
                     unclaimed -= heirs;
                 }

@@ -8,10 +8,13 @@ use super::State;
 use crate::allocator::model::counts::Counts;
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
-use crate::allocator::rules::{Reason, Shortage};
+use crate::allocator::rules::Shortage;
 
 /// In a larger pool, the leases on so many proxies stand for all. So many leases of each queue are considered.
 const MAX_COUNTED: usize = 1024;
+
+/// The proxy and the site of a lease that could give way.
+pub(super) type Offered = (ProxyId, Option<Arc<str>>);
 
 /// The leases in a pool by namespace: all of them, and those that rotate.
 #[derive(Default)]
@@ -30,7 +33,8 @@ impl State {
             .first_of_each_request(MAX_COUNTED, |candidates| {
                 self.proxies.is_candidate(candidates, proxy)
             });
-        waiters.retain(|(.., other)| other.crawl != own.crawl && self.would_get(other, proxy, own));
+        let offered = [(proxy, own.target.clone())];
+        waiters.retain(|(.., other)| other.crawl != own.crawl && self.would_get(other, &offered));
         if waiters.is_empty() {
             return None;
         }
@@ -58,18 +62,17 @@ impl State {
         heirs.min().map(|(.., uid)| uid)
     }
 
-    /// Whether a waiting lease could have the proxy if the lease with the request `own` ended.
-    fn would_get(&mut self, other: &LeaseRequest, id: ProxyId, own: &LeaseRequest) -> bool {
-        let lease = self.lease_facts(other);
-        let is_in_use = |reason: Reason| reason.shortage() == Shortage::InUse;
-        let freed = usize::from(other.target == own.target);
-        lease.turn.paced_until.is_none()
-            && lease.turn.missing_exits <= freed
-            && self.proxies.check(&lease, id).is_err_and(is_in_use)
-            && self
-                .proxies
-                .facts(id)
-                .is_some_and(|it| lease.target_excess(&it) <= freed)
+    /// Whether a waiting lease could have the proxy of one of these leases, if that one ended.
+    pub(super) fn would_get(&mut self, request: &LeaseRequest, offered: &[Offered]) -> bool {
+        let lease = self.lease_facts(request);
+        let suffices = |(id, target): &Offered| {
+            let freed = usize::from(*target == request.target);
+            let (verdict, proxy) = (self.proxies.check(&lease, *id), self.proxies.facts(*id));
+            verdict.is_err_and(|reason| reason.shortage() == Shortage::InUse)
+                && lease.turn.missing_exits <= freed
+                && proxy.is_some_and(|proxy| lease.target_excess(&proxy) <= freed)
+        };
+        lease.turn.paced_until.is_none() && offered.iter().any(suffices)
     }
 
     fn holdings(&self, members: &[ProxyId], target: Option<&Arc<str>>) -> Holdings {

@@ -45,45 +45,32 @@ impl<T> Move<T> {
 pub(crate) type Exchange = Box<(Slot, [RecordWrite; 2])>;
 
 impl State {
-    /// The decision for a dry run.
-    pub(crate) fn preview_rotation(
-        &mut self,
-        uid: &str,
-        request: &LeaseRequest,
-        asked: RotationRequest,
-    ) -> Move<ProxyId> {
-        if self.heir_of(uid, request).is_some() {
-            return Move::GiveWay;
-        }
-        self.next_exit(uid, request, asked)
-            .unwrap_or(Move::Stay(ASK_AGAIN))
-    }
-
+    /// A dry run changes nothing, and has no [`Exchange`].
     pub(crate) fn rotate(
         &mut self,
         uid: &str,
         request: &LeaseRequest,
         asked: RotationRequest,
-    ) -> Result<Move<Exchange>, WritePending> {
-        let decision = if let Some(heir) = self.heir_of(uid, request) {
+        is_dry_run: bool,
+    ) -> Result<Move<Option<Exchange>>, WritePending> {
+        let heir = self.heir_of(uid, request);
+        let decision = (heir.is_some().then_some(Move::GiveWay))
+            .or_else(|| self.next_exit(uid, request, asked))
+            .unwrap_or(Move::Stay(ASK_AGAIN));
+        if is_dry_run || matches!(decision, Move::Stay(_)) {
+            return Ok(decision.map(|_| None));
+        }
+        if let Some(heir) = heir {
             self.waiting.move_to_front(&heir);
-            Move::GiveWay
-        } else {
-            self.next_exit(uid, request, asked)
-                .unwrap_or(Move::Stay(ASK_AGAIN))
-        };
-        let next = match decision {
-            Move::Stay(wait) => return Ok(Move::Stay(wait)),
-            Move::Exchange(next) => Some(next),
-            Move::GiveWay => None,
-        };
+        }
         let idle = Duration::from_millis(asked.idle_milliseconds.into());
         let domain = request.target.as_deref().unwrap_or_default();
         self.sites
             .set_last_request(domain, uid, self.now.saturating_sub(idle));
-        next.map_or(Ok(Move::GiveWay), |next| {
-            self.exchange(uid, next, request).map(Move::Exchange)
-        })
+        let Move::Exchange(next) = decision else {
+            return Ok(Move::GiveWay);
+        };
+        Ok(Move::Exchange(Some(self.exchange(uid, next, request)?)))
     }
 
     /// The decision if nobody waits for the exit. It is `None` if no other exit can be had.

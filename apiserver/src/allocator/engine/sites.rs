@@ -121,29 +121,13 @@ impl State {
         self.sites.report(&domain, &uid, report, refusal, self.now)
     }
 
-    /// A stand-in for the lease visits its earlier exit, and reports the refusal there.
-    pub(crate) fn pause_left_exit(
-        &mut self,
-        uid: &str,
-        exit: &str,
-        refusal: Refusal,
-    ) -> Option<()> {
-        let lease = self.leases.get(uid).filter(|lease| lease.crawl.is_some())?;
-        let (domain, mut facts) = (lease.target.clone()?, self.site_lease(lease)?);
-        *facts.exit.as_mut()? = exit.into();
-        let (stand_in, now) = (Arc::default(), self.now);
-        self.add_site(&domain);
-        self.sites
-            .join(&domain, &stand_in, facts, Held::Rate(0.0), now);
-        self.sites.report(
-            &domain,
-            &stand_in,
-            &PaceReport::default(),
-            Some(refusal),
-            now,
-        );
-        self.sites.leave(&domain, &stand_in, now);
-        Some(())
+    /// A lease reports a refusal of the exit that it had before a rotation.
+    pub(crate) fn pause_left_exit(&mut self, uid: &str, exit: &str, refusal: Refusal) {
+        let lease = self.leases.get(uid).filter(|lease| lease.crawl.is_some());
+        if let Some(domain) = lease.and_then(|lease| lease.target.clone()) {
+            self.add_site(&domain);
+            self.sites.pause_exit(&domain, uid, exit, refusal, self.now);
+        }
     }
 
     /// The best proxy that the rules allow, among those whose exits the site treats best. `worst` is the worst standing

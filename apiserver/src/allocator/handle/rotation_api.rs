@@ -24,15 +24,10 @@ impl Allocator {
     ) -> Result<Move<Option<Box<(Slot, TxnExtras)>>>, PendingWritesTimeout> {
         let request = LeaseRequest::of(constraints);
         self.0.update(State::catch_up);
-        if is_dry_run {
-            let decision = self
-                .0
-                .update(|state| state.preview_rotation(uid, &request, asked));
-            return Ok(decision.map(|_| None));
-        }
-        let attempt = || self.0.update(|state| state.rotate(uid, &request, asked));
+        let rotate = |state: &mut State| state.rotate(uid, &request, asked, is_dry_run);
+        let attempt = || self.0.update(rotate);
         Ok(self.0.retry_while_pending(attempt).await?.map(|exchange| {
-            let (slot, writes) = *exchange;
+            let (slot, writes) = *exchange?;
             let [arrival, release] = writes.map(|write| PendingWrite::extras(&self.0, write));
             Some(Box::new((slot, joined(arrival, release))))
         }))

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crawl_api::proxy::ExitMode;
 use serde_json::{Value, json};
 
 use super::Server;
@@ -40,19 +41,42 @@ async fn an_exchange_is_stored_at_once_and_a_late_ban_still_hits_the_old_exit() 
 
 #[tokio::test]
 async fn a_late_refusal_pauses_the_exit_that_the_lease_has_left() {
+    assert_eq!(pause_after_late_refusal(7).await, 7000);
+    assert_eq!(pause_after_late_refusal(3600).await, 120_000);
+}
+
+async fn pause_after_late_refusal(asked: u32) -> Value {
     let server = Server::start().await;
     server.exits(2);
     let old = &server.create(&CRAWLER, &lease("a", &of_crawl("a"))).await.1["status"];
     server.report_status("a", &offer(0)).await;
     let binding = json!({"proxyUID": old["proxy"]["uid"], "token": old["lastToken"]});
-    let refusal =
-        json!({"result": "RateLimited", "retryAfterSeconds": 7, "binding": binding, "pace": {}});
+    let refusal = json!({"result": "RateLimited", "retryAfterSeconds": asked, "binding": binding, "pace": {}});
     assert_eq!(
         server.report_status("a", &refusal).await["restUntil"],
         Value::Null
     );
     let (_, next) = server.create(&CRAWLER, &lease("b", &of_crawl("b"))).await;
-    assert_eq!(next["status"]["pace"]["pauseMilliseconds"], 7000);
+    next["status"]["pace"]["pauseMilliseconds"].clone()
+}
+
+#[tokio::test]
+async fn an_exit_with_an_unknown_address_is_fixed_and_pauses_unless_it_is_a_gateway() {
+    for (mode, address, fixed_exit, pauses) in [
+        (ExitMode::Static, None, Some(true), true),
+        (ExitMode::Static, Some("192.0.2.1"), None, true),
+        (ExitMode::Rotating, None, None, false),
+    ] {
+        let server = Server::start().await;
+        let mut proxy = Server::proxy_info("only", 1);
+        (proxy.exit_mode, proxy.exit_ip) = (mode, address.map(Into::into));
+        server.context.allocator.observe_proxy(proxy);
+        let (_, made) = server.create(&CRAWLER, &lease("a", &of_crawl("a"))).await;
+        assert_eq!(made["status"]["fixedExit"].as_bool(), fixed_exit, "{made}");
+        let refusal = json!({"result": "RateLimited", "retryAfterSeconds": 7, "pace": {}});
+        let pace = &server.report_status("a", &refusal).await["pace"];
+        assert_eq!(pace["pauseMilliseconds"] == 7000, pauses, "{made}");
+    }
 }
 
 #[tokio::test]

@@ -3,11 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::allocator::engine::{PROXIES_PER_LOCK, State};
+use crate::allocator::engine::PROXIES_PER_LOCK;
+use crate::allocator::engine::giving_way::Offered;
 use crate::allocator::model::constraints::CrawlKey;
 use crate::allocator::model::proxy_info::ProxyId;
-use crate::allocator::model::request::LeaseRequest;
-use crate::allocator::rules::Shortage;
 
 /// The crawls of one pool. Their active leases must be counted first.
 #[derive(Default)]
@@ -15,7 +14,7 @@ pub(super) struct Crawls {
     counted: HashMap<Arc<CrawlKey>, usize>,
     /// The proxy and the site of leases whose crawl has extra ones. Any of them would give way. In a large pool, the first
     /// ones stand for all, so that no check holds the lock for long.
-    yielding: Vec<(ProxyId, Option<Arc<str>>)>,
+    pub(super) yielding: Vec<Offered>,
 }
 
 impl Crawls {
@@ -34,17 +33,5 @@ impl Crawls {
         if self.yielding.len() < PROXIES_PER_LOCK {
             self.yielding.push((proxy, target.cloned()));
         }
-    }
-
-    /// Whether a waiting lease could have the proxy of an extra lease.
-    pub(super) fn would_give_way(&self, state: &mut State, request: &LeaseRequest) -> bool {
-        let lease = state.lease_facts(request);
-        self.yielding.iter().any(|(id, target)| {
-            let freed = usize::from(*target == request.target);
-            let (verdict, proxy) = (state.proxies.check(&lease, *id), state.proxies.facts(*id));
-            verdict.is_err_and(|reason| reason.shortage() == Shortage::InUse)
-                && lease.turn.missing_exits <= freed
-                && proxy.is_some_and(|proxy| lease.target_excess(&proxy) <= freed)
-        })
     }
 }
