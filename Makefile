@@ -60,6 +60,10 @@ test-autoscaler: control-plane ## Scale with the documented settings on Promethe
 test-digitalocean-limits: control-plane ## Start and delete 100 droplets within the rate limits of the fake DigitalOcean (15 minutes)
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture a_pool_of_100_stays
 
+.PHONY: test-slow-boot
+test-slow-boot: control-plane ## Start pools whose proxies listen after 45, 200 and 450 seconds, on moto and the fake clouds (10 minutes)
+	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture --test-threads=5 slow_boot::
+
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional

@@ -1,5 +1,5 @@
-//! The routes `/providers` and `/proxies/NAMESPACE/NAME` of the admin server: the state of the
-//! providers' accounts, and the instance and probes of one Proxy. Each request calls the provider.
+//! The routes `/providers`, `/orphans` and `/proxies/NAMESPACE/NAME` of the admin server: the state of the providers'
+//! accounts, the instances without a Proxy, and the instance and probes of one Proxy. Each request calls the provider.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,8 +17,11 @@ use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 use runtime_kit::{Classify, Clock};
 
+use crate::gc::Collector;
 use crate::health::{Engine, HealthVerdict};
-use crate::providers::{self, AccountState, Instance, InstanceState, Provider, Providers};
+use crate::providers::{
+    self, AccountState, Instance, InstanceState, Middleware, Provider, Providers,
+};
 use crate::proxy::identity_tags;
 
 /// The state behind the routes.
@@ -36,12 +39,14 @@ pub struct Cluster {
     pub id: String,
     pub proxies: Store<Proxy>,
     pub health: Engine,
+    pub collector: Arc<Collector>,
 }
 
 impl AdminApi {
     pub fn routes(self) -> Router {
         Router::new()
             .route("/providers", get(get_providers))
+            .route("/orphans", get(get_orphans))
             .route("/proxies/{namespace}/{name}", get(get_proxy))
             .with_state(self)
     }
@@ -56,7 +61,7 @@ async fn get_providers(State(api): State<AdminApi>) -> Json<ProvidersView> {
     })
 }
 
-async fn provider_view(name: &str, provider: &dyn Provider, clock: &dyn Clock) -> ProviderView {
+async fn provider_view(name: &str, provider: &Middleware, clock: &dyn Clock) -> ProviderView {
     let checked = provider.check().await;
     let AccountState {
         account,
@@ -81,13 +86,24 @@ async fn provider_view(name: &str, provider: &dyn Provider, clock: &dyn Clock) -
     }
 }
 
+async fn get_orphans(State(api): State<AdminApi>) -> Response {
+    match api.cluster.get() {
+        Some(cluster) => Json(Box::pin(cluster.collector.report()).await).into_response(),
+        None => not_connected(),
+    }
+}
+
+fn not_connected() -> Response {
+    let message = "the operator is not connected to the API server, or manages no proxies\n";
+    (StatusCode::SERVICE_UNAVAILABLE, message).into_response()
+}
+
 async fn get_proxy(
     State(api): State<AdminApi>,
     Path((namespace, name)): Path<(String, String)>,
 ) -> Response {
     let Some(cluster) = api.cluster.get() else {
-        let message = "the operator is not connected to the API server\n";
-        return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+        return not_connected();
     };
     let reference = ObjectRef::new(&name).within(&namespace);
     let Some(proxy) = cluster.proxies.get(&reference) else {
@@ -95,7 +111,7 @@ async fn get_proxy(
         return (StatusCode::NOT_FOUND, message).into_response();
     };
     let (instance, error) = match find_instance(&api.providers, &cluster.id, &proxy).await {
-        Ok(instance) => (instance.map(instance_view), None),
+        Ok(instance) => (instance.map(InstanceView::from), None),
         Err(error) => (None, Some(error_view(&error))),
     };
     let uid = proxy.uid().unwrap_or_default();
@@ -135,30 +151,32 @@ fn error_view(error: &providers::Error) -> ProviderError {
     }
 }
 
-fn instance_view(instance: Instance) -> InstanceView {
-    let Instance {
-        id,
-        name,
-        tags: _,
-        created,
-        state,
-        ip,
-        port: _,
-        zone,
-    } = instance;
-    let state = match state {
-        InstanceState::Provisioning => "Provisioning",
-        InstanceState::Running => "Running",
-        InstanceState::Stopping => "Stopping",
-        InstanceState::Stopped | InstanceState::Gone(_) => "Stopped",
-    };
-    InstanceView {
-        id,
-        name,
-        state: state.into(),
-        ip,
-        zone,
-        created,
+impl From<Instance> for InstanceView {
+    fn from(instance: Instance) -> Self {
+        let Instance {
+            id,
+            name,
+            tags: _,
+            created,
+            state,
+            ip,
+            port: _,
+            zone,
+        } = instance;
+        let state = match state {
+            InstanceState::Provisioning => "Provisioning",
+            InstanceState::Running => "Running",
+            InstanceState::Stopping => "Stopping",
+            InstanceState::Stopped | InstanceState::Gone(_) => "Stopped",
+        };
+        Self {
+            id,
+            name,
+            state: state.into(),
+            ip,
+            zone,
+            created,
+        }
     }
 }
 

@@ -245,6 +245,7 @@ impl Startup {
             },
             registry,
         )?;
+        let garbage_collector = Arc::new(garbage_collector);
         let proxy_context = proxy::Context::new(
             client.clone(),
             abandoned,
@@ -257,7 +258,7 @@ impl Startup {
             Arc::clone(clock),
             settings(args, cluster_id.clone()),
         );
-        let pool_context = pool::Context::new(
+        let mut pool_context = pool::Context::new(
             client.clone(),
             proxies.store(),
             leases,
@@ -271,11 +272,13 @@ impl Startup {
         metrics::register_proxy_count(registry, proxies.store())?;
         metrics::register_pool_conditions(registry, pools.store())?;
         let replacements = &proxy_context.replacements;
+        pool_context.replacements = replacements.clone();
         replacements.register(registry, proxies.store())?;
         self.cluster.get_or_init(|| Cluster {
             id: cluster_id,
             proxies: proxies.store(),
             health: health_engine.clone(),
+            collector: Arc::clone(&garbage_collector),
         });
         Ok(Fleet {
             client: client.clone(),
@@ -323,7 +326,7 @@ struct Fleet {
     providers: Providers,
     health_engine: Engine,
     verdicts: VerdictChanges,
-    garbage_collector: Collector,
+    garbage_collector: Arc<Collector>,
     proxy_context: Arc<proxy::Context>,
     pool_context: Arc<pool::Context>,
     proxies: SharedWatch<Proxy>,

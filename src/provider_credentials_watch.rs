@@ -12,7 +12,7 @@ use runtime_kit::Clock;
 use runtime_kit::reloading_file::Fingerprint;
 use tokio::sync::mpsc;
 
-use crate::providers::{Provider, Providers};
+use crate::providers::{Middleware, Provider, Providers};
 use crate::proxy::Context;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ pub async fn run(
     clock: Arc<dyn Clock>,
     retry: mpsc::UnboundedSender<ObjectRef<Proxy>>,
 ) {
-    let with_file = |(name, provider): (&str, &Arc<dyn Provider>)| {
+    let with_file = |(name, provider): (&str, &Arc<Middleware>)| {
         let file = provider.credentials_file()?.to_owned();
         Some((name.to_owned(), file))
     };

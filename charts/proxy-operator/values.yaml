@@ -28,7 +28,7 @@ autoscaler:
   metricSources: []
 
 # The cloud accounts in which the operator creates instances. Write them as in the files of config/providers. Without any,
-# only External proxies work.
+# only External proxies work. Uninstalling the chart leaves the instances running, so delete all ProxyPools and Proxies first.
 providers: []
 # A Secret with the credentials of the providers and metric sources, in the namespace of the release. The operator finds
 # each key as a file in /etc/proxy-operator-credentials.

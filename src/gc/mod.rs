@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::admin_api::OrphansView;
 use crawl_api::names;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
@@ -31,7 +32,7 @@ use self::metrics::Metrics;
 use self::plan::{Orphans, OwnedInstances, ProviderInstance};
 use self::successors::Successors;
 use crate::abandoned_instances::AbandonedInstances;
-use crate::providers::{Listing, Providers, Tags};
+use crate::providers::{Listing, Provider, Providers, Tags, UnreadableZone};
 
 /// How many Proxies one list request returns.
 const PAGE_SIZE: u32 = 500;
@@ -81,6 +82,8 @@ pub struct Collector {
     clock: Arc<dyn Clock>,
     args: Args,
     metrics: Metrics,
+    /// Lets one report run at a time, because each lists all instances and Proxies.
+    reporting: tokio::sync::Mutex<()>,
 }
 
 /// The result of one search for orphans.
@@ -114,6 +117,7 @@ impl Collector {
     ) -> Result<Self, prometheus::Error> {
         Ok(Self {
             metrics: Metrics::register(registry, &providers)?,
+            reporting: tokio::sync::Mutex::default(),
             client,
             abandoned,
             providers,
@@ -125,8 +129,8 @@ impl Collector {
     }
 
     /// Deletes orphans at each interval until `shutdown`.
-    pub async fn run(self, shutdown: CancellationToken) {
-        if !self.namespaces.is_empty() && !self.args.allow_namespaced {
+    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+        if self.is_off() {
             tracing::info!(
                 "garbage collection of instances is off: --namespaces is set and \
                  --gc-allow-namespaced is not"
@@ -150,16 +154,12 @@ impl Collector {
     }
 
     async fn collect(&self) -> RunResult {
-        let (mut instances, mut all_listed) = (Vec::new(), true);
-        let previous = self.args.previous_clusters.iter();
-        let clusters: BTreeSet<_> = previous.chain([&self.cluster_id]).collect();
-        for cluster in clusters {
-            let (found, complete) = self.list_instances(cluster).await;
-            instances.extend(found);
-            all_listed &= complete;
+        let (instances, errors) = self.list_instances().await;
+        for error in &errors {
+            tracing::warn!(error, "cannot search a provider for orphans");
         }
         let (unused_tags, all_tags_listed) = self.list_unused_tags().await;
-        all_listed &= all_tags_listed;
+        let all_listed = errors.is_empty() && all_tags_listed;
         let owned = match self.list_proxies().await {
             Ok(owned) => owned,
             Err(error) => {
@@ -184,7 +184,7 @@ impl Collector {
             tracing::warn!(
                 orphans = orphans.len(),
                 instances = instances.len(),
-                "too many instances have no Proxy, so none is deleted: check them at the provider"
+                "too many instances have no Proxy, so none is deleted: kubectl px doctor --operator-url names them"
             );
             return RunResult::Refused;
         }
@@ -200,42 +200,67 @@ impl Collector {
         }
     }
 
-    /// Lists the instances of a cluster at all providers. Returns also whether every zone could
-    /// be listed.
-    async fn list_instances(&self, cluster: &str) -> (Vec<ProviderInstance>, bool) {
-        let tags = Tags::from([(names::TAG_CLUSTER.to_owned(), cluster.to_owned())]);
-        let mut found = Vec::new();
-        let mut all_listed = true;
-        for (provider, account) in self.providers.iter() {
-            let Listing {
-                instances,
-                unreadable_zones,
-                calls: _,
-            } = match account.list_all_zones(&tags).await {
-                Ok(listing) => listing,
-                Err(error) => {
-                    let error = runtime_kit::chain(&error).to_string();
-                    tracing::warn!(provider, error, "cannot search a provider for orphans");
-                    all_listed = false;
-                    continue;
-                },
-            };
-            for zone in &unreadable_zones {
-                let error = runtime_kit::chain(&zone.error).to_string();
-                tracing::warn!(
-                    provider,
-                    zone = zone.zone,
-                    error,
-                    "cannot search a zone for orphans"
-                );
-                all_listed = false;
-            }
-            found.extend(instances.into_iter().map(|instance| ProviderInstance {
-                provider: provider.to_owned(),
-                instance,
-            }));
+    /// Searches for orphans of any age, and deletes nothing.
+    pub(crate) async fn report(&self) -> OrphansView {
+        let _reporting = self.reporting.lock().await;
+        let mut view = OrphansView::default();
+        view.min_age_seconds = self.args.min_age.as_secs();
+        view.interval_seconds = self.args.interval.as_secs();
+        let (instances, errors) = self.list_instances().await;
+        view.errors = errors;
+        let owned = match self.list_proxies().await {
+            Ok(owned) => owned,
+            Err(error) => {
+                let error = runtime_kit::chain(&error);
+                view.errors.push(format!("cannot list Proxies: {error}"));
+                return view;
+            },
+        };
+        let (any_age, now) = (SignedDuration::MIN, self.clock.now());
+        let found = plan::find_orphans(&instances, &owned, &self.cluster_id, any_age, now);
+        let kept_because = if self.is_off() {
+            Some("it runs with --namespaces and without --gc-allow-namespaced")
+        } else if self.args.dry_run {
+            Some("it runs with --gc-dry-run or --dry-run")
+        } else {
+            let cause = "they are more than a tenth of all instances";
+            found.too_many.then_some(cause)
+        };
+        view.kept_because = kept_because.map(Into::into);
+        for ProviderInstance { provider, instance } in found.orphans {
+            let of_provider = view.orphans.entry(provider).or_default();
+            of_provider.push(instance.into());
         }
-        (found, all_listed)
+        view
+    }
+
+    fn is_off(&self) -> bool {
+        !self.namespaces.is_empty() && !self.args.allow_namespaced
+    }
+
+    /// Lists the instances of this cluster and the previous ones at all providers. Returns also what could not be listed.
+    async fn list_instances(&self) -> (Vec<ProviderInstance>, Vec<String>) {
+        let (mut found, mut errors) = (Vec::new(), Vec::new());
+        let previous = self.args.previous_clusters.iter();
+        for cluster in previous.chain([&self.cluster_id]).collect::<BTreeSet<_>>() {
+            let tags = Tags::from([(names::TAG_CLUSTER.to_owned(), cluster.clone())]);
+            for (provider, account) in self.providers.iter() {
+                let listing = account.list_all_zones(&tags).await.unwrap_or_else(|error| {
+                    let error = runtime_kit::chain(&error);
+                    errors.push(format!("provider {provider}: {error}"));
+                    Listing::default()
+                });
+                for UnreadableZone { zone, error } in &listing.unreadable_zones {
+                    let error = runtime_kit::chain(error);
+                    errors.push(format!("provider {provider}, zone {zone}: {error}"));
+                }
+                for instance in listing.instances {
+                    let provider = provider.to_owned();
+                    found.push(ProviderInstance { provider, instance });
+                }
+            }
+        }
+        (found, errors)
     }
 
     /// Lists the Proxies at the API server, because the cache may not have new ones yet.

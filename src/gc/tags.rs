@@ -4,7 +4,7 @@ use crawl_api::names;
 
 use super::Collector;
 use super::plan::OwnedInstances;
-use crate::providers::{Error, UnusedTag};
+use crate::providers::{Error, Provider, UnusedTag};
 
 /// The unused tags of each provider, by its name.
 pub(super) type UnusedTags<'a> = Vec<(&'a str, Vec<UnusedTag>)>;

@@ -29,6 +29,8 @@ const FLAPPING_PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
 /// A proxy that rejects its credentials is probed at most this often, because some vendors lock the
 /// account after several attempts. New credentials are tried without this delay.
 const AUTH_RETRY_INTERVAL: Duration = Duration::from_mins(5);
+/// A proxy that is starting is probed at least this often.
+const STARTING_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The Proxies whose verdict has changed.
 pub type VerdictChanges = mpsc::Receiver<ObjectRef<Proxy>>;
@@ -114,6 +116,7 @@ impl Entry {
             // These have no influence on a running probe.
             self.proxy.credentials_secret = proxy.credentials_secret;
             self.proxy.first_success_timeout = proxy.first_success_timeout;
+            self.proxy.start_period = proxy.start_period;
             self.proxy.report_override_limit = proxy.report_override_limit;
             return;
         }
@@ -294,11 +297,18 @@ impl MonitoredProxies {
         &self,
         uid: &str,
         outcome: &ProbeOutcome,
-        now: Duration,
+        at: ProbeTime,
     ) -> Option<Duration> {
         let entries = self.entries.lock();
         let entry = entries.get(uid)?;
-        let interval = entry.proxy.health_check.interval();
+        let (interval, now) = (entry.proxy.health_check.interval(), at.monotonic);
+        if entry.history.is_starting(entry.proxy.start_period, at)
+            && outcome
+                .failure()
+                .is_none_or(ProbeFailure::may_come_from_boot)
+        {
+            return Some(next_due(uid, interval.min(STARTING_INTERVAL), now));
+        }
         let rejects_credentials = *outcome == ProbeOutcome::Failed(ProbeFailure::ProxyAuth)
             && entry.history.verdict().reason == REASON_PROXY_AUTH_FAILED;
         let earliest = if rejects_credentials && interval < AUTH_RETRY_INTERVAL {

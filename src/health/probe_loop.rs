@@ -108,7 +108,7 @@ impl ProbeLoops {
         };
         let outcome = probe.outcome.clone();
         self.proxies.record(uid, revision, probe);
-        self.proxies.next_due(uid, &outcome, self.clock.elapsed())
+        self.proxies.next_due(uid, &outcome, self.now())
     }
 
     /// See [`super::Engine::accepts`].

@@ -171,6 +171,12 @@ impl ProbeFailure {
         }
     }
 
+    /// Whether an instance can fail in this way while it boots. Until cloud-init has configured the proxy, it may run with
+    /// the settings of its package. The other failures concern its credentials, its exit or the health check.
+    pub(crate) fn may_come_from_boot(&self) -> bool {
+        self.may_come_from_target()
+    }
+
     /// Whether a response arrived, but the wrong one.
     pub(crate) fn is_wrong_response(&self) -> bool {
         matches!(self, Self::UnexpectedStatus(_) | Self::UnexpectedContent(_))

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crawl_api::conditions::{
     REASON_PROBE_NEVER_SUCCEEDED, REASON_PROBE_PENDING, REASON_TRAFFIC_REPORTED,
 };
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use url::Url;
 
 use super::probe_outcome::{ProbeFailure, ProbeOutcome, ProbeSuccess};
@@ -41,6 +41,8 @@ pub(crate) struct Thresholds {
     pub(crate) successes: u32,
     /// After this long without a first success, the reason becomes ProbeNeverSucceeded.
     pub(crate) first_success_timeout: Duration,
+    /// See [`MonitoredProxy::start_period`].
+    pub(crate) start_period: Duration,
     /// Whether a new latency is reason enough to change the verdict, see [`LatencyUpdates`].
     pub(crate) updates_latency: bool,
 }
@@ -51,6 +53,7 @@ impl Thresholds {
             failures: proxy.health_check.failure_threshold,
             successes: proxy.health_check.success_threshold,
             first_success_timeout: proxy.first_success_timeout,
+            start_period: proxy.start_period,
             updates_latency: true,
         }
     }
@@ -141,6 +144,15 @@ impl ProbeHistory {
         &self.verdict
     }
 
+    pub(crate) fn is_starting(&self, start_period: Duration, at: ProbeTime) -> bool {
+        self.verdict.healthy.is_none() && self.monitored_for(at) < start_period
+    }
+
+    fn monitored_for(&self, at: ProbeTime) -> Duration {
+        let time = at.wall.duration_since(self.monitored_since);
+        time.try_into().unwrap_or_default()
+    }
+
     /// Counts from 0 again, because the health check has changed. The verdict stays.
     pub(crate) fn reset_counters(&mut self) {
         self.successes_in_a_row = 0;
@@ -187,6 +199,8 @@ impl ProbeHistory {
         at: ProbeTime,
     ) -> bool {
         let with_same_reason = self.count_failure(failure);
+        let is_excused = self.is_starting(thresholds.start_period, at)
+            && (failure.may_come_from_boot() || with_same_reason < thresholds.failures);
         let cause = failure.reason();
         let (reason, message) = self.describe_failure(failure, thresholds, at);
         if self.verdict.healthy == Some(false) {
@@ -196,7 +210,8 @@ impl ProbeHistory {
             if is_known || with_same_reason < thresholds.failures {
                 return false;
             }
-        } else if self.failures_in_a_row < thresholds.failures || !self.may_change(at) {
+        } else if is_excused || self.failures_in_a_row < thresholds.failures || !self.may_change(at)
+        {
             let message = format!("{UNDECIDED}; the last probe failed: {failure}");
             return with_same_reason == 1 && self.set_undecided_message(message);
         } else {
@@ -216,8 +231,7 @@ impl ProbeHistory {
         at: ProbeTime,
     ) -> (&'static str, String) {
         let timeout = thresholds.first_success_timeout;
-        let waited = at.wall.duration_since(self.monitored_since);
-        let timed_out = SignedDuration::try_from(timeout).is_ok_and(|timeout| waited >= timeout);
+        let timed_out = self.monitored_for(at) >= timeout;
         // Only a success sets a latency, and it survives a restart in the status.
         let never_succeeded = self.verdict.latency.is_none();
         let reason = failure.reason();

@@ -7,12 +7,14 @@ const THREE_ONE: Thresholds = Thresholds {
     failures: 3,
     successes: 1,
     first_success_timeout: Duration::from_mins(10),
+    start_period: Duration::ZERO,
     updates_latency: true,
 };
 const TWO_TWO: Thresholds = Thresholds {
     failures: 2,
     successes: 2,
     first_success_timeout: Duration::from_mins(10),
+    start_period: Duration::ZERO,
     updates_latency: true,
 };
 
@@ -368,4 +370,36 @@ fn only_an_unhealthy_proxy_has_a_correlated_failure() {
     assert!(!history.set_correlated_failure(correlated()), "unchanged");
     history.record(&success(10), THREE_ONE, at(100));
     assert_eq!(history.verdict().correlated_failure, None);
+}
+
+const NEW_INSTANCE: Thresholds = Thresholds {
+    start_period: Duration::from_mins(10),
+    ..THREE_ONE
+};
+
+#[test]
+fn a_new_instance_is_starting_until_its_first_success() {
+    for (probes, changes) in [
+        ("rrrrrrrr+rrr", "?.......H..R"),
+        // No boot explains rejected credentials, but the failures before them do not count.
+        ("rrrra+", "?...?H"),
+        ("rrrraaa", "?...?.A"),
+    ] {
+        assert_eq!(record_all(&mut new(), NEW_INSTANCE, probes), changes);
+    }
+}
+
+#[test]
+fn a_restart_neither_ends_nor_extends_the_start_period() {
+    let fails = ProbeOutcome::Failed(ProbeFailure::ConnectTimeout);
+    let mut history = new();
+    record_all(&mut history, NEW_INSTANCE, "rrrr");
+    let mut history = ProbeHistory::starting_from(history.verdict().clone());
+    for second in 300..600 {
+        history.record(&fails, NEW_INSTANCE, at(second));
+        assert_eq!(history.verdict().healthy, None);
+    }
+    history.record(&fails, NEW_INSTANCE, at(600));
+    assert_eq!(history.verdict().healthy, Some(false));
+    assert_eq!(history.verdict().reason, "ProbeNeverSucceeded");
 }

@@ -27,6 +27,9 @@ pub struct MonitoredProxy {
     pub credentials_secret: Option<String>,
     /// After this long without a first success, the reason becomes ProbeNeverSucceeded.
     pub first_success_timeout: Duration,
+    /// For this long, a proxy without a verdict counts as starting. It is probed more often, and the failures that a
+    /// boot explains do not make it unhealthy.
+    pub start_period: Duration,
     /// For at most this long, client reports keep the proxy healthy while its probes fail.
     pub report_override_limit: Duration,
     pub health_check: HealthCheck,

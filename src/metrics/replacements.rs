@@ -3,7 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, TerminationCause};
+use kube::ResourceExt;
 use kube::runtime::reflector::Store;
 use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
@@ -22,8 +24,11 @@ const CAUSES: [TerminationCause; 6] = [
     TerminationCause::SpecChanged,
 ];
 
-/// By namespace and pool.
-type Counts = HashMap<(String, String), HashMap<TerminationCause, u64>>;
+/// The cause for a member that its pool replaces because of a ban.
+const BANNED: &str = "Banned";
+
+/// By namespace and pool, and then by cause.
+type Counts = HashMap<(String, String), HashMap<String, u64>>;
 
 /// Clones share the counts.
 #[derive(Clone, Default)]
@@ -45,7 +50,7 @@ impl Replacements {
     ) -> Result<(), prometheus::Error> {
         let options = Opts::new(
             "proxy_operator_replacements_total",
-            "Instances whose replacement has begun, by the cause in status.termination of their Proxy.",
+            "Instances whose replacement has begun, by the cause in status.termination of their Proxy, or Banned for replaceBanned.",
         );
         registry.register(Box::new(Series {
             counts: self.clone(),
@@ -56,10 +61,20 @@ impl Replacements {
 
     pub(crate) fn count(&self, proxy: &Proxy, cause: TerminationCause) {
         if CAUSES.contains(&cause) {
-            let mut counts = self.0.lock();
-            let pool = counts.entry(pool_labels(proxy)).or_default();
-            *pool.entry(cause).or_default() += 1;
+            self.add(pool_labels(proxy), format!("{cause:?}"));
         }
+    }
+
+    pub(crate) fn count_banned(&self, pool: &ProxyPool, members: usize) {
+        for _ in 0..members {
+            let labels = (pool.namespace().unwrap_or_default(), pool.name_any());
+            self.add(labels, BANNED.into());
+        }
+    }
+
+    fn add(&self, pool: (String, String), cause: String) {
+        let mut counts = self.0.lock();
+        *counts.entry(pool).or_default().entry(cause).or_default() += 1;
     }
 }
 
@@ -76,11 +91,12 @@ impl Collector for Series {
         let mut counts = self.counts.0.lock();
         counts.retain(|pool, _| pools.contains(pool));
         self.counter.reset();
+        let causes = CAUSES.map(|cause| format!("{cause:?}"));
         for pool in &pools {
-            for cause in CAUSES {
-                let count = counts.get(pool).and_then(|counts| counts.get(&cause));
+            for cause in causes.iter().map(String::as_str).chain([BANNED]) {
+                let count = counts.get(pool).and_then(|counts| counts.get(cause));
                 self.counter
-                    .with_label_values(&[&pool.0, &pool.1, &format!("{cause:?}")])
+                    .with_label_values(&[pool.0.as_str(), pool.1.as_str(), cause])
                     .inc_by(count.copied().unwrap_or(0));
             }
         }

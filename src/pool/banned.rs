@@ -18,6 +18,8 @@ use crate::lease_api_client::BanView;
 
 /// A site's bans cause no more replacements once this many new members were of no use for it.
 const MAX_USELESS: usize = 3;
+/// How long a replacement counts for [`default_limit`].
+const LIMIT_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// How long a site is remembered after its last replacement, unless replacing has stopped for it.
 const MEMORY: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Beyond this number of sites that are not stopped, those with the oldest replacements are forgotten.
@@ -30,6 +32,8 @@ const MAX_NAMES: usize = 3;
 pub(super) struct BanPlan {
     pub status: BanReplacementStatus,
     pub condition: ConditionUpdate,
+    /// How many replacements begin with this plan.
+    pub newly_chosen: usize,
     /// The members whose replacement the stored status has, each with the state that it is in now.
     outdated: HashMap<String, Outdated>,
 }
@@ -68,6 +72,10 @@ pub(super) fn plan_bans(
     let mut status = stored.unwrap_or_default();
     let begun: HashSet<_> = status.members.iter().cloned().collect();
     forget_sites(&mut status, pool, now);
+    let limit = default_limit(pool);
+    let times = &mut status.start_times;
+    times.retain(|time| limit.is_some() && now.duration_since(time.0) < LIMIT_WINDOW);
+    let allowed = limit.map_or(usize::MAX, |limit| limit.saturating_sub(times.len()));
     let unknown = |reason, message: String| {
         let condition = ConditionUpdate::new(c::BAN_REPLACEMENT, None, reason, message);
         (condition, Vec::new())
@@ -75,11 +83,12 @@ pub(super) fn plan_bans(
     let (condition, replaceable) = match view {
         BanView::Known(bans, first_cooldown) => {
             let bans = with_members(bans, members);
+            end_stops_for_reissues(&mut status.sites, &bans);
             count_useless_members(&mut status.sites, &bans);
             let due = due_bans(&status, &begun, bans, threshold);
-            let replaceable = choose(&mut status, &begun, &due, rollout::width(pool));
+            let replaceable = choose(&mut status, &begun, &due, rollout::width(pool), allowed);
             record_sites(&mut status, &due, &begun, members, now);
-            let mut condition = describe(&status, &due);
+            let mut condition = describe(&status, &due, limit.filter(|_| allowed == 0));
             if let Some(seconds) = first_cooldown.filter(|seconds| *seconds <= threshold) {
                 condition.message = format!(
                     "{}. The first cooldown after a ban may last only {seconds} s, which is too short for minCooldownSeconds, \
@@ -99,6 +108,10 @@ pub(super) fn plan_bans(
             format!("no banned member is deleted while the bans cannot be read: {error}"),
         ),
     };
+    let newly_chosen = replaceable.iter().filter(|it| !begun.contains(*it)).count();
+    if limit.is_some() {
+        status.start_times.extend(vec![api_time(now); newly_chosen]);
+    }
     let replaceable: HashSet<_> = replaceable.into_iter().collect();
     let outdated = begun.into_iter().map(|name| {
         let state = if replaceable.contains(&name) {
@@ -111,8 +124,17 @@ pub(super) fn plan_bans(
     Some(BanPlan {
         condition: describe_stop(pool, &status.sites).unwrap_or(condition),
         outdated: outdated.collect(),
+        newly_chosen,
         status,
     })
+}
+
+/// How many replacements may begin within an hour, unless the pool has a limit of its own. Even the smallest pool gets enough
+/// to find out that a site refuses all new addresses.
+fn default_limit(pool: &ProxyPool) -> Option<usize> {
+    let own = pool.spec.limits.as_ref().and_then(|it| it.creates_per_hour);
+    let size = usize::try_from(pool.spec.replicas).unwrap_or_default();
+    own.is_none().then_some(size.max(MAX_USELESS))
 }
 
 /// A ban, and the member that has it.
@@ -129,7 +151,22 @@ fn is_stopped(site: &BanningSite) -> bool {
     site.refused.len() + site.reissued.len() >= MAX_USELESS
 }
 
-/// Forgets all sites after `kubectl px resume`, and otherwise those whose last replacement was long ago.
+/// Whether a stop is due to the site, and not to the addresses that the provider hands out.
+fn is_refused(site: &BanningSite) -> bool {
+    site.refused.len() > site.reissued.len()
+}
+
+/// Ends a stop for reissued addresses once no member has such an address with a ban of the site.
+fn end_stops_for_reissues(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
+    for site in sites {
+        let lasts = |(ban, _): &Ban<'_>| ban.inherited && ban.site == site.site;
+        if is_stopped(site) && !is_refused(site) && !bans.iter().any(lasts) {
+            site.reissued.clear();
+        }
+    }
+}
+
+/// Forgets all replacements after `kubectl px resume`, and otherwise the sites whose last replacement was long ago.
 fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timestamp) {
     // Each value resumes once. If times were compared, one in the future would switch the stop off.
     let resume = pool.annotations().get(names::ANNOTATION_RESUME);
@@ -137,6 +174,7 @@ fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timest
     if resume.is_some() && resume != status.observed_resume.as_ref() {
         status.observed_resume = resume.cloned();
         status.sites.clear();
+        status.start_times.clear();
     }
     let mut room = MAX_SITES;
     let sites = &mut status.sites;
@@ -187,12 +225,14 @@ fn due_bans<'a>(
 }
 
 /// Updates the members that are being replaced, and returns those that may be deleted. No more are chosen than the rollout
-/// replaces at a time, so that the first new addresses are tried before further machines are bought.
+/// replaces at a time, so that the first new addresses are tried before further machines are bought. At most `allowed`
+/// replacements begin.
 fn choose(
     status: &mut BanReplacementStatus,
     begun: &HashSet<String>,
     due: &[Ban<'_>],
     width: usize,
+    allowed: usize,
 ) -> Vec<String> {
     let names = |applies: fn(Option<KeptFor>) -> bool| {
         let bans = due.iter().filter(|(ban, _)| applies(ban.kept_for));
@@ -202,7 +242,8 @@ fn choose(
         names
     };
     let mut replaceable = names(|kept_for| kept_for.is_none());
-    replaceable.truncate(width);
+    let going_on = replaceable.iter().filter(|it| begun.contains(*it)).count();
+    replaceable.truncate(width.min(going_on.saturating_add(allowed)));
     // A member that is needed again waits beside its successor, until that can take the place of another banned member.
     // Giving the successor up would buy a machine each time that a lease comes and goes.
     let mut waiting =
@@ -250,7 +291,20 @@ fn record_sites(
     }
 }
 
-fn describe(status: &BanReplacementStatus, due: &[Ban<'_>]) -> ConditionUpdate {
+fn describe(
+    status: &BanReplacementStatus,
+    due: &[Ban<'_>],
+    reached_limit: Option<usize>,
+) -> ConditionUpdate {
+    let waits = |(ban, _): &Ban<'_>| ban.kept_for.is_none() && !is_chosen(status, &ban.member);
+    if let Some(limit) = reached_limit.filter(|_| due.iter().any(waits)) {
+        let message = format!(
+            "banned members have to wait, because the pool replaces at most {limit} within an hour. To allow more, set \
+             limits.createsPerHour"
+        );
+        let reason = c::REASON_REPLACEMENT_LIMIT;
+        return ConditionUpdate::new(c::BAN_REPLACEMENT, false, reason, message);
+    }
     let (mut replaced, mut kept) = (Vec::new(), Vec::new());
     for (ban, _) in due {
         let banned = format!(
@@ -288,11 +342,14 @@ fn describe(status: &BanReplacementStatus, due: &[Ban<'_>]) -> ConditionUpdate {
 /// The condition if replacing has stopped for a site.
 fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<ConditionUpdate> {
     let stopped: Vec<_> = sites.iter().filter(|site| is_stopped(site)).collect();
-    let is_refused = |site: &BanningSite| site.refused.len() > site.reissued.len();
-    let reason = if is_refused(stopped.first()?) {
-        c::REASON_NEW_ADDRESSES_REFUSED
+    if stopped.is_empty() {
+        return None;
+    }
+    let (reason, until) = if stopped.iter().any(|site| is_refused(site)) {
+        (c::REASON_NEW_ADDRESSES_REFUSED, "")
     } else {
-        c::REASON_BANNED_ADDRESSES_REISSUED
+        let until = " until the cooldowns of those exits have ended";
+        (c::REASON_BANNED_ADDRESSES_REISSUED, until)
     };
     let causes = stopped.iter().map(|site| {
         let name = name_of(site.site.as_deref());
@@ -305,7 +362,7 @@ fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<ConditionUpd
         }
     });
     let message = format!(
-        "{}. These bans cause no more replacements. Try another provider or zone, and then run: kubectl px resume {}/{}",
+        "{}. These bans cause no more replacements{until}. Try another provider or zone, and then run: kubectl px resume {}/{}",
         list(&causes.collect::<Vec<_>>()),
         pool.namespace().unwrap_or_default(),
         pool.name_any()

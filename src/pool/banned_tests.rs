@@ -286,11 +286,48 @@ fn it_stops_if_the_provider_keeps_handing_out_banned_addresses() {
     }
     assert_eq!(world.names(), ["m3"]);
     world.assert_says(c::REASON_BANNED_ADDRESSES_REISSUED, "3 new members");
+
+    world.api_is_down = true;
+    world.settle();
+    world.assert_says(c::REASON_BANNED_ADDRESSES_REISSUED, "until the cooldowns");
+    world.api_is_down = false;
+    world.second += 3_600;
+    world.bans.clear();
+    world.settle();
+    world.assert_says(c::REASON_NO_BANNED_MEMBERS, "");
+    world.ban_newest(|_| {});
+    assert_eq!(world.names(), ["m4"]);
+}
+
+#[test]
+fn by_default_a_pool_replaces_its_own_size_in_an_hour() {
+    for (replicas, limit) in [(2, 3), (9, 9)] {
+        let mut world = World::new(replicas);
+        for _hour in 0..2 {
+            let before = world.created;
+            for _ in 0..5 {
+                for name in world.proxies.clone().keys() {
+                    world.ban(name, SHOP);
+                }
+                world.settle();
+                world.second += 600;
+            }
+            assert_eq!(world.created - before, limit);
+            world.assert_says(c::REASON_REPLACEMENT_LIMIT, "limits.createsPerHour");
+            world.second += 1_200;
+        }
+    }
 }
 
 #[test]
 fn it_goes_on_while_every_second_address_works() {
     let mut world = World::new(1);
+    world
+        .pool
+        .spec
+        .limits
+        .get_or_insert_default()
+        .creates_per_hour = Some(100);
     for _ in 0..10 {
         world.ban_newest(|ban| ban.refused_at_once = true);
         world.ban_newest(|_| {});

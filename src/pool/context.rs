@@ -21,6 +21,7 @@ use super::placement::ExhaustedPlacements;
 use crate::events::Events;
 use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
+use crate::metrics::Replacements;
 use crate::object_state::ObjectStates;
 use crate::unreadable::UnreadableObjects;
 
@@ -45,6 +46,7 @@ pub struct Context {
     pub(super) shutdown: CancellationToken,
     /// Tries new passwords from a downloaded list. Without it they are used untried.
     pub(super) health: Option<Engine>,
+    pub(crate) replacements: Replacements,
 }
 
 impl Context {
@@ -74,6 +76,7 @@ impl Context {
             pools: None,
             shutdown: CancellationToken::new(),
             health: None,
+            replacements: Replacements::default(),
         }
     }
 

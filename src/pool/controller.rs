@@ -160,8 +160,10 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
 
     let shown = failure.as_ref().filter(|error| !error.is_outdated_cache());
     let mut status = status::compute_status(pool, &state, shown, now);
+    let newly_chosen = bans.as_ref().map_or(0, |bans| bans.newly_chosen);
     banned::set_status(&mut status, bans, now);
     write_status(ctx, pool, status).await?;
+    ctx.replacements.count_banned(pool, newly_chosen);
     if let Some(failure) = failure {
         return Err(failure);
     }

@@ -100,6 +100,20 @@ pub(super) fn count_unpriced(placements: &[PlacementState], placed: &[Option<usi
     placed.iter().filter(|index| !is_priced(index)).count()
 }
 
+/// What the members cost per hour, as a decimal number. `None` if no placement has a price.
+pub(super) fn price_per_hour(
+    placements: &[PlacementState],
+    placed: &[Option<usize>],
+) -> Option<String> {
+    const MILLION: u64 = 1_000_000;
+    let mut prices = placements.iter().map(|it| &it.placement.price_per_hour);
+    prices.any(Option::is_some).then(|| {
+        let total = total_price(placements, placed, 0);
+        let text = format!("{}.{:06}", total / MILLION, total % MILLION);
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    })
+}
+
 /// What the members cost per hour, in millionths. Those whose placement is unknown count at the
 /// highest price, so that the limit holds: they are not in the cache yet, or older than the
 /// placements.
@@ -154,6 +168,16 @@ mod tests {
             price_per_hour: Some(limit.into()),
             ..PoolLimits::default()
         }
+    }
+
+    #[test]
+    fn the_price_of_a_pool_is_the_exact_sum_or_unknown() {
+        let placements = [placement(Some("0.0084")), placement(Some("5"))];
+        let of = |placed: &[_]| price_per_hour(&placements, placed).unwrap();
+        assert_eq!(of(&[Some(0); 3]), "0.0252");
+        assert_eq!(of(&[Some(1); 2]), "10");
+        assert_eq!(of(&[]), "0");
+        assert_eq!(price_per_hour(&[placement(None)], &[Some(0)]), None);
     }
 
     #[test]

@@ -92,6 +92,7 @@ impl Simulation {
             placements: Vec::new(),
             headroom: self.headroom(),
             unpriced: 0,
+            price_per_hour: None,
             strategy: PoolStrategy {
                 max_surge: IntOrString::Int(self.surge),
                 max_unavailable: IntOrString::Int(self.unavailable),

@@ -39,6 +39,7 @@ pub(super) struct PoolState {
     pub headroom: Headroom,
     /// Members without a price, if the price is limited.
     pub unpriced: usize,
+    pub price_per_hour: Option<String>,
     pub strategy: PoolStrategy,
     /// The rollout has found no capacity for a surge, so it deletes members before it creates
     /// others.
@@ -120,6 +121,7 @@ impl PoolState {
                 Some(_) => limits::count_unpriced(placements, &placed),
                 None => 0,
             },
+            price_per_hour: limits::price_per_hour(placements, &placed),
             placements: placements.clone(),
             strategy: pool.spec.strategy.clone(),
             delete_first: pool

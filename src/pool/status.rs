@@ -83,6 +83,7 @@ pub(super) fn compute_status(
             .filter(|members| *members > 0),
         grows_for_cooldowns: grows_for_cooldowns(state, &rollout),
         ban_replacement: None,
+        price_per_hour: state.price_per_hour.clone(),
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
         observed_generation: generation,

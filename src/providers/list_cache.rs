@@ -22,7 +22,7 @@ const LIST_SHARE: u32 = 4;
 /// leave out instances that could not start.
 const MAX_LAG: Duration = Duration::from_secs(10);
 
-/// The result of [`super::Provider::get_cached`].
+/// The result of [`super::Middleware::get_cached`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The present state of the instance; `None`: it does not exist.

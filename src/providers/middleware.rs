@@ -80,6 +80,80 @@ impl Middleware {
         }
     }
 
+    /// Reads an instance that probably runs. May use the shared list, which has the instances with these tags. It is at most
+    /// `max_age` old, unless it is too long to be read that often.
+    ///
+    /// The list has high priority, because starting instances need it while creates use up the account's calls. The cache
+    /// limits its share of them.
+    pub async fn get_cached(
+        &self,
+        id: &str,
+        tags: &Tags,
+        max_age: Duration,
+    ) -> Result<Lookup, Error> {
+        let list = self.read_list(tags, Priority::High);
+        match self.list_cache.get(id, max_age, list).await {
+            Some(instance) => Ok(Lookup::Cached(instance)),
+            None => self.read(id, Priority::Low).await.map(Lookup::Fresh),
+        }
+    }
+
+    /// Like [`Self::get_cached`], for an instance that probably starts.
+    pub async fn get_starting(
+        &self,
+        id: &str,
+        tags: &Tags,
+        max_age: Duration,
+    ) -> Result<Lookup, Error> {
+        let list = self.read_list(tags, Priority::High);
+        match self.list_cache.get_starting(id, max_age, list).await {
+            Some(instance) => Ok(Lookup::Cached(instance)),
+            None => self.read(id, Priority::High).await.map(Lookup::Fresh),
+        }
+    }
+
+    /// Whether the shared list shows that a Proxy has no instance. If it does not, the caller has to search. `is_inherited`
+    /// says whether an earlier leader may have sent a create for the Proxy.
+    pub async fn shared_list_lacks(
+        &self,
+        proxy_uid: &str,
+        is_inherited: bool,
+        tags: &Tags,
+        max_age: Duration,
+    ) -> bool {
+        let list = self.read_list(tags, Priority::High);
+        let cache = &self.list_cache;
+        cache
+            .lacks_proxy(proxy_uid, is_inherited, max_age, list)
+            .await
+    }
+
+    /// The time until the shared list may be read again.
+    pub fn time_to_next_list(&self) -> Duration {
+        self.list_cache.kept_for()
+    }
+
+    /// The state of the account, without a call.
+    pub fn account(&self) -> AccountState {
+        let QuotaErrors { count, last } = &*self.quota_errors.lock();
+        AccountState {
+            account: self.rate_limiter.account().to_owned(),
+            calls_left: self.rate_limiter.calls_left(),
+            paused_for: self.rate_limiter.paused_for(),
+            quota_errors: *count,
+            last_quota_error: last.clone(),
+        }
+    }
+
+    /// Checks whether the rate limits allow a create now, without a call. Each Proxy that has to wait gets a time of its
+    /// own. `has_searched` says whether the Proxy has just made a call, and so has waited for the account's limit already.
+    ///
+    /// # Errors
+    /// [`ErrorClass::RateLimited`], with the time to wait.
+    pub fn check_turn_to_create(&self, proxy_uid: &str, has_searched: bool) -> Result<(), Error> {
+        self.rate_limiter.check_turn(proxy_uid, has_searched)
+    }
+
     async fn read(&self, id: &str, priority: Priority) -> Result<Option<Instance>, Error> {
         self.rate_limiter.take(priority, Some(&self.proxy_of(id)))?;
         let found = self.call("get", self.inner.get(id)).await?;
@@ -197,47 +271,6 @@ impl Provider for Middleware {
         self.read(id, Priority::High).await
     }
 
-    // The shared list has high priority, because starting instances need it while creates use up the account's calls.
-    // The cache limits its share of them.
-    async fn get_cached(&self, id: &str, tags: &Tags, max_age: Duration) -> Result<Lookup, Error> {
-        let list = self.read_list(tags, Priority::High);
-        match self.list_cache.get(id, max_age, list).await {
-            Some(instance) => Ok(Lookup::Cached(instance)),
-            None => self.read(id, Priority::Low).await.map(Lookup::Fresh),
-        }
-    }
-
-    async fn get_starting(
-        &self,
-        id: &str,
-        tags: &Tags,
-        max_age: Duration,
-    ) -> Result<Lookup, Error> {
-        let list = self.read_list(tags, Priority::High);
-        match self.list_cache.get_starting(id, max_age, list).await {
-            Some(instance) => Ok(Lookup::Cached(instance)),
-            None => self.read(id, Priority::High).await.map(Lookup::Fresh),
-        }
-    }
-
-    async fn shared_list_lacks(
-        &self,
-        proxy_uid: &str,
-        is_inherited: bool,
-        tags: &Tags,
-        max_age: Duration,
-    ) -> bool {
-        let list = self.read_list(tags, Priority::High);
-        let cache = &self.list_cache;
-        cache
-            .lacks_proxy(proxy_uid, is_inherited, max_age, list)
-            .await
-    }
-
-    fn time_to_next_list(&self) -> Duration {
-        self.list_cache.kept_for()
-    }
-
     async fn delete(&self, id: &str) -> Result<(), Error> {
         let proxy = self.proxy_of(id);
         self.rate_limiter.take_delete(&proxy)?;
@@ -289,21 +322,6 @@ impl Provider for Middleware {
     async fn delete_tag(&self, name: &str) -> Result<(), Error> {
         self.rate_limiter.take(Priority::Low, None)?;
         self.call("delete_tag", self.inner.delete_tag(name)).await
-    }
-
-    fn account(&self) -> AccountState {
-        let QuotaErrors { count, last } = &*self.quota_errors.lock();
-        AccountState {
-            account: self.rate_limiter.account().to_owned(),
-            calls_left: self.rate_limiter.calls_left(),
-            paused_for: self.rate_limiter.paused_for(),
-            quota_errors: *count,
-            last_quota_error: last.clone(),
-        }
-    }
-
-    fn check_turn_to_create(&self, proxy_uid: &str, has_searched: bool) -> Result<(), Error> {
-        self.rate_limiter.check_turn(proxy_uid, has_searched)
     }
 
     fn has_unique_names(&self) -> bool {

@@ -43,7 +43,7 @@ pub use self::rate_limit::{CallRefused, Limits, Priority, Rate, RateLimiter};
 
 /// The providers of this installation by name.
 #[derive(Clone, Default)]
-pub struct Providers(Arc<BTreeMap<String, Arc<dyn Provider>>>);
+pub struct Providers(Arc<BTreeMap<String, Arc<Middleware>>>);
 
 #[derive(Debug, thiserror::Error)]
 #[error("provider {name} cannot be used")]
@@ -81,7 +81,7 @@ impl Providers {
                 name: name.clone(),
                 source,
             })?;
-            let provider: Arc<dyn Provider> = Arc::new(Middleware::new(
+            let provider = Arc::new(Middleware::new(
                 name.clone(),
                 built,
                 metrics.clone(),
@@ -108,12 +108,12 @@ impl Providers {
         }
     }
 
-    pub fn get(&self, name: &str) -> Option<&Arc<dyn Provider>> {
+    pub fn get(&self, name: &str) -> Option<&Arc<Middleware>> {
         self.0.get(name)
     }
 
     /// Names and providers, sorted by name.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &Arc<dyn Provider>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Arc<Middleware>)> {
         self.0
             .iter()
             .map(|(name, provider)| (name.as_str(), provider))
@@ -124,8 +124,8 @@ impl Providers {
     }
 }
 
-impl FromIterator<(String, Arc<dyn Provider>)> for Providers {
-    fn from_iter<I: IntoIterator<Item = (String, Arc<dyn Provider>)>>(providers: I) -> Self {
+impl FromIterator<(String, Arc<Middleware>)> for Providers {
+    fn from_iter<I: IntoIterator<Item = (String, Arc<Middleware>)>>(providers: I) -> Self {
         Self(Arc::new(providers.into_iter().collect()))
     }
 }

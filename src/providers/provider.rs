@@ -93,7 +93,7 @@ pub trait Provider: Send + Sync {
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error>;
 
     /// Starts the deletion of an instance. Succeeds if the instance does not exist. The call is
-    /// repeated until the instance is [`InstanceState::Stopping`] or gone.
+    /// repeated once a minute until the instance is [`InstanceState::Stopping`] or gone.
     async fn delete(&self, id: &str) -> Result<(), Error>;
 
     /// Lists the instances that have all these tags, in every zone. A zone that cannot be read is
@@ -139,46 +139,6 @@ pub trait Provider: Send + Sync {
         None
     }
 
-    /// Reads an instance that probably runs. May use the shared list, which has the instances with
-    /// these tags. It is at most `max_age` old, unless it is too long to be read that often. Only
-    /// [`super::Middleware`] implements this.
-    async fn get_cached(
-        &self,
-        id: &str,
-        _tags: &Tags,
-        _max_age: Duration,
-    ) -> Result<Lookup, Error> {
-        self.get(id).await.map(Lookup::Fresh)
-    }
-
-    /// Like [`Self::get_cached`], for an instance that probably starts. Only [`super::Middleware`] implements this.
-    async fn get_starting(
-        &self,
-        id: &str,
-        tags: &Tags,
-        max_age: Duration,
-    ) -> Result<Lookup, Error> {
-        self.get_cached(id, tags, max_age).await
-    }
-
-    /// Whether the shared list of [`Self::get_cached`] shows that a Proxy has no instance. If it does not, the caller
-    /// has to search. `is_inherited` says whether an earlier leader may have sent a create for the Proxy. Only
-    /// [`super::Middleware`] implements this.
-    async fn shared_list_lacks(
-        &self,
-        _proxy_uid: &str,
-        _is_inherited: bool,
-        _tags: &Tags,
-        _max_age: Duration,
-    ) -> bool {
-        false
-    }
-
-    /// The time until the shared list may be read again. Only [`super::Middleware`] implements this.
-    fn time_to_next_list(&self) -> Duration {
-        Duration::ZERO
-    }
-
     /// Lists the instances that have all these tags.
     ///
     /// # Errors
@@ -187,17 +147,32 @@ pub trait Provider: Send + Sync {
         self.list_all_zones(tags).await?.into_instances()
     }
 
-    /// Checks whether the rate limits allow a create now, without a call. Each Proxy that has to wait gets a time of its
-    /// own. `has_searched` says whether the Proxy has just made a call, and so has waited for the account's limit already.
-    /// Only [`super::Middleware`] implements this.
-    ///
-    /// # Errors
-    /// [`ErrorClass::RateLimited`], with the time to wait.
-    fn check_turn_to_create(&self, _proxy_uid: &str, _has_searched: bool) -> Result<(), Error> {
+    #[deprecated = "the operator calls this method of `Middleware` instead"]
+    async fn get_cached(&self, id: &str, _: &Tags, _: Duration) -> Result<Lookup, Error> {
+        self.get(id).await.map(Lookup::Fresh)
+    }
+
+    #[deprecated = "the operator calls this method of `Middleware` instead"]
+    async fn get_starting(&self, id: &str, _: &Tags, _: Duration) -> Result<Lookup, Error> {
+        self.get(id).await.map(Lookup::Fresh)
+    }
+
+    #[deprecated = "the operator calls this method of `Middleware` instead"]
+    async fn shared_list_lacks(&self, _: &str, _: bool, _: &Tags, _: Duration) -> bool {
+        false
+    }
+
+    #[deprecated = "the operator calls this method of `Middleware` instead"]
+    fn time_to_next_list(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    #[deprecated = "the operator calls this method of `Middleware` instead"]
+    fn check_turn_to_create(&self, _: &str, _: bool) -> Result<(), Error> {
         Ok(())
     }
 
-    /// The state of the account, without a call. Only [`super::Middleware`] implements this.
+    #[deprecated = "the operator calls this method of `Middleware` instead"]
     fn account(&self) -> AccountState {
         AccountState::default()
     }

@@ -393,14 +393,19 @@ impl Executor<'_> {
     }
 
     async fn delete(&mut self) -> Effect {
-        if self.ctx.settings.dry_run {
+        let (in_memory, clock) = (&self.ctx.in_memory, &self.ctx.clock);
+        let is_visible = self.observed.instance.is_some();
+        let is_sent = in_memory.awaits_deletion(self.proxy, is_visible, clock.elapsed());
+        if is_sent || self.ctx.settings.dry_run {
             return Effect::Nothing;
         }
         // The id comes from the status, because the provider may not show the instance yet.
         let id = object::provider_id(self.proxy);
         if let (Some(id), Some(provider)) = (id, self.ctx.provider_of(self.proxy)) {
-            let deleted = provider.delete(id).await;
-            self.failure = deleted.err().map(ProvisioningFailure::from);
+            match provider.delete(id).await {
+                Ok(()) => in_memory.record_delete(self.proxy, id, is_visible, clock.elapsed()),
+                Err(error) => self.failure = Some(error.into()),
+            }
         }
         Effect::Nothing
     }

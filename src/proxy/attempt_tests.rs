@@ -15,9 +15,10 @@ use parking_lot::Mutex;
 use runtime_kit::{Clock, ErrorClass, SteppedClock};
 
 use crate::providers::{
-    Created, Error, GoneCause, Instance, InstanceRequest, InstanceState, Listing, Provider, Tags,
+    Created, Error, GoneCause, Instance, InstanceRequest, InstanceState, Limits, Listing, Provider,
+    Rate, RateLimiter, Tags,
 };
-use crate::proxy::steady_tests::{Server, new_proxy, serve, start_on};
+use crate::proxy::steady_tests::{Server, new_proxy, serve, start_on, wrap};
 use crate::proxy::{Context, reconcile};
 
 const DELAY: Duration = Duration::from_mins(1);
@@ -42,7 +43,11 @@ struct Cloud {
     faults: Mutex<VecDeque<Fault>>,
     /// An instance that lists show as running, although it has ended.
     stale: Mutex<Option<Instance>>,
-    has_creates_left: Mutex<bool>,
+    limiter: Mutex<Option<RateLimiter>>,
+    /// When deletes have arrived.
+    deletes: Mutex<Vec<Duration>>,
+    /// The state that a deleted instance shows.
+    after_delete: Mutex<InstanceState>,
 }
 
 impl Cloud {
@@ -54,6 +59,8 @@ impl Cloud {
     }
 
     fn end_all(&self, cause: GoneCause) {
+        // With this second, the shared list is out of date at the next step.
+        self.clock.advance(Duration::from_secs(1));
         for instance in &mut *self.instances.lock() {
             instance.state = InstanceState::Gone(cause);
         }
@@ -99,10 +106,11 @@ impl Provider for Cloud {
     }
 
     async fn delete(&self, id: &str) -> Result<(), Error> {
+        self.deletes.lock().push(self.clock.elapsed());
         let is_visible = self.get(id).await?.is_some();
         for instance in &mut *self.instances.lock() {
             if is_visible && instance.id == id {
-                instance.state = InstanceState::Gone(GoneCause::Other);
+                instance.state = *self.after_delete.lock();
             }
         }
         Ok(())
@@ -124,14 +132,6 @@ impl Provider for Cloud {
 
     async fn check(&self) -> Result<(), Error> {
         Ok(())
-    }
-
-    fn check_turn_to_create(&self, _: &str, _: bool) -> Result<(), Error> {
-        let refusal = || Error::new(ErrorClass::RateLimited, "no creates left");
-        self.has_creates_left
-            .lock()
-            .then_some(())
-            .ok_or_else(refusal)
     }
 
     fn has_unique_names(&self) -> bool {
@@ -165,7 +165,9 @@ impl Test {
             attempts: Mutex::default(),
             faults: Mutex::new(faults.iter().copied().collect()),
             stale: Mutex::default(),
-            has_creates_left: Mutex::new(true),
+            limiter: Mutex::default(),
+            deletes: Mutex::default(),
+            after_delete: Mutex::new(InstanceState::Gone(GoneCause::Other)),
         });
         let cache = reflector::store::Writer::default();
         Self {
@@ -221,7 +223,8 @@ fn start(
     cloud: &Arc<Cloud>,
     cache: &reflector::store::Writer<Proxy>,
 ) -> Arc<Context> {
-    let (provider, pools) = (Arc::<Cloud>::clone(cloud), reflector::store().0);
+    let (limiter, pools) = (cloud.limiter.lock().clone(), reflector::store().0);
+    let provider = wrap(Arc::<Cloud>::clone(cloud), &cloud.clock, limiter);
     start_on(client, &cloud.clock, provider, cache.as_reader(), pools)
 }
 
@@ -260,15 +263,23 @@ async fn after_a_refusal_the_next_attempt_follows_without_the_delay() {
 
 #[tokio::test]
 async fn a_create_that_waits_for_the_rate_limit_stores_no_attempt() {
-    let mut test = Test::new(&["p"], &[]).await;
-    *test.cloud.has_creates_left.lock() = false;
+    // The first ten use up the burst.
+    let names = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "p"];
+    let mut test = Test::new(names, &[]).await;
+    let limits = Limits {
+        calls: None,
+        creates: Rate::new(70, Duration::from_hours(1), 10),
+    };
+    let limiter = RateLimiter::new("account", limits, Arc::new(test.cloud.clock.clone()));
+    *test.cloud.limiter.lock() = Some(limiter);
+    test.restart();
     for _ in 0..5 {
         test.step().await;
     }
-    assert_eq!(super::last(&test.proxy()), None);
-    *test.cloud.has_creates_left.lock() = true;
+    assert_eq!(test.attempts(), [1; 10]);
+    assert_eq!(super::last(&test.cloud.server.read("p")), None);
     test.run_until(Test::all_run).await;
-    assert_eq!(test.attempts(), [1]);
+    assert_eq!(test.attempts(), [1; 11]);
 }
 
 #[tokio::test]
@@ -297,6 +308,10 @@ async fn a_proxy_that_is_deleted_before_its_instance_shows_leaves_nothing() {
         let instances = test.cloud.instances.lock();
         let states: Vec<_> = instances.iter().map(|instance| instance.state).collect();
         assert_eq!(states, [InstanceState::Gone(GoneCause::Other)]);
+        assert!(
+            test.cloud.deletes.lock().len() <= 2,
+            "one before it shows, and one after"
+        );
     }
 }
 
@@ -323,4 +338,44 @@ async fn instances_that_somebody_deleted_are_a_mass_deletion() {
     let proxy = test.proxy();
     let withheld = proxy.condition(c::WITHHELD).unwrap();
     assert_eq!(withheld.reason, c::REASON_MASS_EXTERNAL_DELETION);
+    assert!(withheld.message.contains("another account"));
+}
+
+/// Changes the port of a running Proxy, and returns when the cloud has accepted the delete of its instance.
+async fn replacing(after_delete: InstanceState) -> Test {
+    let mut test = Test::new(&["p"], &[]).await;
+    test.run_until(Test::all_run).await;
+    *test.cloud.after_delete.lock() = after_delete;
+    let mut proxy = Proxy::clone(&test.proxy());
+    (proxy.spec.port, proxy.spec.drain_timeout_seconds) = (3200, 0);
+    test.cloud.server.put(&proxy);
+    test.run_until(|test| !test.cloud.deletes.lock().is_empty())
+        .await;
+    test
+}
+
+#[tokio::test]
+async fn an_accepted_delete_is_repeated_only_after_a_minute() {
+    let mut test = replacing(InstanceState::Running).await;
+    test.run_until(|test| test.cloud.deletes.lock().len() == 2)
+        .await;
+    let deletes = test.cloud.deletes.lock();
+    assert_eq!(deletes[1], deletes[0] + Duration::from_mins(1));
+}
+
+#[tokio::test]
+async fn an_instance_that_is_being_deleted_is_neither_preempted_nor_used_again() {
+    for shown in [InstanceState::Stopped, InstanceState::Running] {
+        let mut test = replacing(shown).await;
+        let mut reverted = Proxy::clone(&test.proxy());
+        reverted.spec.port = 3128;
+        test.cloud.server.put(&reverted);
+        test.step().await;
+        let proxy = test.proxy();
+        assert_eq!(
+            proxy.condition(c::PROVISIONED).unwrap().reason,
+            c::REASON_REPLACING
+        );
+        assert_eq!(proxy.endpoint(), None);
+    }
 }

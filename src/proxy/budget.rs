@@ -265,8 +265,9 @@ pub(super) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<()
     Err(Withheld {
         reason: c::REASON_MASS_EXTERNAL_DELETION,
         message: format!(
-            "many instances of {} were deleted at once, and not by the operator; none is created \
-             again until you have found out why and run: kubectl px resume",
+            "many instances of {} have vanished at once. If the provider's credentials were changed, they probably \
+             belong to another account: put the old ones back, because the instances still run and cost money. \
+             Otherwise somebody has deleted them. None is created again until you run: kubectl px resume",
             fleet.name
         ),
         retry_after: None,

@@ -18,7 +18,7 @@ use crate::health::Engine;
 use crate::lease_api_client::LeaseApi;
 use crate::metrics::Replacements;
 use crate::object_state::ObjectStates;
-use crate::providers::{Provider, Providers};
+use crate::providers::{Middleware, Providers};
 
 /// The time between two passes over a Proxy that does not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Context {
     }
 
     /// The provider of a Proxy, if the providers file has it.
-    pub(super) fn provider_of(&self, proxy: &Proxy) -> Option<&dyn Provider> {
+    pub(super) fn provider_of(&self, proxy: &Proxy) -> Option<&Middleware> {
         let name = proxy.spec.provider.as_deref()?;
         self.providers.get(name).map(AsRef::as_ref)
     }

@@ -22,7 +22,7 @@ use super::state::ProxyState;
 use super::status::{self, Pass};
 use super::{first_probe, instance, object, read};
 use crate::post_params;
-use crate::providers::Provider;
+use crate::providers::Middleware;
 use crate::watch::exists;
 
 /// Runs one pass over a Proxy.
@@ -211,7 +211,7 @@ fn schedule_next(
         Action::Create | Action::AwaitInstance | Action::StoreId => polls.provisioning,
         Action::AwaitRunning => {
             // An earlier pass would see the same list again.
-            let next_list = ctx.provider_of(proxy).map(Provider::time_to_next_list);
+            let next_list = ctx.provider_of(proxy).map(Middleware::time_to_next_list);
             polls.provisioning.max(next_list.unwrap_or_default())
         },
         Action::Drain(_) | Action::Delete(_) | Action::AwaitDeletion => polls.deletion,

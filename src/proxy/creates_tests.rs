@@ -18,7 +18,7 @@ use runtime_kit::{Clock, ErrorClass, SteppedClock};
 
 use super::budget::Budget;
 use super::reconcile;
-use super::steady_tests::{Server, new_proxy, serve, start_on};
+use super::steady_tests::{Server, new_proxy, serve, start_on, wrap};
 use crate::providers::{
     Created, Error as ProviderError, Instance, InstanceRequest, InstanceState, Limits, Listing,
     Middleware, Provider, Rate, RateLimiter, RequestMetrics, Tags,
@@ -245,7 +245,8 @@ async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once()
     refused.metadata.annotations = Some([(hash.to_owned(), "v1:other".to_owned())].into());
     server.put(&refused);
     writer.apply_watcher_event(&watcher::Event::Apply(refused.clone()));
-    let ctx = start_on(&client, &clock, Arc::new(CloudWithoutQuota), proxies, pools);
+    let provider = wrap(Arc::new(CloudWithoutQuota), &clock, None);
+    let ctx = start_on(&client, &clock, provider, proxies, pools);
 
     let reserve = |proxy: &Proxy| {
         let reserved = ctx

@@ -13,6 +13,9 @@ use super::failure::ProvisioningFailure;
 use super::object;
 use crawl_api::proxy_credentials::Credentials;
 
+/// An accepted delete is not repeated for this long. Some clouds show the instance unchanged until it is gone.
+const DELETE_PAUSE: Duration = Duration::from_mins(1);
+
 #[derive(Debug, Default)]
 pub(super) struct InMemoryStates(Mutex<HashMap<String, InMemoryState>>);
 
@@ -31,6 +34,16 @@ struct InMemoryState {
     creates: Creates,
     /// The address that is probed before the status has it.
     unpublished: Option<Box<Unpublished>>,
+    delete: Option<Box<AcceptedDelete>>,
+}
+
+#[derive(Debug)]
+struct AcceptedDelete {
+    id: String,
+    /// Whether the provider showed the instance. Otherwise it may have answered only that it does not know it yet.
+    was_visible: bool,
+    /// Monotonic.
+    at: Duration,
 }
 
 /// What this process knows about the creates for a Proxy.
@@ -165,6 +178,27 @@ impl InMemoryStates {
     /// Starts the time of [`Self::not_found_since`] again, because a create is sent.
     pub(super) fn record_create(&self, proxy: &Proxy) {
         self.edit(proxy, |state| state.not_found = None);
+    }
+
+    pub(super) fn record_delete(&self, proxy: &Proxy, id: &str, was_visible: bool, at: Duration) {
+        let id = id.to_owned();
+        let delete = Box::new(AcceptedDelete {
+            id,
+            was_visible,
+            at,
+        });
+        self.edit(proxy, |state| state.delete = Some(delete));
+    }
+
+    /// Whether the provider has recently accepted a delete of the instance, so that another one would add nothing.
+    pub(super) fn awaits_deletion(&self, proxy: &Proxy, is_visible: bool, now: Duration) -> bool {
+        self.edit(proxy, |state| {
+            state.delete.as_ref().is_some_and(|delete| {
+                object::provider_id(proxy) == Some(&delete.id)
+                    && now < delete.at + DELETE_PAUSE
+                    && (delete.was_visible || !is_visible)
+            })
+        })
     }
 
     pub(super) fn creates(&self, proxy: &Proxy) -> Creates {

@@ -49,6 +49,7 @@ pub(super) fn update_probes(
         exit: proxy.spec.exit.clone(),
         credentials_secret: secret,
         first_success_timeout: first_success_timeout(proxy),
+        start_period: start_period(proxy),
         report_override_limit: Duration::from_secs(u64::from(proxy.spec.unhealthy_timeout_seconds)),
         health_check: proxy.spec.health_check.clone(),
         initial_verdict: verdict_in(status),
@@ -67,9 +68,22 @@ fn first_success_timeout(proxy: &Proxy) -> Duration {
     }
 }
 
+/// With a short timeout, the frequent probes of a new instance must not reach `failureThreshold` sooner than ordinary ones would.
+fn start_period(proxy: &Proxy) -> Duration {
+    if !proxy.is_managed() {
+        return Duration::ZERO;
+    }
+    let check = &proxy.spec.health_check;
+    first_success_timeout(proxy).max(check.interval() * check.failure_threshold)
+}
+
 /// The verdict that an earlier process wrote into the status.
 fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
     let healthy = conditions::find(&status.conditions, conditions::HEALTHY)?;
+    // Healthy is already Unknown while there is no instance. That time must not shorten the start period.
+    let provisioned = conditions::find(&status.conditions, conditions::PROVISIONED);
+    let provisioned = provisioned.filter(|_| healthy.status == "Unknown");
+    let addressed = provisioned.unwrap_or(healthy).last_transition_time.0;
     Some(HealthVerdict {
         healthy: match healthy.status.as_str() {
             "True" => Some(true),
@@ -99,7 +113,35 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
             .latency_milliseconds
             .and_then(|latency| u64::try_from(latency).ok())
             .map(Duration::from_millis),
-        since: healthy.last_transition_time.0,
+        since: healthy.last_transition_time.0.max(addressed),
         last_probe: status.last_health_check_time.as_ref().map(|time| time.0),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use crawl_api::conditions::{ConditionUpdate, HEALTHY, PROVISIONED};
+    use crawl_api::proxy::ProxySpec;
+    use jiff::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn the_start_period_begins_with_the_address_however_long_the_create_has_waited() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let mut status = ProxyStatus::default();
+        for (type_, value, second) in [(HEALTHY, None, 0), (PROVISIONED, Some(true), 7_200)] {
+            let update = ConditionUpdate::new(type_, value, "", "");
+            conditions::set(&mut status.conditions, update, None, at(second));
+        }
+        assert_eq!(verdict_in(&status).unwrap().since, at(7_200));
+    }
+
+    #[test]
+    fn a_short_timeout_leaves_the_time_of_three_ordinary_probes() {
+        let mut proxy = Proxy::new("p", ProxySpec::managed("local"));
+        assert_eq!(start_period(&proxy), Duration::from_mins(10));
+        proxy.spec.provisioning_timeout_seconds = 5;
+        assert_eq!(start_period(&proxy), Duration::from_secs(90));
+    }
 }

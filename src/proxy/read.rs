@@ -17,7 +17,9 @@ use super::naming::{identity_tags, instance_name, tag_value};
 use super::observed::{self, Observed, ReconcileMode};
 use super::secrets::{self, ProxyAuth};
 use super::{attempt, cloud_init_errors, instance, object};
-use crate::providers::{Instance, InstanceRequest, InstanceState, Lookup, Provider, Tags};
+use crate::providers::{
+    Instance, InstanceRequest, InstanceState, Lookup, Middleware, Provider, Tags,
+};
 use crate::spec_hash;
 
 /// Asks the lease API for the progress of a drain, if there is one.
@@ -103,6 +105,14 @@ pub(super) async fn read(
                     };
             },
         }
+        // While a cloud deletes an instance, it may show it as running or as stopped. Neither is news.
+        if let Some(instance) = &mut observed.instance
+            && proxy.endpoint().is_none()
+            && object::termination_cause(proxy).is_some()
+            && ctx.in_memory.awaits_deletion(proxy, true, asked_at)
+        {
+            instance.state = InstanceState::Stopping;
+        }
         observed.cloud_init_error =
             read_cloud_init_error(ctx, proxy, provider, &observed, now).await;
     }
@@ -174,7 +184,7 @@ fn cluster_tag(ctx: &Context) -> Tags {
 async fn read_instance(
     ctx: &Context,
     proxy: &Proxy,
-    provider: &dyn Provider,
+    provider: &Middleware,
     id: &str,
     observed: &Observed,
     now: Timestamp,
@@ -200,7 +210,7 @@ async fn read_instance(
 
 /// Whether a Proxy without an id needs a call of its own to look for its instance. The shared list is enough only if no
 /// create can have made an instance that it lacks. `docs/architecture.md` has the argument.
-async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &dyn Provider) -> bool {
+async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bool {
     let deleting = object::is_deleting(proxy);
     // An instance is created only after the finalizer, so there is none. A live Proxy without a
     // finalizer gets one only if the provider answers, so that it can be deleted while the provider
@@ -229,7 +239,7 @@ async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &dyn Provider) -> 
 async fn search(
     ctx: &Context,
     proxy: &Proxy,
-    provider: &dyn Provider,
+    provider: &Middleware,
 ) -> Result<Option<Instance>, ProvisioningFailure> {
     let tags = identity_tags(&ctx.settings.cluster_id, proxy);
     let found = provider.list(&tags).await?;
@@ -257,7 +267,7 @@ fn max_cache_age(ctx: &Context, proxy: &Proxy) -> Duration {
 async fn read_cloud_init_error(
     ctx: &Context,
     proxy: &Proxy,
-    provider: &dyn Provider,
+    provider: &Middleware,
     observed: &Observed,
     now: Timestamp,
 ) -> Option<String> {
@@ -284,11 +294,7 @@ async fn read_cloud_init_error(
 }
 
 /// Returns `None` if the next pass has to try again.
-async fn read_console(
-    provider: &dyn Provider,
-    id: &str,
-    auth: &ProxyAuth,
-) -> Option<ConsoleResult> {
+async fn read_console(provider: &Middleware, id: &str, auth: &ProxyAuth) -> Option<ConsoleResult> {
     let error = match provider.console(id).await {
         Ok(console) => {
             let console = console.unwrap_or_default();

@@ -322,7 +322,8 @@ impl Builder<'_> {
             },
             TerminationCause::Preempted => "the provider stopped the instance; it is replaced",
             TerminationCause::InstanceLost => {
-                "the instance was deleted, and not by the operator; another one is created"
+                "the instance was deleted, and not by the operator, or the provider's credentials now belong to \
+                 another account, and it still runs in the old one; another instance is created"
             },
             TerminationCause::SpecChanged => {
                 "the spec was changed in a way that needs another instance, with another address"

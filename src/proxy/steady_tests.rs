@@ -204,9 +204,29 @@ const DRIFT: Duration = Duration::from_mins(1);
 
 /// The context of an operator that has just started.
 fn start(client: &Client, cloud: &Arc<Cloud>, server: &Server) -> Arc<Context> {
-    let provider: Arc<dyn Provider> = Arc::<Cloud>::clone(cloud);
+    let provider = wrap(Arc::<Cloud>::clone(cloud), &cloud.clock, None);
     let proxies = store(&[server.read("p")]);
     start_on(client, &cloud.clock, provider, proxies, store(&[]))
+}
+
+/// Wraps a provider as the operator does. Without a limiter, its account has no limits.
+pub(super) fn wrap(
+    provider: Arc<dyn Provider>,
+    clock: &SteppedClock,
+    limiter: Option<providers::RateLimiter>,
+) -> Arc<providers::Middleware> {
+    let clock: Arc<dyn Clock> = Arc::new(clock.clone());
+    let limiter = limiter.unwrap_or_else(|| {
+        providers::RateLimiter::new("account", providers::Limits::default(), Arc::clone(&clock))
+    });
+    let requests = providers::RequestMetrics::register(&Registry::new()).unwrap();
+    Arc::new(providers::Middleware::new(
+        "local".into(),
+        provider,
+        requests,
+        clock,
+        limiter,
+    ))
 }
 
 fn store<K>(objects: &[Arc<K>]) -> Store<K>
@@ -223,7 +243,7 @@ where
 pub(super) fn start_on(
     client: &Client,
     clock: &SteppedClock,
-    provider: Arc<dyn Provider>,
+    provider: Arc<providers::Middleware>,
     proxies: Store<Proxy>,
     pools: Store<ProxyPool>,
 ) -> Arc<Context> {
@@ -282,6 +302,7 @@ async fn settled() -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
 
     let first = start(&client, &cloud, &server);
     while server.read("p").endpoint().is_none() {
+        cloud.clock.advance(DRIFT);
         reconcile(server.read("p"), Arc::clone(&first))
             .await
             .unwrap();

@@ -45,11 +45,14 @@ async fn the_default_image_runs_cloud_init_and_replaces_no_instance_of_another_i
     env.create_ready_proxy("new", with_cloud_init.clone()).await;
 
     with_cloud_init.placement.get_or_insert_default().image = Some(DEBIAN.into());
+    with_cloud_init.provisioning_timeout_seconds = 5;
     create(&env.proxies(), &proxy("debian", with_cloud_init)).await;
     env.wait_for_event("ProviderWarning", "has no cloud-init")
         .await;
     let refused = |proxy: Option<&Proxy>| {
-        (reason(proxy?, c::HEALTHY) == c::REASON_CONNECTION_REFUSED).then_some(())
+        let healthy = proxy?.condition(c::HEALTHY)?;
+        (healthy.status == "False" && healthy.message.contains(c::REASON_CONNECTION_REFUSED))
+            .then_some(())
     };
     wait_until(&env.proxies(), "debian", "a failed probe", refused).await;
 

@@ -235,7 +235,7 @@ async fn a_rolling_update_halts_if_the_new_member_fails() {
     let client = &env.cloud.client;
     let faults = client.add_create_faults(100, Fault::Misbehave { behaviour });
     faults.await.unwrap();
-    change_template(&env, json!({"port": 3300})).await;
+    change_template(&env, json!({"port": 3300, "provisioningTimeoutSeconds": 5})).await;
     let message = wait_until(&env.pools(), "eu", "the halt", progressing("RolloutHalted")).await;
     assert!(message.contains("1 of 4 members"), "{message}");
     assert!(message.contains("ConnectionRefused"), "{message}");

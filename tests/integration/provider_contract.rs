@@ -4,7 +4,7 @@
 mod digitalocean;
 mod earlier_trait;
 mod ec2;
-mod ec2_moto;
+pub(crate) mod ec2_moto;
 mod gcp;
 mod hetzner;
 mod mock;
@@ -75,6 +75,7 @@ macro_rules! fake_contracts {
                 a_list_is_read_to_its_last_page,
                 an_instance_survives_a_restart_of_the_operator,
                 an_instance_can_be_a_real_proxy,
+                an_instance_runs_before_it_listens_and_stays_after_its_delete,
             }
         )+
     };

@@ -103,6 +103,7 @@ impl Harness {
             exit: Exit::default(),
             credentials_secret: Some("vendor".into()),
             first_success_timeout: DEADLINE,
+            start_period: std::time::Duration::ZERO,
             report_override_limit: DEADLINE,
             health_check: HealthCheck {
                 failure_threshold: 1,

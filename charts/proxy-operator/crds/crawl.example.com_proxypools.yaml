@@ -52,6 +52,11 @@ spec:
       name: Reason
       priority: 1
       type: string
+    - description: What all members cost per hour
+      jsonPath: .status.pricePerHour
+      name: Price
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -206,7 +211,7 @@ spec:
                       description: Whether new members avoid this placement. Existing ones stay.
                       type: boolean
                     pricePerHour:
-                      description: "The price of an instance per hour, for `limits.pricePerHour`: a decimal number such as \"0.0084\". All prices have the same currency. Default: 0."
+                      description: "The price of an instance per hour, for `status.pricePerHour` and `limits.pricePerHour`: a decimal number such as \"0.0084\". All prices have the same currency. Default: 0."
                       maxLength: 16
                       pattern: ^[0-9]{1,9}([.][0-9]{1,6})?$
                       type: string
@@ -229,7 +234,7 @@ spec:
                 maxItems: 32
                 type: array
               replaceBanned:
-                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Default: banned members stay."
+                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Unless `limits.createsPerHour` is set, the limit for an hour is `replicas` replacements, or three in a smaller pool. Default: banned members stay."
                 properties:
                   minCooldownSeconds:
                     default: 300
@@ -724,7 +729,8 @@ spec:
                         default: 600
                         description: >-
                           How long an instance may take until it runs and has an address, in seconds.
-                          After that it is replaced.
+                          After that it is replaced. Once it has an address, it has the same time again to
+                          pass its first probe before it counts as unhealthy.
                         format: int32
                         maximum: 86400.0
                         minimum: 1.0
@@ -892,6 +898,18 @@ spec:
                       - newAfter
                       type: object
                     type: array
+                  startTimes:
+                    description: >-
+                      When the replacements of the last hour began. Empty if the pool has
+                      `limits.createsPerHour`.
+                    items:
+                      description: >-
+                        Time is a wrapper around time.Time which supports correct marshaling to YAML
+                        and JSON. Wrappers are provided for many of the factory methods that the time
+                        package offers.
+                      format: date-time
+                      type: string
+                    type: array
                 type: object
               conditions:
                 description: >-
@@ -968,6 +986,11 @@ spec:
                   has seen the object.
                 format: int64
                 type: integer
+              pricePerHour:
+                description: >-
+                  What all members cost per hour by `placements[].pricePerHour`, including those
+                  that are surplus or being deleted. Missing if no placement has a price.
+                type: string
               readyReplicas:
                 default: 0
                 description: Members that can be leased.

@@ -1,5 +1,7 @@
-//! Responses of proxy-operator's admin endpoint to `/providers` and `/proxies/NAMESPACE/NAME`. Each request asks
+//! Responses of proxy-operator's admin endpoint to `/providers`, `/orphans` and `/proxies/NAMESPACE/NAME`. Each request asks
 //! the provider. The responses contain no secrets.
+
+use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -52,6 +54,23 @@ pub struct QuotaError {
     pub at: Timestamp,
     /// The provider's message.
     pub message: String,
+}
+
+/// The response to `/orphans`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct OrphansView {
+    /// The instances that no Proxy owns, whatever their age, by the name of their provider.
+    pub orphans: BTreeMap<String, Vec<InstanceView>>,
+    /// Why the operator will not delete them; `None` if it will.
+    pub kept_because: Option<String>,
+    /// How old an orphan must be before it is deleted, in seconds.
+    pub min_age_seconds: u64,
+    /// The time between two searches that delete orphans, in seconds.
+    pub interval_seconds: u64,
+    /// What could not be searched. Unless this is empty, there may be more orphans.
+    pub errors: Vec<String>,
 }
 
 /// The response to `/proxies/NAMESPACE/NAME`.

@@ -42,6 +42,9 @@ pub struct BanReplacementStatus {
     /// The sites whose bans have caused a replacement within a week, and those for which replacing has stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<BanningSite>,
+    /// When the replacements of the last hour began. Empty if the pool has `limits.createsPerHour`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub start_times: Vec<Time>,
     /// The last value of the annotation `crawl.example.com/resume` that the operator has acted on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_resume: Option<String>,

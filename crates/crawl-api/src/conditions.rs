@@ -42,7 +42,8 @@ pub const ALLOWED_NAMESPACES_VALID: &str = "AllowedNamespacesValid";
 /// Of a pool. Present and False only while it is to have more members than have been tested. It creates them all the same.
 pub const SIZE_SUPPORTED: &str = "SizeSupported";
 
-/// Of a pool with `replaceBanned`: True while it replaces the members that get banned, and False if it has stopped for a site.
+/// Of a pool with `replaceBanned`: True while it replaces the members that get banned, and False if it has stopped for a site
+/// or has reached its limit.
 pub const BAN_REPLACEMENT: &str = "BanReplacement";
 
 /// A reference in the spec is not a valid name, so it can never be found. The message has the field.
@@ -105,7 +106,7 @@ pub const REASON_PROVIDER_ERROR: &str = "ProviderError";
 pub const REASON_PROBE_SUCCEEDED: &str = "ProbeSucceeded";
 /// Probes of one target fail, but lease holders report successful requests.
 pub const REASON_TRAFFIC_REPORTED: &str = "TrafficReported";
-/// Too few probes have finished to decide.
+/// Too few probes have finished to decide, or the proxy of a new instance is still starting.
 pub const REASON_PROBE_PENDING: &str = "ProbePending";
 /// There is no address to probe.
 pub const REASON_NO_ENDPOINT: &str = "NoEndpoint";
@@ -188,8 +189,8 @@ pub const REASON_REMEDIATION_BACKOFF: &str = "RemediationBackoff";
 /// cloud-init failed on this instance and on the one before. It is not replaced until the spec changes, or
 /// somebody runs `kubectl px resume`.
 pub const REASON_BOOTSTRAP_FAILING: &str = "BootstrapFailing";
-/// Somebody other than the operator deleted many instances. They are not created again until somebody runs
-/// `kubectl px resume`.
+/// Somebody other than the operator deleted many instances, or its credentials now belong to another account. The instances
+/// are not created again until somebody runs `kubectl px resume`.
 pub const REASON_MASS_EXTERNAL_DELETION: &str = "MassExternalDeletion";
 /// The pool's limits.createsPerHour is used up.
 pub const REASON_CREATE_LIMIT: &str = "CreateLimit";
@@ -249,9 +250,11 @@ pub const REASON_REPLACING_BANNED: &str = "ReplacingBanned";
 pub const REASON_BANNED_MEMBERS_KEPT: &str = "BannedMembersKept";
 /// A site refuses new addresses at once. Its bans cause no replacements until somebody runs `kubectl px resume`.
 pub const REASON_NEW_ADDRESSES_REFUSED: &str = "NewAddressesRefused";
-/// New members get addresses that a site has already banned. Its bans cause no replacements until somebody runs
-/// `kubectl px resume`.
+/// New members get addresses that a site has already banned. Its bans cause no replacements until the cooldowns of those
+/// addresses have ended.
 pub const REASON_BANNED_ADDRESSES_REISSUED: &str = "BannedAddressesReissued";
+/// A pool without limits.createsPerHour has replaced as many banned members as it may within an hour.
+pub const REASON_REPLACEMENT_LIMIT: &str = "ReplacementLimit";
 
 /// The pool's limits.replicas is reached.
 pub const REASON_REPLICA_LIMIT: &str = "ReplicaLimit";

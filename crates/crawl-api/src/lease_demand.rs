@@ -151,7 +151,7 @@ pub struct LeaseDemandStatus {
 }
 
 /// The leases without a proxy that a larger pool would help. A lease counts in the same way whether it waits or was denied,
-/// and those of `needOwnExit`, `fitNoProxy` and `atSiteLimit` do not count.
+/// and those of `needOwnExit`, `fitNoProxy` and `atSiteLimit` do not count. A crawl's extra leases are left out too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]

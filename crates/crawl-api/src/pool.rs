@@ -89,6 +89,13 @@ pub enum LeasePolicy {
         description = "Why the pool is ready or not",
         priority = 1
     ),
+    printcolumn(
+        name = "Price",
+        type_ = "string",
+        json_path = ".status.pricePerHour",
+        description = "What all members cost per hour",
+        priority = 1
+    ),
     validation = Rule::new("size(self.metadata.name) <= 57")
         .message("the name of a pool has at most 57 characters: it is a label of its members, and their names are longer"),
     scale(
@@ -167,7 +174,8 @@ pub struct ProxyPoolSpec {
     #[schemars(range(min = 0, max = 31_536_000))]
     pub surplus_timeout_seconds: Option<u32>,
     /// Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that
-    /// were reported from the pool's own namespace count. Default: banned members stay.
+    /// were reported from the pool's own namespace count. Unless `limits.createsPerHour` is set, the limit for an hour is
+    /// `replicas` replacements, or three in a smaller pool. Default: banned members stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replace_banned: Option<ReplaceBanned>,
     /// With 64, all IPv6 addresses of one /64 count as one exit for cooldowns, `maxLeasesPerTarget` and the pace. Default:
@@ -283,7 +291,7 @@ pub struct PoolPlacement {
     /// Whether new members avoid this placement. Existing ones stay.
     #[serde(default)]
     pub paused: bool,
-    /// The price of an instance per hour, for `limits.pricePerHour`: a decimal number such as
+    /// The price of an instance per hour, for `status.pricePerHour` and `limits.pricePerHour`: a decimal number such as
     /// "0.0084". All prices have the same currency. Default: 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16), regex(pattern = "^[0-9]{1,9}([.][0-9]{1,6})?$"))]
@@ -429,6 +437,10 @@ pub struct ProxyPoolStatus {
     /// cooldown is then told to try again soon.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grows_for_cooldowns: bool,
+    /// What all members cost per hour by `placements[].pricePerHour`, including those that are surplus or being deleted.
+    /// Missing if no placement has a price.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price_per_hour: Option<String>,
     /// The label selector of the members, for the scale subresource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,

@@ -302,6 +302,7 @@ fn proxy(uid: &str, endpoint: Endpoint) -> MonitoredProxy {
         exit: Exit::default(),
         credentials_secret: None,
         first_success_timeout: Duration::from_mins(10),
+        start_period: Duration::ZERO,
         report_override_limit: Duration::from_mins(5),
         health_check: HealthCheck {
             failure_threshold: 1,

@@ -33,6 +33,9 @@ pub(in crate::providers) struct Ec2Config {
     pub(super) endpoint: Option<Url>,
     #[serde(default = "default_instance_type")]
     pub(super) instance_type: String,
+    /// `None`: the account's default, with which a new instance boots at full speed unless somebody has changed it.
+    #[serde(default)]
+    pub(super) cpu_credits: Option<String>,
     /// See [`ImageName`].
     #[serde(default = "default_image")]
     pub(super) image: String,
@@ -143,6 +146,7 @@ impl ProviderConfig for Ec2Config {
             credentials_file: _, // `build` reads it
             endpoint,
             instance_type,
+            cpu_credits,
             image,
             key_name,
             tags,
@@ -153,6 +157,12 @@ impl ProviderConfig for Ec2Config {
         check_zones("ec2.regions.zones", &self.zone_names())?;
         check_endpoint("ec2.endpoint", endpoint.as_ref())?;
         check_not_blank("ec2.instanceType", instance_type)?;
+        if let Some(credits) = cpu_credits
+            && !["standard", "unlimited"].contains(&credits.as_str())
+        {
+            let remedy = "write standard or unlimited, or leave the key out";
+            return Err((format!("ec2.cpuCredits is {credits:?}"), remedy));
+        }
         if let Some(key_name) = key_name {
             check_not_blank("ec2.keyName", key_name)?;
         }

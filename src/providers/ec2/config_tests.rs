@@ -12,7 +12,7 @@ fn every_problem_names_its_key_and_a_remedy() {
     let valid = json!({
         "regions": [region("eu-west-1"), region("us-east-2")],
         "endpoint": null, "image": "self/proxy-*", "instanceType": "t3.nano", "keyName": "ops",
-        "tags": {}, "consistencyDelaySeconds": 1,
+        "tags": {}, "cpuCredits": "standard", "consistencyDelaySeconds": 1,
     });
     let validate = |config| {
         let config: Ec2Config = serde_json::from_value(config).unwrap();
@@ -35,6 +35,7 @@ fn every_problem_names_its_key_and_a_remedy() {
         ("/image", json!("/debian-12-*"), "ec2.image"),
         ("/image", json!("ami-1"), "ec2.image"),
         ("/instanceType", json!(" "), "ec2.instanceType"),
+        ("/cpuCredits", json!("Standard"), "ec2.cpuCredits"),
         ("/keyName", json!(""), "ec2.keyName"),
         ("/tags", json!({"Name": "a"}), "ec2.tags"),
         ("/tags", json!({"crawl-cluster": "a"}), "ec2.tags"),

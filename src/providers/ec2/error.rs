@@ -59,7 +59,7 @@ pub(super) fn api_error(what: &str, action: &str, response: &Response) -> Error 
     };
     let class = class_of(&code, response.status.is_client_error());
     let pause = (class == ErrorClass::RateLimited).then_some(THROTTLE_PAUSE);
-    let remedy = remedy(&code, action).map(|remedy| format!(": {remedy}"));
+    let remedy = remedy(&code, &message, action).map(|remedy| format!(": {remedy}"));
     Error::new(
         class,
         format!("cannot {what}{}", remedy.unwrap_or_default()),
@@ -131,7 +131,7 @@ fn class_of(code: &str, is_client_error: bool) -> ErrorClass {
     }
 }
 
-fn remedy(code: &str, action: &str) -> Option<String> {
+fn remedy(code: &str, message: &str, action: &str) -> Option<String> {
     let remedy = match code {
         "UnauthorizedOperation" => {
             let more = (action == "RunInstances").then_some(" and ec2:CreateTags");
@@ -157,6 +157,10 @@ fn remedy(code: &str, action: &str) -> Option<String> {
             "correct the subnet in ec2.regions or placement.subnetwork"
         },
         "InvalidKeyPair.NotFound" => "import the key pair into this region, or correct ec2.keyName",
+        // This refusal has no code of its own.
+        _ if message.contains("instance type is not eligible for Free Tier") => {
+            "the account is on AWS's free plan, so set ec2.instanceType or placement.machineType to t4g.micro"
+        },
         "InvalidInstanceType" => "correct ec2.instanceType or placement.machineType",
         _ if code.starts_with("InvalidAMIID.") => "correct ec2.image or placement.image",
         _ => return None,

@@ -92,8 +92,7 @@ pub(super) fn build(
     } = request;
     let user_data = cloud_init.as_ref();
     let user_data = user_data.map(|text| BASE64.encode(text.as_bytes()));
-    // By default, a busy burstable instance is billed extra, up to many times its price.
-    let credits = launch.is_burstable.then_some("standard");
+    let credits = config.cpu_credits.as_ref().filter(|_| launch.is_burstable);
     // Without further options, a spot request is made once, has no maximum price, and ends with a termination.
     let market = placement.spot.then_some("spot");
     let groups = &choice.region.security_groups;

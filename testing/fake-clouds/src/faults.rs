@@ -25,6 +25,8 @@ pub struct Script {
 pub struct Settings {
     /// Time from a create until the instance runs.
     pub boot_milliseconds: u64,
+    /// For how long the next instances run before their proxies listen. The last value applies to all later ones.
+    pub listen_milliseconds: Vec<u64>,
     /// Time from a delete until the instance no longer exists, and from a preemption until it is
     /// stopped.
     pub stop_milliseconds: u64,
@@ -44,6 +46,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             boot_milliseconds: 200,
+            listen_milliseconds: vec![500],
             stop_milliseconds: 200,
             reads_lag_milliseconds: 0,
             addresses: Vec::new(),
@@ -169,6 +172,15 @@ impl ActiveScript {
 impl Settings {
     pub fn boot(&self) -> Duration {
         Duration::from_millis(self.boot_milliseconds)
+    }
+
+    /// The time from the create of the next instance until its proxy listens.
+    pub(crate) fn take_time_to_listen(&mut self) -> Duration {
+        let next = self.listen_milliseconds.first().copied();
+        if self.listen_milliseconds.len() > 1 {
+            self.listen_milliseconds.remove(0);
+        }
+        self.boot() + Duration::from_millis(next.unwrap_or_default())
     }
 
     pub fn stop(&self) -> Duration {

@@ -122,6 +122,9 @@ async fn a_session_that_reports_a_ban_does_not_keep_its_member() {
     let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
     let member = fleet.ban_through(&forwarder, "account-7", shop).await;
     fleet.wait_until_gone(&member).await;
+    let metric = r#"proxy_operator_replacements_total{cause="Banned",namespace="replace-session",pool="eu"}"#;
+    let count = fleet.operator.as_ref().unwrap().metric(metric).await;
+    assert!((count - 1.0).abs() < 0.1, "{count}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

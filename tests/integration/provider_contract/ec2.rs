@@ -204,7 +204,6 @@ async fn a_create_request_has_the_configuration_and_the_placement() {
         // Debian's newest image for arm64 without backports.
         "ImageId": "ami-00000000000000002",
         "InstanceType": "t4g.nano",
-        "CreditSpecification": {"CpuCredits": "standard"},
         "InstanceMarketOptions": {"MarketType": "spot"},
         "Placement": {"AvailabilityZone": ZONES[1]},
         "NetworkInterface": [{
@@ -223,8 +222,27 @@ async fn a_create_request_has_the_configuration_and_the_placement() {
 }
 
 #[tokio::test]
+async fn an_account_on_the_free_plan_is_told_which_type_to_set() {
+    let fixture = Ec2Fixture::start().await;
+    let message = "The specified instance type is not eligible for Free Tier. For a list of Free Tier instance types, run \
+                   'describe-instance-types' with the filter 'free-tier-eligible=true'.";
+    let fault = json!({"type": "refuse", "status": 400, "reason": "InvalidParameterCombination", "message": message});
+    fixture
+        .fake
+        .apply(json!({"faults": [{"op": "create", "fault": fault}]}))
+        .await;
+    let error = fixture.provider.create(&request("a")).await.unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Invalid);
+    assert!(error.to_string().contains("to t4g.micro"), "{error}");
+    fixture.finish().await;
+}
+
+#[tokio::test]
 async fn the_image_and_the_credits_fit_the_instance_type() {
     let fixture = Ec2Fixture::start().await;
+    let provider = fixture
+        .provider_with(json!({"cpuCredits": "standard"}))
+        .await;
     let (older, amd64) = ("ami-00000000000000001", "ami-00000000000000004");
     for (kind, image, wanted, credits) in [
         ("t3.nano", None, amd64, Some("standard")),
@@ -233,7 +251,7 @@ async fn the_image_and_the_credits_fit_the_instance_type() {
         let mut request = request("a");
         request.placement.machine_type = Some(kind.into());
         request.placement.image = image.map(Into::into);
-        fixture.provider.create(&request).await.unwrap();
+        provider.create(&request).await.unwrap();
         let sent = fixture.last_request().await;
         assert_eq!(sent["ImageId"], wanted);
         assert_eq!(sent["CreditSpecification"]["CpuCredits"].as_str(), credits);

@@ -15,7 +15,7 @@ use crate::docs::code_blocks;
 use crate::support::crawler::python_folder;
 use crate::support::{fake_ec2, repository};
 
-pub(super) fn documented_actions() -> Vec<String> {
+pub(crate) fn documented_actions() -> Vec<String> {
     let mut blocks = code_blocks("docs/providers/ec2.md").into_iter();
     let (_, text) = blocks.find(|(language, _)| language == "json").unwrap();
     let policy: Value = serde_json::from_str(&text).unwrap();
@@ -25,7 +25,7 @@ pub(super) fn documented_actions() -> Vec<String> {
 }
 
 /// The process ends when this is dropped.
-struct Moto(Child);
+pub(crate) struct Moto(Child);
 
 impl Drop for Moto {
     fn drop(&mut self) {
@@ -42,7 +42,30 @@ fn isolated(program: &str, home: &Path) -> Command {
     command
 }
 
-async fn start_moto(dir: &Path) -> (Moto, String) {
+/// Runs `moto_account.py`.
+pub(crate) fn run_boto(dir: &Path, url: &str, arguments: &[String]) -> Value {
+    let script = repository().join("tests/integration/provider_contract/moto_account.py");
+    let mut python = isolated("python", dir);
+    let output = python.arg(script).arg(url).args(arguments).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// moto would give its instances real addresses of AWS, which no test may probe. They get those of the file `addresses` instead.
+const SERVE_WITH_LOOPBACK_ADDRESSES: &str = "
+import itertools, pathlib, moto.server
+from moto.ec2.models import elastic_network_interfaces as interfaces
+def read():
+    file = pathlib.Path.home() / 'addresses'
+    return file.read_text().split() if file.exists() else ['127.8.0.1']
+numbers = itertools.count()
+assert interfaces.random_public_ip
+interfaces.random_public_ip = lambda: read()[next(numbers) % len(read())]
+moto.server.main()
+";
+
+pub(crate) async fn start_moto(dir: &Path) -> (Moto, String) {
     let image = |id: &str, name: &str, architecture: &str| {
         json!({
             "ami_id": id, "name": format!("debian-12-{name}-20260101-1"), "owner_id": "136693071363",
@@ -57,7 +80,8 @@ async fn start_moto(dir: &Path) -> (Moto, String) {
     ]);
     let (images_file, log) = (dir.join("images.json"), dir.join("moto.log"));
     std::fs::write(&images_file, images.to_string()).unwrap();
-    let process = isolated("moto_server", dir)
+    let process = isolated("python", dir)
+        .args(["-c", SERVE_WITH_LOOPBACK_ADDRESSES])
         .args(["--host", "127.0.0.1", "--port", "0"])
         .env("MOTO_AMIS_PATH", images_file)
         .env("MOTO_ENABLE_AMI_VALIDATION", "true")
@@ -94,14 +118,7 @@ async fn patiently<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Err
 async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
     let dir = tempfile::tempdir().unwrap();
     let (_moto, url) = start_moto(dir.path()).await;
-    let with_boto = |arguments: &[String]| -> Value {
-        let script = repository().join("tests/integration/provider_contract/moto_account.py");
-        let mut python = isolated("python", dir.path());
-        let output = python.arg(script).arg(&url).args(arguments).output();
-        let output = output.unwrap();
-        assert!(output.status.success(), "{output:?}");
-        serde_json::from_slice(&output.stdout).unwrap()
-    };
+    let with_boto = |arguments: &[String]| run_boto(dir.path(), &url, arguments);
     let account = with_boto(&documented_actions());
     let file = dir.path().join("credentials");
     let store = |secret: &str| {
@@ -135,7 +152,7 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
             (&running.name, &running.tags),
             (&request.name, &request.tags)
         );
-        assert!(running.ip.is_some());
+        assert_eq!(running.ip.as_deref(), Some("127.8.0.1"));
         let listed = patiently(|| provider.list(&request.tags)).await.unwrap();
         assert!(listed.contains(&running), "{listed:?}");
         assert!(listed.iter().all(|each| each.name == request.name));

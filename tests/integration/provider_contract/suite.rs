@@ -125,7 +125,8 @@ pub(crate) async fn build(text: &str) -> Result<Arc<dyn Provider>, String> {
     let clock = SystemClock::shared();
     let providers = Providers::build(&config, &requests, &clock).await;
     let providers = providers.map_err(|error| runtime_kit::chain(&error).to_string())?;
-    Ok(Arc::clone(providers.get("under-test").unwrap()))
+    let provider = Arc::clone(providers.get("under-test").unwrap());
+    Ok(provider)
 }
 
 pub(crate) fn tags(cluster: &str, uid: &str) -> Tags {
@@ -664,5 +665,34 @@ pub(crate) async fn an_instance_can_be_a_real_proxy<F: FakeFixture>(_: &F) {
         connect().await.is_err().then_some(())
     })
     .await;
+    fixture.finish().await;
+}
+
+pub(crate) async fn an_instance_runs_before_it_listens_and_stays_after_its_delete<
+    F: FakeFixture,
+>(
+    _: &F,
+) {
+    let fixture = F::with_flags(&["--proxy-port", "3128"]).await;
+    let settings = json!({"listenMilliseconds": [3_600_000], "stopMilliseconds": 3_600_000});
+    fixture.fake().apply(json!({"settings": settings})).await;
+    let id = fixture.create("a").await.id;
+    let ip = wait_until_running(fixture.provider(), &id)
+        .await
+        .ip
+        .unwrap();
+    wait_for("a refused connection", async || {
+        tokio::net::TcpStream::connect((ip.as_str(), 3128))
+            .await
+            .err()
+    })
+    .await;
+    fixture.provider().delete(&id).await.unwrap();
+    let state = fixture.provider().get(&id).await.unwrap().unwrap().state;
+    assert_eq!(
+        state == InstanceState::Running,
+        !F::SHOWS_STOPPING,
+        "{state:?}"
+    );
     fixture.finish().await;
 }

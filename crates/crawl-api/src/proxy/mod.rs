@@ -182,7 +182,7 @@ pub struct ProxySpec {
     #[schemars(range(min = 0, max = 604_800))]
     pub drain_timeout_seconds: u32,
     /// How long an instance may take until it runs and has an address, in seconds. After that it is
-    /// replaced.
+    /// replaced. Once it has an address, it has the same time again to pass its first probe before it counts as unhealthy.
     #[serde(default = "default_provisioning_timeout")]
     #[schemars(range(min = 1, max = 86_400))]
     pub provisioning_timeout_seconds: u32,

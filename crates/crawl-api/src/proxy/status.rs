@@ -27,7 +27,7 @@ pub enum Phase {
     /// No instance was requested yet, or the operator is looking for an existing one.
     #[default]
     Pending,
-    /// The instance was requested, but does not run yet, has no address, or was not probed yet.
+    /// The instance was requested, but does not run yet, has no address, or has not passed a probe yet.
     Provisioning,
     /// It can be leased.
     Ready,

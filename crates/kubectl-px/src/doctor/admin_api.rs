@@ -1,6 +1,8 @@
 //! Reads the operator's admin endpoint: the state of cloud accounts, and of one proxy right now.
 
-use crawl_api::admin_api::{InstanceView, ProbeView, ProviderView, ProvidersView, ProxyView};
+use crawl_api::admin_api::{
+    InstanceView, OrphansView, ProbeView, ProviderView, ProvidersView, ProxyView,
+};
 use crawl_api::text::single_line;
 use kube::{Client, Config};
 use runtime_kit::chain;
@@ -21,7 +23,7 @@ impl AdminApi {
         Ok(Self(client))
     }
 
-    pub(super) async fn get_text(&self, path: &str) -> Result<String, String> {
+    async fn get_text(&self, path: &str) -> Result<String, String> {
         let request = http::Request::get(path)
             .body(Vec::new())
             .map_err(|error| error.to_string())?;
@@ -83,6 +85,44 @@ fn check_account(view: &ProviderView) -> Finding {
         )]);
     }
     Finding::new(Level::Ok, subject, message)
+}
+
+pub(super) async fn check_orphans(admin_api: &AdminApi) -> Vec<Finding> {
+    match admin_api.get("/orphans").await {
+        Ok(view) => describe_orphans(&view),
+        Err(error) => vec![failed_search(&format!(
+            "the operator does not answer, or is older than this plugin: {error}"
+        ))],
+    }
+}
+
+fn failed_search(error: &str) -> Finding {
+    let message = format!("unknown, because the search failed: {error}");
+    Finding::new(Level::Warn, "orphans", message)
+        .remedy("try again, or list the instances as your cloud's page in docs/providers shows")
+}
+
+fn describe_orphans(view: &OrphansView) -> Vec<Finding> {
+    let remedy = match &view.kept_because {
+        Some(cause) => format!(
+            "the operator will not delete them, because {cause}. Delete them at the provider"
+        ),
+        None => format!(
+            "the operator deletes them once they are {} s old; it searches every {} s",
+            view.min_age_seconds, view.interval_seconds
+        ),
+    };
+    let mut findings: Vec<_> = view.errors.iter().map(|it| failed_search(it)).collect();
+    for (provider, instances) in &view.orphans {
+        let name = |instance: &InstanceView| format!("{} ({})", instance.name, instance.id);
+        let names = instances.iter().map(name).collect::<Vec<_>>().join(", ");
+        let message = format!("no Proxy owns these instances of provider {provider}: {names}");
+        findings.push(Finding::new(Level::Warn, "orphans", message).remedy(&remedy));
+    }
+    if findings.is_empty() {
+        findings.push(Finding::new(Level::Ok, "orphans", "none"));
+    }
+    findings
 }
 
 pub(super) async fn read_proxy(

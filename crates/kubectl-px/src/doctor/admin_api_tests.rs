@@ -91,3 +91,16 @@ fn the_live_state_of_a_proxy_shows_its_instance_and_probes() {
     view.error = None;
     assert!(render(&view).contains("no instance"));
 }
+
+#[test]
+fn only_a_complete_search_without_orphans_is_shown_as_none() {
+    let levels = |view: &OrphansView| -> Vec<_> {
+        describe_orphans(view).iter().map(|it| it.level).collect()
+    };
+    let mut view = OrphansView::default();
+    assert_eq!(levels(&view), [Level::Ok]);
+    view.errors.push("zone b is down".into());
+    assert_eq!(levels(&view), [Level::Warn]);
+    view.orphans.insert("gcp".into(), Vec::new());
+    assert_eq!(levels(&view), [Level::Warn, Level::Warn]);
+}

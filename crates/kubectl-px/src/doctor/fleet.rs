@@ -242,7 +242,7 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     }
     for cases in failing(c::BAN_REPLACEMENT) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::BanReplacement);
-        findings.push(finding.remedy(ban_remedy(&cases.first)));
+        findings.push(finding.remedy(ban_remedy(cases.reason, &cases.first)));
     }
     for pool in pools {
         if let Some(shrinking) = pool.condition(c::SHRINKING) {

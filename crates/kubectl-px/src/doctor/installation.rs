@@ -291,37 +291,8 @@ async fn check_operator(session: &Session, namespace: &str, url: Option<&str>) -
         },
     };
     let mut findings = admin_api::check_accounts(&admin_api).await;
-    findings.push(match admin_api.get_text("/metrics").await {
-        Ok(text) => check_orphans(&text),
-        Err(error) => Finding::new(Level::Warn, "orphans", format!("{url}: {error}")),
-    });
+    findings.extend(admin_api::check_orphans(&admin_api).await);
     findings
-}
-
-const ORPHANS: &str = "proxy_operator_gc_orphans";
-
-/// Reads the text format of Prometheus: `name{labels} value`.
-fn check_orphans(metrics: &str) -> Finding {
-    let samples = metrics.lines().filter(|line| line.starts_with(ORPHANS));
-    let found: Vec<_> = samples
-        .filter_map(|line| {
-            let (sample, value) = line.rsplit_once(' ')?;
-            let value: f64 = value.parse().ok()?;
-            (value > 0.0).then(|| {
-                let labels = sample.trim_start_matches(ORPHANS);
-                format!("{value} {labels}")
-            })
-        })
-        .collect();
-    if found.is_empty() {
-        return Finding::new(Level::Ok, "orphans", "none");
-    }
-    Finding::new(
-        Level::Warn,
-        "orphans",
-        format!("instances without an object: {}", found.join(", ")),
-    )
-    .remedy("the operator deletes them when they are 20 minutes old; its log names them")
 }
 
 #[cfg(test)]

@@ -40,17 +40,3 @@ fn a_leader_that_does_not_renew_its_lease_is_a_failure() {
         Level::Warn
     );
 }
-
-#[test]
-fn orphans_are_read_from_the_operators_metrics() {
-    let none =
-        "# HELP proxy_operator_gc_orphans x\nproxy_operator_gc_orphans{provider=\"gcp\"} 0\n";
-    assert_eq!(check_orphans(none).level, Level::Ok);
-    let some = "proxy_operator_gc_orphans{provider=\"gcp\"} 2\n";
-    let finding = check_orphans(some);
-    assert_eq!(finding.level, Level::Warn);
-    assert!(
-        finding.message.contains("2 {provider=\"gcp\"}"),
-        "{finding:?}"
-    );
-}

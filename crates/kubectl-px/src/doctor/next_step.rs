@@ -135,6 +135,10 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     else {
         return next(PROXY_WORKS, None);
     };
+    if healthy.status == "Unknown" && proxy.is_managed() {
+        let action = "the first probes run while the instance boots. If this takes more than a few minutes, check the firewall";
+        return next(action, None);
+    }
     if healthy.status == "Unknown" {
         return next("the first probes run", None);
     }
@@ -206,8 +210,9 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     if is_false(c::READY) && pool.spec.replicas > 0 {
         return next(POOL_GROWS, None);
     }
-    if is_false(c::BAN_REPLACEMENT) {
-        return next(ban_remedy(&Scope::of_pool(pool)), None);
+    let bans = pool.condition(c::BAN_REPLACEMENT);
+    if let Some(stop) = bans.filter(|bans| bans.status == "False") {
+        return next(ban_remedy(&stop.reason, &Scope::of_pool(pool)), None);
     }
     if pool.condition(c::SHRINKING).is_some() {
         return next(POOL_SHRINKS, None);

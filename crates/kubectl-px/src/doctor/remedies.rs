@@ -9,7 +9,13 @@ use super::scope::Scope;
 pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, or restore the old one";
 
 /// The remedy for `BanReplacement=False`.
-pub(crate) fn ban_remedy(scope: &Scope) -> String {
+pub(crate) fn ban_remedy(reason: &str, scope: &Scope) -> String {
+    if reason == c::REASON_REPLACEMENT_LIMIT {
+        return "find out why so many addresses get banned. To replace more, set limits.createsPerHour".into();
+    }
+    if reason == c::REASON_BANNED_ADDRESSES_REISSUED {
+        return "wait until the cooldowns have ended, or try another provider or zone".into();
+    }
     let resume = scope.resume_command();
     format!(
         "find out why the site refuses these addresses. To replace banned members again, run: {resume}"
@@ -53,7 +59,8 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> String {
         },
         c::REASON_MASS_EXTERNAL_DELETION => {
             return format!(
-                "find out who deleted the instances, then let the operator continue: {resume}"
+                "if the provider's credentials now belong to another account, put the old ones back. Otherwise \
+                 find out who deleted the instances, then let the operator continue: {resume}"
             );
         },
         c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",

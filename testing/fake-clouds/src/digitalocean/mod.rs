@@ -130,7 +130,8 @@ impl DigitalOcean {
         let droplet = self.state.lock().create(body.clone(), fails, now)?;
         if let (Some(proxies), false) = (&self.proxies, fails) {
             let name = format!("droplet-{}", droplet.id);
-            let started = proxies.start(droplet.region(), &name, droplet.labels());
+            let delay = self.state.lock().setup.settings.take_time_to_listen();
+            let started = proxies.start(droplet.region(), &name, droplet.labels(), delay);
             let broken = |what| ApiError::new(500, "server_error", what);
             let address = started.await.map_err(broken)?;
             self.state.lock().set_address(droplet.id, address);

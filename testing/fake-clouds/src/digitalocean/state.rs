@@ -179,7 +179,7 @@ impl State {
             return Err(ApiError::unprocessable(message));
         }
         let number = self.droplets.len();
-        let fresh = || format!("198.19.{}.{}", number / 250, number % 250 + 1);
+        let fresh = || format!("127.9.{}.{}", number / 250, number % 250 + 1);
         let last_id = self.droplets.keys().next_back();
         let droplet = Droplet {
             id: last_id.map_or(500_000_000, |id| id + 79),

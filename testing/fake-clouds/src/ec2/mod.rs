@@ -273,7 +273,8 @@ impl Ec2 {
             let mut labels = instance.tags();
             labels.remove("Name");
             self.set_address(&instance.id, None);
-            let address = proxies.start(&zone, &instance.id, labels).await;
+            let delay = self.state.lock().setup.settings.take_time_to_listen();
+            let address = proxies.start(&zone, &instance.id, labels, delay).await;
             let address = address.map_err(|what| ApiError::new(500, "InternalError", what))?;
             self.set_address(&instance.id, Some(address));
         }

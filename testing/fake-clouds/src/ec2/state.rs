@@ -176,7 +176,7 @@ impl State {
             }
         }
         let number = self.instances.len();
-        let fresh = || format!("198.18.{}.{}", number / 250, number % 250 + 1);
+        let fresh = || format!("127.8.{}.{}", number / 250, number % 250 + 1);
         let is_public = request["NetworkInterface"][0]["AssociatePublicIpAddress"] == "true";
         let instance = Instance {
             id: format!("i-{:017x}", 0xabc_0000 + number),

@@ -178,7 +178,11 @@ impl Gce {
         if let (Some(proxies), None) = (&self.proxies, &operation.failure) {
             let labels = serde_json::from_value(labels).unwrap_or_default();
             let failed = |what| ApiError::new(503, "backendError", what);
-            let address = proxies.start(zone, &name, labels).await.map_err(failed)?;
+            let delay = self.state.lock().setup.settings.take_time_to_listen();
+            let address = proxies
+                .start(zone, &name, labels, delay)
+                .await
+                .map_err(failed)?;
             self.state.lock().set_address(operation.target, address);
             if has_no_proxy {
                 // The instance keeps its loopback address, where nothing listens.

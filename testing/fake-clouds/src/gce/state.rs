@@ -239,7 +239,7 @@ impl State {
         let id = self.next_id();
         if failure.is_none() {
             let fresh = format!(
-                "198.18.{}.{}",
+                "127.8.{}.{}",
                 self.created_instances.len() / 250,
                 self.created_instances.len() % 250 + 1
             );

@@ -175,7 +175,8 @@ impl Hetzner {
         if let (Some(proxies), false) = (&self.proxies, failed) {
             let labels = serde_json::from_value(labels).unwrap_or_default();
             let broken = |what| ApiError::new(503, "unavailable", what);
-            let address = proxies.start(&location, &name, labels).await;
+            let delay = self.state.lock().setup.settings.take_time_to_listen();
+            let address = proxies.start(&location, &name, labels, delay).await;
             let address = address.map_err(broken)?;
             server.ipv4 = Some(address.clone());
             self.state.lock().set_address(server.id, address);

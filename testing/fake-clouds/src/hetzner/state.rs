@@ -49,6 +49,7 @@ pub(super) struct Server {
 /// A server that exists or has been deleted.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct CreatedServer {
+    created: Timestamp,
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) location: String,
@@ -163,7 +164,7 @@ impl State {
         let flag = |at: &str| body.pointer(at).and_then(Value::as_bool);
         let wants_ipv4 = flag("/public_net/enable_ipv4").unwrap_or(true);
         let number = self.created_servers.len();
-        let fresh = || format!("198.18.{}.{}", number / 250, number % 250 + 1);
+        let fresh = || format!("127.8.{}.{}", number / 250, number % 250 + 1);
         let ipv4 = wants_ipv4.then(|| self.setup.settings.addresses.pop().unwrap_or_else(fresh));
         let boot = self.setup.settings.boot();
         let failed = failure.is_some();
@@ -181,6 +182,7 @@ impl State {
         };
         if !failed {
             self.created_servers.push(CreatedServer {
+                created: now.wall,
                 id,
                 name: server.name.clone(),
                 location: location.into(),

@@ -1,0 +1,77 @@
+//! What `kubectl px doctor` says about instances that no Proxy owns.
+
+use std::process::Command;
+
+use crawl_api::names;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, ResourceExt};
+use mock_cloud::faults::{FailWith, Fault, FaultRule, Op};
+use mock_cloud::model::{CreateInstance, Labels};
+
+use crate::support::{Environment, Operator, cluster_with_lease_apiserver, program, wait_for};
+
+/// The doctor's findings about orphans, which are its last.
+async fn doctor(env: &Environment, operator: &Operator) -> String {
+    wait_for("the operator to be ready", async || {
+        (operator.get("/readyz").await.0 == 200).then_some(())
+    })
+    .await;
+    let output = Command::new(program("kubectl-px").await)
+        .env("KUBECONFIG", env.cluster.kubeconfig_path())
+        .args(["doctor", "-n", env.namespace])
+        .arg(format!("--operator-url=http://{}", operator.admin))
+        .output();
+    let text = String::from_utf8(output.unwrap().stdout).unwrap();
+    let words = text.split_whitespace().skip_while(|it| *it != "orphans");
+    words.collect::<Vec<_>>().join(" ")
+}
+
+async fn create_orphan(env: &Environment, name: &str) {
+    let namespaces: Api<Namespace> = Api::all(env.client.clone());
+    let cluster = namespaces.get("kube-system").await.unwrap().uid().unwrap();
+    let request = CreateInstance {
+        name: name.into(),
+        labels: Labels::from([
+            (names::TAG_CLUSTER.into(), cluster),
+            (names::TAG_PROXY_UID.into(), name.into()),
+            (names::TAG_NAMESPACE.into(), env.namespace.into()),
+        ]),
+        metadata: Labels::new(),
+        cloud_init: None,
+        port: 3128,
+        auth: None,
+    };
+    env.cloud.client.create("z", &request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_new_orphans_and_says_whether_they_will_be_deleted() {
+    let env = Environment::on(cluster_with_lease_apiserver().await, "left-behind").await;
+    let assert_says = async |operator: &Operator, parts: &[&str]| {
+        let text = doctor(&env, operator).await;
+        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+        assert_eq!(text.contains("orphans none"), parts.is_empty(), "{text}");
+    };
+    let flags = ["--no-leader-elect", "--gc-allow-namespaced", "--gc-dry-run"];
+    let operator = env.operator_with(&flags[..2]);
+    assert_says(&operator, &[]).await;
+
+    create_orphan(&env, "left-1").await;
+    assert_says(&operator, &["left-1", "deletes them once they are 1200 s"]).await;
+    let kept = "will not delete them";
+    assert_says(&env.operator(), &[kept, "--gc-allow-namespaced"]).await;
+    assert_says(&env.operator_with(&flags), &[kept, "--gc-dry-run"]).await;
+    create_orphan(&env, "left-2").await;
+    assert_says(&operator, &["left-1", "left-2", kept, "a tenth"]).await;
+
+    let rule = FaultRule {
+        op: Op::List,
+        zone: None,
+        count: 100,
+        fault: Fault::Fail {
+            with: FailWith::Forbidden,
+        },
+    };
+    env.cloud.client.add_fault(&rule).await.unwrap();
+    assert_says(&operator, &["the search failed: provider local"]).await;
+}

@@ -1,0 +1,262 @@
+//! Pools whose instances have an address long before their proxies listen, and stay visible after a delete.
+
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::lease::ProxyLease;
+use crawl_api::pool::ProxyPool;
+use crawl_api::progress::STALLED;
+use fake_clouds::proxies::Proxies;
+use jiff::Timestamp;
+use k8s_openapi::api::events::v1::Event;
+use kube::Api;
+use kube::api::{ListParams, PostParams};
+use mock_cloud::model::Labels;
+use runtime_kit::{Clock, SystemClock};
+use serde_json::{Value, json};
+
+use crate::provider_contract::ec2_moto::{documented_actions, run_boto, start_moto};
+use crate::support::fake_cloud::{FakeCloud, without_limits};
+use crate::support::fake_gce::key_file;
+use crate::support::{
+    Environment, Operator, TIMEOUT, cluster_with_lease_apiserver, create, fake_digitalocean,
+    fake_ec2, patch,
+};
+
+/// After how many seconds the three proxies of a pool listen.
+const REAL_DELAYS: [u64; 3] = [45, 200, 450];
+const SHORT_DELAYS: [u64; 3] = [2, 4, 8];
+
+struct Boot {
+    env: Environment,
+    operator: Operator,
+}
+
+impl Boot {
+    /// Starts an operator and creates the pool. With the real delays, all their times are the defaults.
+    async fn start(mut env: Environment, mut account: Value, delays: [u64; 3]) -> Self {
+        let mut check = json!({});
+        if delays == REAL_DELAYS {
+            env.set_flag("--provisioning-poll", "2s");
+            env.set_flag("--deletion-poll", "5s");
+            env.set_flag("--drift-poll", "60s");
+        } else {
+            // One ordinary probe would condemn a proxy, and the test would not see the next one.
+            check = json!({"failureThreshold": 1, "intervalSeconds": 86_400});
+            if account["type"] == "ec2" || account["type"] == "digitalocean" {
+                account = without_limits(account, 1);
+            }
+            account["callsPerHour"] = json!(10_000_000);
+        }
+        let file = env.cluster.dir().join(format!("{}.yaml", env.namespace));
+        std::fs::write(&file, json!({"providers": [account]}).to_string()).unwrap();
+        env.set_flag("--providers-config", file.to_str().unwrap());
+        let spec = json!({
+            "replicas": 3, "placements": [{"pricePerHour": "0.0042"}], "strategy": {"maxSurge": 3},
+            "template": {"spec": {"provider": "cloud", "healthCheck": check, "drainTimeoutSeconds": 0}},
+        });
+        let pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
+        create(&env.pools(), &pool).await;
+        let operator = env.operator();
+        Self { env, operator }
+    }
+
+    /// Waits for up to `seconds` longer than usual, during which the pool must not be stalled.
+    async fn wait_for(
+        &self,
+        what: &str,
+        seconds: u64,
+        is_reached: impl AsyncFn(ProxyPool) -> bool,
+    ) {
+        let limit = TIMEOUT + Duration::from_secs(seconds);
+        let reached = devcluster::wait_for(what, limit, async || {
+            let pool = self.env.pools().get("eu").await.unwrap();
+            assert_eq!(pool.condition(STALLED), None);
+            Ok(is_reached(pool).await.then_some(()))
+        });
+        reached.await.unwrap();
+    }
+
+    /// Leases each member, and returns when that succeeded. The operator restarts while the last ones boot.
+    async fn lease_all(&mut self, delays: [u64; 3]) -> Vec<Timestamp> {
+        let leases: Api<ProxyLease> = Api::namespaced(self.env.client.clone(), self.env.namespace);
+        let mut times = Vec::new();
+        for (ready, delay) in (1..).zip(delays) {
+            let spec =
+                json!({"poolRef": {"name": "eu"}, "target": "shop.example", "ttlSeconds": 3600});
+            let lease =
+                ProxyLease::new(&format!("l{ready}"), serde_json::from_value(spec).unwrap());
+            self.wait_for("a lease", delay, async |pool| {
+                pool.status.is_some_and(|it| it.ready_replicas >= ready)
+                    && leases.create(&PostParams::default(), &lease).await.is_ok()
+            })
+            .await;
+            times.push(SystemClock::new().now());
+            if ready == 1 {
+                self.operator.process.kill9().unwrap();
+                self.operator = self.env.operator();
+            }
+        }
+        let status = self.env.pools().get("eu").await.unwrap().status.unwrap();
+        assert!(c::is_true(&status.conditions, c::READY));
+        assert_eq!(status.price_per_hour.as_deref(), Some("0.0126"));
+        leases
+            .delete_collection(&kube::api::DeleteParams::default(), &ListParams::default())
+            .await
+            .unwrap();
+        self.assert_no_warnings().await;
+        times
+    }
+
+    async fn assert_no_warnings(&self) {
+        let events: Api<Event> = Api::namespaced(self.env.client.clone(), self.env.namespace);
+        for event in events.list(&ListParams::default()).await.unwrap() {
+            assert_eq!(event.type_.as_deref(), Some("Normal"), "{event:?}");
+        }
+    }
+}
+
+fn print_wait(cloud: &str, created: Timestamp, delay: u64, leased: Timestamp) {
+    let wait = leased.duration_since(created + Duration::from_secs(delay));
+    println!(
+        "{cloud}: listens after {delay} s, is leased {:.1} s later",
+        wait.as_secs_f64()
+    );
+}
+
+async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
+    let namespace = format!("boot-{cloud}-{}", delays[0]).leak();
+    let env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
+    let fake = FakeCloud::start(cloud, &["--proxy-port", "3128"]).await;
+    let listen: Vec<_> = delays.iter().chain(&[2]).map(|it| it * 1000).collect();
+    let settings = json!({"listenMilliseconds": listen, "stopMilliseconds": delays[0] * 500});
+    fake.apply(json!({"settings": settings})).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (url, key) = (&fake.url, dir.path().join("key"));
+    let (account, delete) = match cloud {
+        "ec2" => (
+            fake_ec2::account("cloud", url, dir.path()),
+            "TerminateInstances",
+        ),
+        "digitalocean" => (
+            fake_digitalocean::account("cloud", url, dir.path()),
+            "droplets_destroy",
+        ),
+        "hetzner" => {
+            std::fs::write(&key, "token").unwrap();
+            let block = json!({"tokenFile": key, "locations": ["fsn1"], "endpoint": url});
+            (
+                json!({"name": "cloud", "type": "hetzner", "hetzner": block}),
+                "delete_server",
+            )
+        },
+        _ => {
+            std::fs::write(&key, key_file("key-1")).unwrap();
+            let block = json!({"project": "p-1", "zones": ["europe-west1-b"], "credentialsFile": key, "endpoint": url});
+            (
+                json!({"name": "cloud", "type": "gcp", "gcp": block}),
+                "compute.instances.delete",
+            )
+        },
+    };
+    let mut boot = Boot::start(env, account, delays).await;
+    let leased = boot.lease_all(delays).await;
+    let instances = fake.instances().await;
+    assert_eq!(instances.len(), 3);
+    for ((instance, delay), leased) in instances.iter().zip(delays).zip(leased) {
+        print_wait(cloud, instance.created, delay, leased);
+    }
+
+    // The check of an account tries its permission to delete.
+    boot.operator
+        .process
+        .wait_for_log("the account", TIMEOUT)
+        .await
+        .unwrap();
+    let checks = fake.calls(delete).await;
+    let change =
+        json!({"spec": {"template": {"spec": {"cloudInit": {"inline": "#cloud-config\n"}}}}});
+    patch(&boot.env.pools(), "eu", change).await;
+    boot.wait_for("the rolling update", 2 * delays[0], async |_| {
+        let members = boot.env.proxies().list(&ListParams::default()).await;
+        members
+            .unwrap()
+            .iter()
+            .all(|it| it.spec.cloud_init.is_some())
+    })
+    .await;
+    assert_eq!(fake.instances().await.len(), 6);
+    assert_eq!(fake.calls(delete).await - checks, 3, "one for each");
+    boot.assert_no_warnings().await;
+}
+
+macro_rules! on_fakes {
+    ($($cloud:ident),+) => {$(
+        mod $cloud {
+            #[tokio::test(flavor = "multi_thread")]
+            async fn a_pool_starts_and_is_updated_without_an_alarm() {
+                super::boot_on_fake(stringify!($cloud), super::SHORT_DELAYS).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            #[ignore = "it takes ten minutes; `make test-slow-boot` runs it"]
+            async fn with_the_real_times() {
+                super::boot_on_fake(stringify!($cloud), super::REAL_DELAYS).await;
+            }
+        }
+    )+};
+}
+
+on_fakes!(ec2, digitalocean, gce, hetzner);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it takes ten minutes; `make test-slow-boot` runs it"]
+async fn moto_with_the_real_times() {
+    let env = Environment::on(cluster_with_lease_apiserver().await, "boot-moto").await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_moto, url) = start_moto(dir.path()).await;
+    let user = run_boto(dir.path(), &url, &documented_actions());
+    let [key, secret] = ["key", "secret"].map(|name| user[name].as_str().unwrap());
+    let file = dir.path().join("credentials");
+    std::fs::write(&file, fake_ec2::credentials(key, secret)).unwrap();
+
+    let cloud = env.cloud.client.clone();
+    let at_once = mock_cloud::Settings {
+        provision_delay_milliseconds: 0,
+        ..Default::default()
+    };
+    cloud.set_settings(&at_once).await.unwrap();
+    let (proxies, mut addresses) = (Proxies { cloud, port: 3128 }, Vec::new());
+    let created = SystemClock::new().now();
+    for delay in REAL_DELAYS {
+        let (name, delay) = (format!("p{delay}"), Duration::from_secs(delay));
+        addresses.push(
+            proxies
+                .start("z", &name, Labels::new(), delay)
+                .await
+                .unwrap(),
+        );
+    }
+    std::fs::write(dir.path().join("addresses"), addresses.join(" ")).unwrap();
+
+    let block = json!({"credentialsFile": file, "endpoint": url, "regions": user["regions"]});
+    let account = json!({"name": "cloud", "type": "ec2", "ec2": block});
+    let mut boot = Boot::start(env, account, REAL_DELAYS).await;
+    for (leased, delay) in boot
+        .lease_all(REAL_DELAYS)
+        .await
+        .into_iter()
+        .zip(REAL_DELAYS)
+    {
+        print_wait("moto", created, delay, leased);
+    }
+    for member in boot
+        .env
+        .proxies()
+        .list(&ListParams::default())
+        .await
+        .unwrap()
+    {
+        assert_eq!(member.status.unwrap().create_attempt.unwrap().number, 1);
+    }
+}
