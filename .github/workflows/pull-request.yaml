@@ -40,13 +40,16 @@ jobs:
       with:
         go-version: "1.26"
         cache: false
+    - uses: actions/setup-node@v6
+      with:
+        node-version: "20"
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
     - name: Prepare the container
       run: |
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
-        hack/setup/debian-packages.sh cmake nodejs npm python3-venv
+        hack/setup/debian-packages.sh cmake python3-venv
         rustup toolchain install
     - run: ${{ matrix.command }}
     - uses: actions/upload-artifact@v7

@@ -57,6 +57,9 @@ jobs:
     - uses: actions/setup-python@v7
       with:
         python-version: "3.11"
+    - uses: actions/setup-node@v6
+      with:
+        node-version: "20"
     - uses: actions/download-artifact@v8
       with:
         path: ${{ runner.temp }}/archives

@@ -34,6 +34,7 @@ optional ruff "Python scripts" ruff check hack
 optional ruff "Format of the Python scripts" ruff format --check hack
 mapfile -t scripts < <(ruff check --show-files hack 2>/dev/null | grep '\.py$')
 optional mypy "Types of the Python scripts" env MYPYPATH=clients/python/src mypy --strict "${scripts[@]}"
+optional npm "Format, lints and types of the npm package" ./hack/lib/npm-in-package.sh run --silent lint
 optional actionlint "Workflows" actionlint
 if command -v cargo-deny >/dev/null; then
     "$step" "Licences and sources" cargo deny --locked check bans licenses sources

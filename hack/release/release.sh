@@ -15,11 +15,14 @@ check_image REGISTRY "$IMAGE"
 [ "${TAG:-v$version}" = "v$version" ] || fail "TAG: it is $TAG, but Cargo.toml has version $version: tag v$version"
 grep -qxF "version = \"$version\"" clients/python/pyproject.toml ||
     fail "clients/python/pyproject.toml: set the version to $version, as in Cargo.toml"
+grep -qxF "  \"version\": \"$version\"," clients/js/package.json ||
+    fail "clients/js/package.json: run npm version $version in that folder, as Cargo.toml has that version"
 [ "$(grep -cxE "(version|appVersion): $version" charts/proxy-operator/Chart.yaml)" = 2 ] ||
     fail "charts/proxy-operator/Chart.yaml: set version and appVersion to $version, as in Cargo.toml"
 [ -z "${MORE_ARCHIVES:-}" ] || compgen -G "$MORE_ARCHIVES/*.tar.gz" >/dev/null ||
     fail "MORE_ARCHIVES: name a folder with .tar.gz files, or leave it out"
 command -v skopeo >/dev/null || fail "install skopeo, which pushes the image"
+command -v npm >/dev/null || fail "install Node.js with npm, which builds the npm package"
 command -v helm >/dev/null || use_devcluster_tools helm
 
 work=$(mktemp -d)
@@ -40,6 +43,8 @@ mkdir "$work/python"
 cp --recursive clients/python/{pyproject.toml,README.md,src} LICENSE "$work/python"
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$output" "$work/python"
+
+hack/lib/npm-in-package.sh pack --loglevel=warn --pack-destination "$PWD/$output"
 
 (cd "$output" && rm SHA256SUMS && sha256sum -- * >"$work/SHA256SUMS")
 tee "$output/SHA256SUMS" <"$work/SHA256SUMS"

@@ -37,7 +37,7 @@ start registry docker-registry serve "$dir/registry.yaml"
 wait_until 30 "the start of the registry" curl --fail "http://$registry/v2/"
 run make release "REGISTRY=$registry/team"
 (cd target/dist && sha256sum --check SHA256SUMS)
-[ "$(wc -l <target/dist/SHA256SUMS)" = 7 ] || fail "SHA256SUMS should list two archives, three manifests, chart and wheel"
+[ "$(wc -l <target/dist/SHA256SUMS)" = 8 ] || fail "SHA256SUMS should list two archives, three manifests, chart, wheel and npm package"
 
 step "The pushed image has what the Dockerfile builds, and its programs need nothing else"
 skopeo copy --quiet --src-tls-verify=false "docker://$image" "dir:$outside/pulled"
@@ -100,3 +100,12 @@ env --chdir="$outside" venv/bin/python -c '
 from crawl_leases import lease
 with lease("eu") as proxy:
     print(proxy.exit_ip)' | grep '^127\.'
+
+step "The npm package fetches a page through the forwarder of the archive"
+mkdir "$outside/project"
+echo '{}' >"$outside/project/package.json"
+env --chdir="$outside/project" npm install --no-audit --no-fund "$PWD/target/dist/crawl-leases-$version.tgz" \
+    "undici@$(jq -r .devDependencies.undici clients/js/package.json)"
+env --chdir="$outside/project" "$outside/kubectl-px_${version}_linux_$arch/kubectl-px" lease hold --pool eu --forward -- node -e '
+const fetch = require("crawl-leases/fetch").leaseFetch({ wait: 60 });
+fetch("http://" + process.argv[1] + "/v2/").then((response) => console.log(response.status))' "$registry" | grep -x 200

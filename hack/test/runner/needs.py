@@ -49,7 +49,8 @@ def nss_wrapper() -> str | None:
 
 
 def npm_packages() -> str | None:
-    return program("node")() or program("npm")() or set_up("hack/setup/node-modules.sh")
+    script = "hack/setup/node-modules.sh"
+    return program("node")() or program("npm")() or set_up(script) or set_up(script, "clients/js")
 
 
 def ipv6() -> str | None:
