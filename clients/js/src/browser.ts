@@ -1,6 +1,10 @@
 import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
 import { check, type LeaseOptions } from "./options.js";
 import { type Sender, Turns } from "./turns.js";
+
+const ERROR_PAGE_MS = 5000;
+const POLL_MS = 20;
 
 type BrowserResponse = { status(): number; headers(): Record<string, string> } | null;
 export type Navigation = { url: string; method: string };
@@ -10,11 +14,12 @@ export interface BrowserPage {
   goto(url: string, options?: object): Promise<BrowserResponse>;
   content(): Promise<string>;
   url(): string;
+  mainFrame(): unknown;
 }
 
 /** Browsers name a network error only in its message. They abort a navigation for a download or another navigation. */
 export function isNetworkError(error: unknown): boolean {
-  return /^TimeoutError|net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_/.test(`${error}`);
+  return /net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_/.test(`${error}`);
 }
 
 interface Hooks extends Pick<Sender<Navigation, unknown>, "defer"> {
@@ -29,7 +34,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare
   // For an error status without a body, Chromium fails the navigation, and only this event has the response.
   let latest: BrowserResponse = null;
   events.on("response", (response) => {
-    if (response.request().isNavigationRequest()) latest = response;
+    if (response.request().isNavigationRequest() && response.frame() === page.mainFrame()) latest = response;
   });
   events.once("close", () => closed.abort(new Error("the page was closed")));
   page.goto = async (url, options) => {
@@ -37,11 +42,17 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare
     if (!/^https?:/i.test(url)) return goto(url, options);
     let shown: string | undefined;
     const send = async ({ url }: Navigation, user: string) => {
-      // Otherwise a URL with a fragment would only scroll, and the browser's error page could interrupt the retry.
-      if (shown) await goto("about:blank").catch(() => goto("about:blank"));
+      // Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
+      if (shown || page.url().startsWith("chrome-error:")) await goto("about:blank");
       await prepare(user);
       shown = url;
-      const value = await goto(url, options).catch((error) => {
+      latest = null;
+      const value = await goto(url, options).catch(async (error) => {
+        // Chromium shows its error page a moment later, which would interrupt the next navigation.
+        for (let waited = 0; isNetworkError(error) && waited < ERROR_PAGE_MS; waited += POLL_MS) {
+          if (page.url().startsWith("chrome-error:")) break;
+          await sleep(POLL_MS);
+        }
         if (`${error}`.includes("ERR_HTTP_RESPONSE_CODE_FAILURE") && latest && latest.status() >= 400) return latest;
         throw error;
       });
@@ -49,7 +60,9 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare
       const body = turns.options.rule ? await page.content().catch(() => "") : "";
       return { url: page.url(), status: value?.status() ?? 304, headers: value?.headers() ?? {}, body, value };
     };
-    const isLocal = (error: unknown) => !isNetworkError(error) && (error as Error).name !== "LeaseError";
+    // If the document has come, a timeout is the fault of something else that the page loads.
+    const isLocal = (error: Error) =>
+      error.name === "TimeoutError" ? latest?.status() === 200 : !isNetworkError(error) && error.name !== "LeaseError";
     const reply = await turns.load(
       { url, method: "GET" },
       { send, isLocal, defer, browser: true, signal: closed.signal },

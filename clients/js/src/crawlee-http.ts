@@ -74,7 +74,7 @@ export function wrapClient4(client: Client4, options: LeaseOptions, timeoutMilli
         return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
       };
       const page = { url: request.url, method: request.method, request, given };
-      const { value, body, url } = await turns.load(page, { send, signal });
+      const { value, body, url } = await turns.load(page, { send, signal, followsRedirects: true });
       return body
         ? Object.defineProperty(new Response(body.length ? body : null, value), "url", { value: url })
         : value;

@@ -1,7 +1,7 @@
 import type { EventEmitter } from "node:events";
 import { type BrowserPage, isNetworkError, type Navigation, takeTurns } from "./browser.js";
 import { type Client3, type Client4, wrapClient3, wrapClient4 } from "./crawlee-http.js";
-import { LeaseError } from "./forwarder.js";
+import { FATAL_REASONS, LeaseError } from "./forwarder.js";
 import { check, type LeaseOptions } from "./options.js";
 import { openRelay, type Relay } from "./relay.js";
 import { isRefusal, Turns } from "./turns.js";
@@ -10,8 +10,6 @@ import { isRefusal, Turns } from "./turns.js";
 const UNLIMITED_MS = 864_000_000;
 const LOCK_SECONDS = 60;
 const ROBOTS_FILES = 1000;
-/** These errors would fail every request of the queue, so they end the crawl. */
-const FATAL_REASONS = ["NoForwarder", "ForwarderTooOld", "WrongPassword", "InvalidUserName"];
 
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
 interface Context {
@@ -74,6 +72,7 @@ export function leaseCrawler<O, C>(
 /** Gives each attempt the navigation's timeout, and keeps Crawlee from retrying a page that the forwarder has given up. */
 function hooks(given: Options, isBrowser: boolean, timeoutMs: number): Options {
   const navigating = new WeakSet<object>();
+  let hasHadResponse = false;
   const first: Hook = (context, options = isBrowser ? context.gotoOptions : undefined) => {
     // Crawlee would send the payload only with the first attempt.
     check(
@@ -89,14 +88,18 @@ function hooks(given: Options, isBrowser: boolean, timeoutMs: number): Options {
       typeof response?.status === "function" ? response.status() : (response?.status ?? response?.statusCode);
     if (isRefusal(status ?? 0)) request.noRetry = true;
     navigating.delete(request);
+    hasHadResponse = true;
   };
   return {
     preNavigationHooks: [first, ...(given.preNavigationHooks ?? []), ({ request }) => void navigating.add(request)],
     postNavigationHooks: [arrived, ...(given.postNavigationHooks ?? [])],
     errorHandler(context, error) {
       if (error instanceof LeaseError && FATAL_REASONS.includes(error.reason)) throw error;
-      const mayHaveCrashed = isBrowser && !(error instanceof LeaseError) && !isNetworkError(error);
-      if (navigating.delete(context.request) && !mayHaveCrashed) context.request.noRetry = true;
+      // The pool or the permission is wrong. Later in a crawl, it is rather one host that is not allowed.
+      if (error instanceof LeaseError && error.reason === "LeaseRefused" && !hasHadResponse) throw error;
+      // A browser may also have crashed, or waited too long for an image.
+      const isOfBrowser = isBrowser && !(error instanceof LeaseError) && !isNetworkError(error);
+      if (navigating.delete(context.request) && !isOfBrowser) context.request.noRetry = true;
       return given.errorHandler?.(context, error);
     },
   };
@@ -117,6 +120,9 @@ function allowLongWaits3(crawler: Crawler): void {
 
 function leasePages(pool: BrowserPool, turns: Turns<Navigation>): void {
   const relays = new Map<string, Relay>();
+  // The lists may come from options that another crawler uses too.
+  pool.prePageCreateHooks = [...pool.prePageCreateHooks];
+  pool.postPageCreateHooks = [...pool.postPageCreateHooks];
   pool.prePageCreateHooks.push(async (id, _, options) => {
     check(options, "the browser pool needs useIncognitoPages, because each page has its own exit");
     const relay = await openRelay(turns.forwarder);

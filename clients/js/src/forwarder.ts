@@ -11,6 +11,8 @@ const URL_WITHOUT_AUTH = "http://127.0.0.1:3129";
 const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
 const TURN = { method: "POST", path: "http://px.invalid/turn" };
 const IDLE_MS = 4000;
+/** These errors would fail every request, so they end a crawl. */
+export const FATAL_REASONS = ["NoForwarder", "ForwarderTooOld", "WrongPassword", "InvalidUserName"];
 
 /** Says why a request got no exit, or why its page did not come. */
 export class LeaseError extends Error {

@@ -1,6 +1,6 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
 import { setTimeout as sleep } from "node:timers/promises";
-import { Forwarder, forwarderError, LeaseError, type Turn } from "./forwarder.js";
+import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
 
 const IDEMPOTENT_METHODS = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE"];
@@ -11,6 +11,8 @@ const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "
 const START_SECONDS = 5;
 const ASK_AGAIN_MS = 1000;
 const WARN_EVERY_MS = 30_000;
+/** After an error, the forwarder counts the attempts at a page from the start, so it might never give the page up. */
+const MAX_RESTARTS = 10;
 const CONTROL_PAGES = 3;
 const CONTROL_HOSTS = 500;
 
@@ -27,6 +29,8 @@ export interface Sender<R, T> {
   send(request: R, user: string): Promise<Reply<T>>;
   signal?: AbortSignal;
   browser?: boolean;
+  /** If `send` follows redirects, a refusal does not show that a POST has had no effect. */
+  followsRedirects?: boolean;
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
   isLocal?(error: unknown): boolean;
   /** Takes over the report of a success. Until that is sent, the lease keeps its exit. */
@@ -70,6 +74,7 @@ export class Turns<R extends { url: string; method: string }> {
     let turn = await this.#take(host, signal);
     // If this report is lost, the forwarder forgets the turn by itself. That is no reason to lose the page.
     const finish = (report = {}) => this.forwarder.turn({ id: turn.id, browser, ...report }).catch(() => {});
+    let restarts = 0;
     let page: Attempt<T> | undefined;
     try {
       do {
@@ -84,11 +89,12 @@ export class Turns<R extends { url: string; method: string }> {
           return reply;
         }
         await reply?.discard?.();
-        const retry = page.hadNoEffect || IDEMPOTENT_METHODS.includes(request.method);
+        const retry = (page.hadNoEffect && !sender.followsRedirects) || IDEMPOTENT_METHODS.includes(request.method);
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         turn = await this.forwarder.turn(fields, signal).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
-          return retry ? this.#take(host, signal, error) : { ...turn, action: "Stop" as const };
+          if (!retry || ++restarts > MAX_RESTARTS) return { ...turn, action: "Stop" as const };
+          return this.#take(host, signal, error.reason === "UnknownTurn" ? undefined : error);
         });
       } while (turn.action !== "Stop");
     } catch (error) {
@@ -104,8 +110,9 @@ export class Turns<R extends { url: string; method: string }> {
     let reply: Reply<T>;
     try {
       reply = await sender.send(request, turn.user);
-      const error = forwarderError(reply.headers);
-      if (error) throw error;
+      // The forwarder answers in a site's place only for plain HTTP. A site that imitates it must not end the crawl.
+      const error = reply.url.startsWith("http:") && forwarderError(reply.headers);
+      if (error && !FATAL_REASONS.includes(error.reason)) throw error;
     } catch (error) {
       if (sender.signal?.aborted || sender.isLocal?.(error)) throw error;
       const hadNoEffect = error instanceof LeaseError && error.reason !== "NoResponse";
