@@ -100,8 +100,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         elapsed,
     );
     let check = |list: ListData| list.within_limit(ctx.max_list_proxies, &observed.proxies);
-    let list = list.map(|list| list.and_then(check));
-    observed.list = list;
+    observed.list = list.map(|list| list.and_then(check));
     let hundreds = u32::try_from(observed.proxies.len() / 100).unwrap_or(0);
     *pause = PAUSE_PER_HUNDRED_MEMBERS * hundreds;
     let scalers = ctx.scalers.get();
@@ -109,12 +108,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         scalers.and_then(|scalers| cooldown_growth::max_replicas(pool, &scalers.state()));
     unreadable.extend(ctx.unreadable.all());
     if let Some(problem) = unreadable_member(&unreadable, &observed.proxies) {
-        write_status(
-            ctx,
-            pool,
-            status::with_unreadable_member(pool, &problem, now),
-        )
-        .await?;
+        let status = status::with_unreadable_member(pool, &problem, now);
+        write_status(ctx, pool, status).await?;
         return Ok(Next::await_change());
     }
     for message in &observed.newly_exhausted {
