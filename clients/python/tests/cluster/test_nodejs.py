@@ -14,7 +14,7 @@ from crawling.node import connect, write_program
 from crawling.proxy_sites import apply_site, site_status
 from crawling.run import Run, pages
 from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
-from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN
+from crawling.web import CAPTCHA, DIRECT, EXITS, FORBIDDEN, Site, self_signed
 from test_docs import code_blocks
 from test_forwarder import installed_chromium, run_forwarder
 
@@ -24,7 +24,7 @@ from crawl_leases import lease
 FETCH = 'import { leaseFetch } from "crawl-leases/fetch";'
 CRAWLEE = 'import { leaseCrawler } from "crawl-leases/crawlee";'
 CHEERIO = CRAWLEE + 'import { CheerioCrawler } from "@crawlee/cheerio";'
-QUIET = {"CRAWLEE_LOG_LEVEL": "OFF", "CRAWLEE_PERSIST_STORAGE": "false"}
+QUIET = {"CRAWLEE_LOG_LEVEL": "ERROR", "CRAWLEE_PERSIST_STORAGE": "false"}
 
 
 def launch_options():
@@ -84,7 +84,7 @@ def test_a_code_block_works(documented, shop, text):
     file = write_program(text.replace('"eu"', '"six"'))
     output = documented.run("node", file, HTTPS_PROXY=f"http://{documented.address}", **QUIET)
     (exit,) = shop.addresses()
-    assert exit in EXITS and output == f"Hello, {exit}.\n"
+    assert exit in EXITS and f"Hello, {exit}." in output.splitlines()
 
 
 def test_the_package_has_types_and_the_version_of_the_workspace_and_can_be_required():
@@ -131,6 +131,34 @@ def test_mistakes_are_named_with_a_remedy(shop):
         await assert.rejects(crawler.run([site]), { reason: "NoForwarder" });"""
     run(f"http://127.0.0.1:{reserve_port()}", FETCH + CHEERIO + text, site=shop.http)
     assert [visit.path for visit in shop.visits] == ["http://px.invalid/turn"]
+
+
+def test_only_a_proxy_on_loopback_is_taken_for_the_forwarder():
+    text = """
+        import { BrowserSession } from "crawl-leases";
+        for (const [variable, ...expected] of [
+            ["http://127.0.0.1:3129", "http://127.0.0.1:3128", "session=a", "x"],
+            ["http://proxy.example.com:8080", "http://127.0.0.1:3128", "session=a", "x"],
+            ["http://pool=us,session=b:secret@localhost:4000", "http://localhost:4000", "pool=us,session=a", "secret"],
+        ]) {
+            process.env.HTTPS_PROXY = variable;
+            assert.deepEqual(Object.values(new BrowserSession({ session: "a" }).proxy), expected);
+        }"""
+    run("", text)
+
+
+def test_no_page_is_lost_to_a_broken_proxy_or_a_restart_of_the_forwarder(shop):
+    shop.break_first(502)
+    shop.delay, port = 0.5, reserve_port()
+    text = """
+        const fetch = leaseFetch({ tls, concurrency: 2 });
+        await Promise.all(urls.map(async (url) => assert((await fetch(url)).ok)));"""
+    with ExitStack() as forwarders:
+        forwarder = forwarders.enter_context(connect("six", port=port))
+        with started(forwarder, FETCH + text, urls=pages(shop.https, 16)):
+            wait_for("the first pages", lambda: len(shop.visits) > 2)
+            forwarders.close()
+            forwarders.enter_context(connect("six", port=port))
 
 
 def test_fetch_finds_the_forwarder_of_hold_with_its_password(shop):
@@ -224,6 +252,15 @@ def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop
     run("", FETCH + text, urls=pages(shop.http, 40))
 
 
+def test_a_page_starts_anew_when_its_turn_is_forgotten_but_not_for_ever(shop):
+    """The site also stands in for the forwarder."""
+    turn = (200, {}, json.dumps({"action": "Fetch", "id": "1", "user": "exit=a"}))
+    unknown = (404, {"Proxy-Status": 'kubectl-px; error=http_request_error; details="UnknownTurn: ask again"'}, "")
+    shop.policy = lambda visit: FORBIDDEN if visit.method == "GET" else turn if b"target" in visit.body else unknown
+    run(shop.http, FETCH + "assert.equal((await leaseFetch()(site)).status, 403);", site=shop.http)
+    assert sum(visit.method == "GET" for visit in shop.visits) == 11
+
+
 def test_crawlee_waits_for_an_exit_for_longer_than_its_timeouts(shop):
     text = """
         const brief = { navigationTimeoutSecs: 10, maxRequestRetries: 0, requestHandler() {} };
@@ -235,8 +272,32 @@ def test_crawlee_waits_for_an_exit_for_longer_than_its_timeouts(shop):
     with connect("one", "--wait=1s") as forwarder, ExitStack() as held:
         held.enter_context(lease("one"))
         with started(forwarder, FETCH + CHEERIO + text, site=shop.https) as process:
-            process.stdout.readline()
+            assert b"waited\n" in process.stdout
             held.close()
+
+
+def test_fetch_retries_a_broken_transfer_and_crawlee_a_refusal_over_http2(web, forwarder, shop):
+    """With any proxy, the client of Crawlee 3 takes a broken HTTP/2 response for a whole one."""
+    # For HTTP/2, Crawlee needs a certificate that names the host.
+    port = reserve_port(shop.host)
+    web.name(Site(shop.host, https=f"https://{shop.host}:{port}"), ["http2.test"])
+    text = """
+        import { createSecureServer } from "node:http2";
+        const seen = new Set();
+        const server = createSecureServer({ key: pem, cert: pem, allowHTTP1: true }, (request, response) => {
+            const status = request.url === "/" && !seen.has("/") ? 503 : 200;
+            response.writeHead(status, { "content-type": "text/html", "content-length": 7 });
+            if (seen.has(request.url)) return response.end(`HTTP/${request.httpVersionMajor}.`);
+            seen.add(request.url);
+            response.write("HT", () => response.destroy(new Error("broken")));
+        });
+        await new Promise((resolve) => server.listen(port, host, resolve).unref());
+        const [site, texts] = ["https://http2.test", []];
+        assert.match(await (await leaseFetch({ tls })(`${site}/fetch`)).text(), /HTTP/);
+        const requestHandler = ({ $ }) => void texts.push($.text());
+        await leaseCrawler(CheerioCrawler, {}, { requestHandler, maxRequestRetries: 0 }).run([site]);
+        assert.deepEqual(texts, ["HTTP/2."]);"""
+    run(forwarder, FETCH + CHEERIO + text, host=shop.host, port=port, pem=self_signed("http2.test")[2].decode())
 
 
 def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_once(forwarder, shop):
@@ -259,7 +320,9 @@ def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_
             },
             failedRequestHandler: ({ request }) => void (results[new URL(request.url).pathname] = request.retryCount),
         }).run(["login", "private", "forbidden", "film"].map((path) => `${site}/${path}`));
-        assert.deepEqual(results, { "/home": ["Welcome", { price: 7 }], "/forbidden": 0, "/film": 0 });"""
+        assert.deepEqual(results, { "/home": ["Welcome", { price: 7 }], "/forbidden": 0, "/film": 0 });
+        const mistyped = leaseCrawler(CheerioCrawler, { pool: "ue" }, { requestHandler() {} });
+        await assert.rejects(mistyped.run([site]), { reason: "LeaseRefused", message: /no ProxyPool/ });"""
     run(forwarder, CHEERIO + text, site=shop.http)
     headers = requests_for(shop, "/home")[0].headers
     assert headers["cookie"] == "user=7" and "Mozilla" in headers["user-agent"]

@@ -45,9 +45,11 @@ def write_program(text: str, name: str = "crawler.mjs") -> Path:
 
 
 @contextmanager
-def connect(pool: str, *flags: str, kubeconfig: str | None = None, without_auth: str = "none") -> Iterator[str]:
+def connect(
+    pool: str, *flags: str, kubeconfig: str | None = None, without_auth: str = "none", port: int = 0
+) -> Iterator[str]:
     """Runs `kubectl px connect`, and yields its URL."""
-    port = reserve_port()
+    port = port or reserve_port()
     flags += (f"--pool={pool}", f"--listen=127.0.0.1:{port}", f"--listen-without-auth={without_auth}")
     environment = {**os.environ, "KUBECONFIG": kubeconfig or os.environ["KUBECONFIG"]}
 

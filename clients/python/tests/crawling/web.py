@@ -233,12 +233,12 @@ async def _copy(reader, writer):
     writer.close()
 
 
-def self_signed():
+def self_signed(host="shop.example.com"):
     """Returns a context for servers, its certificate, and both the key and the certificate in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     name, now = x509.Name.from_rfc4514_string("CN=site"), datetime.now()
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(1), now + timedelta(2))
-    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName("shop.example.com")]), critical=False)
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
     certificate = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     both = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + certificate
