@@ -82,7 +82,7 @@ BENCHMARKS = {
     "hostile-site": (hostile_site, ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]),
 }
 GOALS = {
-    "1,000 sites on 6 slots": ("<= 1.50", lambda ours, peer: ours <= 1.5 * peer),
+    "1,000 sites on 6 slots": ("<= 1.20", lambda ours, peer: ours <= 1.2 * peer),
     "pages lost": ("none", lambda ours, peer: ours == 0),
 }
 

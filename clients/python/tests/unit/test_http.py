@@ -43,3 +43,8 @@ def test_repr_hides_the_body() -> None:
 
 def test_not_modified_has_no_body() -> None:
     assert asyncio.run(receive(b"HTTP/1.1 304 \r\nConnection: close\r\nContent-Length: 9\r\n\r\n")).body == b""
+
+
+def test_the_names_of_headers_ignore_case() -> None:
+    response = asyncio.run(receive(b"HTTP/1.1 429 \r\nretry-after:7 \r\nCONTENT-LENGTH: 2\r\n\r\nno more"))
+    assert (response.headers["Retry-After"], response.body) == ("7", b"no")

@@ -1,28 +1,25 @@
 """HTTP/1.1 for asyncio: as much as an API server needs, so that this package has no dependencies."""
 
 import asyncio
-import io
 import re
 import ssl
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from email.message import Message
-from http.client import HTTPException, parse_headers
 from urllib.parse import quote, urlsplit
 
 from .cluster import Cluster
 
-#: Limit for the headers of a response.
-MAX_HEADERS = 1 << 20
+#: Limits for the headers of a response: their bytes and their number.
+MAX_HEADERS, MAX_HEADER_LINES = 1 << 20, 100
 #: Idle connections that are kept for the next request.
-MAX_IDLE = 8
+MAX_IDLE = 16
 
 
 @dataclass
 class Response:
     status: int
-    headers: Message
+    headers: dict[str, str]
     #: It may have the password of a proxy.
     body: bytes = field(repr=False)
 
@@ -41,7 +38,7 @@ class Connection:
         self._writer = writer
         self.reusable = False
 
-    async def exchange(self, request: bytes) -> tuple[int, Message]:
+    async def exchange(self, request: bytes) -> tuple[int, dict[str, str]]:
         """Sends a request. Returns status code and headers of the response."""
         self.reusable = False
         self._writer.write(request)
@@ -49,19 +46,19 @@ class Connection:
         status = 100
         while status < 200:
             head = await self._reader.readuntil(b"\r\n\r\n")
-            status_line, _, rest = head.partition(b"\r\n")
+            status_line, *lines = head.splitlines()[:-1]
             status = _number(rb"HTTP/1\.[01] (\d{3})", status_line, 10)
-        try:
-            headers = parse_headers(io.BytesIO(rest))
-        except HTTPException:
-            raise ConnectionError("the headers of the response are too large") from None
+        if len(lines) > MAX_HEADER_LINES:
+            raise ConnectionError("the headers of the response are too large")
+        # The parser of the standard library is slow, because it is made for e-mail.
+        fields = (line.decode("latin-1").partition(":") for line in lines)
+        headers = {name.title(): value.strip() for name, _, value in fields}
         # These have no body, whatever their headers say.
         if status in (204, 304):
-            del headers["Content-Length"], headers["Transfer-Encoding"]
-            headers["Content-Length"] = "0"
+            headers |= {"Content-Length": "0", "Transfer-Encoding": ""}
         return status, headers
 
-    async def body(self, headers: Message) -> AsyncGenerator[bytes, None]:
+    async def body(self, headers: dict[str, str]) -> AsyncGenerator[bytes, None]:
         """Yields the parts of the body as they arrive."""
         if headers.get("Transfer-Encoding", "").lower() == "chunked":
             while size := _number(rb"([0-9a-fA-F]+)[;\s]", await self._reader.readline(), 16):

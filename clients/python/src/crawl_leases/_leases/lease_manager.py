@@ -37,7 +37,9 @@ WANTED_IDLE_SECONDS = 1.0
 ERROR_PAUSE_SECONDS = 2.0
 TICK_SECONDS = 0.25
 #: For so many seconds, a pool that had no free slot is assumed to have none but those of this crawler.
-FULL_SECONDS = 5.0
+FULL_SECONDS = 15.0
+#: A site that has waited so many seconds for one of these slots joins the server's queue.
+QUEUE_AFTER = 5.0
 #: Seconds between two messages about waiting requests.
 LOG_SECONDS = 30.0
 
@@ -67,6 +69,8 @@ class LeaseManager:
         self._unsent: set[asyncio.Task[Any]] = set()
         #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
         self._full: dict[str | None, tuple[float, int]] = {}
+        #: The pools in which the present update has found no slot, so that other waiting sites need not count again.
+        self._without_slot: set[str | None] = set()
         self._released = asyncio.Event()
         self._ticker: asyncio.Task[Any] | None = None
         self._update: asyncio.Handle | None = None
@@ -221,8 +225,10 @@ class LeaseManager:
         with self._lock:
             self._count_successes()
             waiting = [leases for leases in self._sets.values() if leases.waiters]
+            self._without_slot.clear()
             for leases in waiting:
-                leases.update()
+                if leases.size or self.may_create(leases):
+                    leases.update()
             if needy := [(leases, leases.is_blocked) for leases in waiting if leases.needs_slot]:
                 self._release_idle(needy)
             self._has_waiters = any(leases.waiters for leases in waiting)
@@ -245,8 +251,10 @@ class LeaseManager:
     def may_create(self, leases: LeaseSet) -> bool:
         """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
         now, pool = monotonic(), leases.wanted.pool
-        if leases.members or now > leases.last_progress + FULL_SECONDS:
+        if leases.members or now > leases.last_progress + QUEUE_AFTER:
             return True
+        if pool in self._without_slot:
+            return False
         others = [other for other in self._sets.values() if other.wanted.pool == pool]
         until, slots = self._full.get(pool, (0.0, 1))
         if now > until:
@@ -257,7 +265,9 @@ class LeaseManager:
         self._full[pool] = until, slots
         # A lease that waits for the end of a cooldown takes no slot.
         taken = sum(other.size if other.denial is None else len(other.ready) for other in others)
-        return taken + len(self._unsent) < slots
+        if taken + len(self._unsent) >= slots:
+            self._without_slot.add(pool)
+        return pool not in self._without_slot
 
     def has_other_proxy(self, leases: LeaseSet) -> bool:
         """Whether another site has a proxy that this one has not, or is about to get or to release one."""
