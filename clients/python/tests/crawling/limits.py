@@ -157,6 +157,17 @@ class Blocklist(Limit):
         return [("most requests to a banned exit", max(self._requests.values()) - self._after, 15)]
 
 
+class LimitedBlocklist(Blocklist):
+    """The addresses that it does not ban may send one request in five seconds."""
+
+    def __init__(self, fifths: int) -> None:
+        super().__init__(fifths)
+        self._bucket = Bucket(0.2, 1, retry_after=5)
+
+    def refusal(self, address: str, now: float) -> Response | None:
+        return super().refusal(address, now) or self._bucket.refusal(address, now)
+
+
 class Outage(Limit):
     """Answers 503 for so many seconds, from the hundredth request on."""
 
