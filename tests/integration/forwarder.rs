@@ -3,6 +3,7 @@
 mod bans;
 mod failures;
 mod full_pool;
+mod limited_sites;
 mod new_addresses;
 mod pacing;
 mod rotation;
@@ -10,6 +11,7 @@ mod rust_client;
 mod scaling;
 mod setup;
 mod spreading;
+mod turns;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

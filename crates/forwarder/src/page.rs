@@ -43,7 +43,7 @@ impl Response {
         self.result == Some(result)
     }
 
-    fn asked_pause(self) -> Duration {
+    pub(crate) fn asked_pause(self) -> Duration {
         Duration::from_secs(self.retry_after.unwrap_or(0).into())
     }
 }

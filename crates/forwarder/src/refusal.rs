@@ -36,6 +36,7 @@ kinds! {
     InvalidUserName: BAD_REQUEST, "http_request_error";
     NotAProxyRequest: BAD_REQUEST, "http_request_error";
     UnknownExit: NOT_FOUND, "http_request_error";
+    UnknownTurn: NOT_FOUND, "http_request_error";
     UserNameRequired: PROXY_AUTHENTICATION_REQUIRED, "http_request_denied";
     WrongPassword: PROXY_AUTHENTICATION_REQUIRED, "http_request_denied";
     HandshakeTimeout: REQUEST_TIMEOUT, "http_request_error";

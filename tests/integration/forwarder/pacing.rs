@@ -104,7 +104,7 @@ async fn a_report_about_a_tunnel_pauses_its_exit_and_teaches_no_rate() {
         for result in join_all((0..3).map(|_| forwarder.post(&user, report))).await {
             result.unwrap();
         }
-        tunnel.wait_until_closed().await;
+        assert!(tunnel.works().await, "a pause cuts no response");
     }
     assert!(to_other.works().await);
     assert_eq!(fleet.cooldowns(), "");

@@ -47,6 +47,9 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
     assert_eq!(kept.len(), 2);
 
     let report = format!("/report?target={}&exit={early}", shop.ip());
+    let rate_limit = format!("{report}&result=RateLimited");
+    forwarder.post("-", &rate_limit).await.unwrap();
+    assert_eq!(fleet.cooldowns(), "", "an exit that was left only pauses");
     forwarder.post("-", &report).await.unwrap();
     assert_eq!(fleet.cooldowns(), format!("{early};"));
     assert!(open.works().await);

@@ -107,7 +107,10 @@ impl Fleet {
         let cluster = self.env.cluster;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.free_port().unwrap()));
         let mut command = Command::new(program("kubectl-px").await);
-        command.args(["connect", "--pool=eu", "--listen-without-auth=none"]);
+        command.args(["connect", "--listen-without-auth=none"]);
+        if !flags.iter().any(|flag| flag.starts_with("--pool=")) {
+            command.arg("--pool=eu");
+        }
         command.arg(format!("--listen={address}")).args(flags);
         command.env("KUBECONFIG", &self.kubeconfig);
         let process = cluster
@@ -161,12 +164,16 @@ impl Fleet {
     }
 
     pub(super) fn learned_rate(&self, site: SocketAddr) -> Option<f64> {
-        let (name, rate) = (
+        self.site_status(site, "learnedRequestsPerSecond")
+    }
+
+    pub(super) fn site_status(&self, site: SocketAddr, field: &str) -> Option<f64> {
+        let (name, path) = (
             site.ip().to_string(),
-            "-o=jsonpath={.status.learnedRequestsPerSecond}",
+            format!("-o=jsonpath={{.status.{field}}}"),
         );
-        let learned = self.kubectl(&["get", "proxysite", &name, "--ignore-not-found", rate]);
-        learned.parse().ok()
+        let value = self.kubectl(&["get", "proxysite", &name, "--ignore-not-found", &path]);
+        value.parse().ok()
     }
 
     pub(super) async fn proxies(&self) -> Vec<Proxy> {
@@ -324,6 +331,13 @@ impl Forwarder {
     pub(super) async fn get(&self, user: &str, site: SocketAddr) -> String {
         let response = self.send(user, &format!("GET http://{site}/")).await;
         response.map_or_else(|head| head, |(head, _)| head)
+    }
+
+    /// Posts these fields to `/turn`, and returns the answer.
+    pub(super) async fn turn(&self, user: &str, fields: &str) -> serde_json::Value {
+        let request = format!("POST http://px.invalid/turn?{fields}");
+        let (_, stream) = self.send(user, &request).await.unwrap();
+        serde_json::from_str(&stream.lines().next_line().await.unwrap().unwrap()).unwrap()
     }
 
     pub(super) async fn post(&self, user: &str, path: &str) -> Result<(), String> {

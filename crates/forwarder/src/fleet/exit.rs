@@ -45,6 +45,8 @@ pub(super) struct TurnRecord {
     pub(super) visit: Option<Arc<Visit>>,
     /// The number of turns whose report has not come yet.
     pub(super) open: usize,
+    /// Each of them may open one connection.
+    pub(super) free_connections: usize,
     /// The latest start of a request that has worked.
     pub(super) worked_from: Option<Duration>,
     /// Whether their connections have received something since this was last reset.
@@ -126,6 +128,16 @@ impl Exit {
                 view.closed.push(domain);
             }
         });
+    }
+
+    /// Whether a connection belongs to an open turn, and so needs none of its own. A browser opens several for one page,
+    /// which only a ceiling forbids.
+    pub(super) fn covers_connection(&self, domain: &str) -> bool {
+        let has_ceiling = self.view.borrow().limited.contains(domain);
+        let mut turns = self.turns.lock();
+        let is_covered = turns.open > 0 && (turns.free_connections > 0 || !has_ceiling);
+        turns.free_connections = turns.free_connections.saturating_sub(1);
+        is_covered
     }
 
     pub(super) fn set_limited_sites(&self, sites: &LimitedSites) {

@@ -20,6 +20,8 @@ use crate::refusal::{Kind, Refusal};
 
 /// How long open tunnels may go on after their lease has given up the exit.
 const GRACE: Duration = Duration::from_secs(30);
+/// A download that has outlasted its turn gets that time so often.
+const GRACES_OF_DOWNLOAD: usize = 20;
 /// How often a new lease asks for another proxy if it gets one that has failed, and how long it waits for each.
 const MAX_REPLACEMENTS: usize = 3;
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -123,6 +125,9 @@ async fn add_exit(
         {
             state.update_pace(id, grant.pacer().and_then(|pacer| pacer.outlook()));
             let exit = Arc::new(Exit::new(lease, spec, grant, &identity));
+            if let Some(sites) = state.limited_sites(exit.spec.pool_ref.as_ref()) {
+                exit.set_limited_sites(sites);
+            }
             table.exits.insert(id, Arc::clone(&exit));
             tokio::spawn(follow(Arc::clone(fleet), id, exit, outdated));
         }
@@ -195,10 +200,11 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
             () = fleet.clock.sleep(until_next_end.unwrap_or_default()), if next_end.is_some() => {},
         }
     }
-    // A download may outlast its turn.
-    exit.turns.lock().is_receiving = true;
-    while std::mem::take(&mut exit.turns.lock().is_receiving) {
+    for _ in 0..GRACES_OF_DOWNLOAD {
         fleet.clock.sleep(GRACE).await;
+        if !std::mem::take(&mut exit.turns.lock().is_receiving) {
+            break;
+        }
     }
     exit.close_tunnels(None);
     fleet.table.lock().exits.remove(&id);

@@ -36,8 +36,7 @@ pub(super) async fn take_turn(
             return Ok(usage);
         };
         let is_of_session = key.selection.session.is_some() && connection.tried.is_none();
-        if is_of_session && usage.exit.turns.lock().open > 0 {
-            // Its client has waited for this turn already.
+        if is_of_session && usage.exit.covers_connection(pacer.domain()) {
             return Ok(usage);
         }
         usage.turn = if let Some(turn) = pacer.try_turn() {

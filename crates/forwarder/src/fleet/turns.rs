@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::SessionPolicy;
-use crawl_api::pace::Evidence;
+use crawl_api::pace::{Evidence, MAX_PAUSE};
 use lease_client::{LeaseClient, Pacer, RateRefusal, ReportResult, Traffic, Turn};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -25,8 +25,8 @@ use crate::user::EXIT_KEY;
 
 /// A turn keeps its lease busy for at most this long, because its client may have died.
 const REPORT_TIMEOUT: Duration = Duration::from_mins(2);
-/// If a refused exit cannot pause, the page waits this long instead.
-const DELAY_WITHOUT_PAUSE: Duration = Duration::from_millis(500);
+/// If a refused exit cannot pause, the page waits instead: this long for each of its refusals.
+const DELAY_WITHOUT_PAUSE: Duration = Duration::from_millis(250);
 
 /// The report of a turn, the wish for the next one, or both.
 #[derive(Debug, Default)]
@@ -49,6 +49,16 @@ pub(crate) async fn next_turn(
     let page = request
         .id
         .and_then(|id| fleet.table.lock().turns.remove(&id));
+    if page.is_none()
+        && request
+            .response
+            .result
+            .is_some_and(|it| it != ReportResult::Ok)
+    {
+        return Err(
+            Kind::UnknownTurn.because("this turn is over: ask for a new one, and repeat the page")
+        );
+    }
     if let Some(page) = page {
         let (client, answer) = oneshot::channel();
         drop(page.send((request.response, client)));
@@ -132,7 +142,13 @@ impl Attempts {
             retry: None,
             tried: Some(&self.tried),
         };
-        let mut usage = match take_turn(&self.fleet, &self.key, connection).await {
+        let client = self.client.as_mut()?;
+        let taken = tokio::select! {
+            biased;
+            () = client.closed() => return None,
+            taken = take_turn(&self.fleet, &self.key, connection) => taken,
+        };
+        let mut usage = match taken {
             Ok(usage) => usage,
             Err(refusal) => {
                 drop(self.client.take()?.send(Err(refusal)));
@@ -167,6 +183,7 @@ impl Attempts {
         {
             let mut turns = exit.turns.lock();
             (turns.visit, turns.open) = (Some(Arc::clone(visit)), turns.open + 1);
+            turns.free_connections = turns.open.min(turns.free_connections + 1);
         }
         let user = format!("{EXIT_KEY}{name}");
         let answer = json!({"action": action, "id": id, "user": user, "exit": name, "exitIP": visit.exit.ip});
@@ -203,11 +220,22 @@ impl Attempts {
         self.tried.push(refused.lease);
         if is_exit_at_fault {
             self.blame(&refused, false).await;
-            return delay.map(|delay| outlook.map_or(DELAY_WITHOUT_PAUSE, |_| delay));
+            let mut pause = DELAY_WITHOUT_PAUSE * u32::try_from(self.tried.len()).ok()?;
+            if self.key.selection.session.is_some() {
+                pause = pause.max(response.asked_pause().min(MAX_PAUSE));
+            }
+            return delay.map(|delay| outlook.map_or(pause, |_| delay));
         }
         let has_worked = refused.exit.turns.lock().worked_from.is_some();
-        let has_no_comparison = is_first && !has_worked && !response.has_control_page;
-        if has_no_comparison && self.key.selection.session.is_some() {
+        let has_no_comparison = is_first
+            && !response.has_control_page
+            && !self
+                .fleet
+                .table
+                .lock()
+                .state
+                .may_have_logged_in(&usage.visit);
+        if has_no_comparison && delay.is_some() && self.key.selection.session.is_some() {
             self.replace(&refused).await;
         }
         // Otherwise a broken proxy would create a `ProxySite` for each site of a broad crawl.

@@ -127,17 +127,14 @@ pub(super) fn pin(
     };
     let table = fleet.table.lock();
     let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| *own == name);
-    let exit = table.exits.values().find(is_named).cloned();
-    let turns = exit.as_ref().map(|exit| exit.turns.lock());
-    let (visit, open) = turns
-        .and_then(|it| Some((it.visit.clone()?, it.open)))
-        .ok_or_else(|| {
-            Kind::UnknownExit
-                .because("no recent turn has had this user name: ask /turn for a new one")
-        })?;
+    let exit = table.exits.values().find(is_named);
+    let known = exit.and_then(|exit| Some((exit.turns.lock().visit.clone()?, Arc::clone(exit))));
+    let (visit, exit) = known.ok_or_else(|| {
+        Kind::UnknownExit.because("no recent turn has had this user name: ask /turn for a new one")
+    })?;
     caller.selection.clone_from(&visit.key.selection);
     let may_carry = if to.domain == visit.to.domain {
-        open > 0
+        exit.covers_connection(&to.domain)
     } else {
         table.state.may_carry(&visit, to, fleet.clock.elapsed())
     };
@@ -153,7 +150,7 @@ pub(super) fn pin(
         moved_from: None,
         has_failed_before: true,
     };
-    let mut usage = Usage::new(fleet, admission, exit)?;
+    let mut usage = Usage::new(fleet, admission, Some(exit))?;
     usage.is_pinned = true;
     Ok(Some(usage))
 }

@@ -1,7 +1,8 @@
-//! The connection of a client of plain HTTP, with two things that hyper's server cannot do.
+//! The connection of a client of plain HTTP, with three things that hyper's server cannot do.
 //!
 //! It sends interim responses such as 103, which a proxy must pass on (RFC 9110, section 15.2). And it percent-encodes the
-//! characters in a URL that hyper refuses, but that clients send and other proxies accept.
+//! characters in a URL that hyper refuses, but that clients send and other proxies accept. It also notices when a client
+//! that waits for a turn hangs up.
 
 use std::fmt::Write as _;
 use std::io;
@@ -31,6 +32,7 @@ pub(super) struct Exchange {
     is_uploading: AtomicBool,
     /// The next bytes of the client begin a request.
     expects_head: AtomicBool,
+    ends_at_hang_up: AtomicBool,
 }
 
 #[derive(Default)]
@@ -52,6 +54,11 @@ impl Exchange {
         self.is_uploading.store(false, Ordering::Relaxed);
     }
 
+    /// The present request is dropped if the client closes its side of the connection.
+    pub(super) fn end_at_hang_up(&self) {
+        self.ends_at_hang_up.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn send_interim(&self, head: &[u8]) {
         let mut interim = self.interim.lock();
         if interim.is_accepted && interim.unsent.len() < MAX_INTERIM_BYTES {
@@ -62,6 +69,7 @@ impl Exchange {
 
     /// Waits until the interim responses have been sent, so that the final one can follow.
     pub(super) async fn end_request(&self, becomes_tunnel: bool) {
+        self.ends_at_hang_up.store(false, Ordering::Relaxed);
         self.interim.lock().is_accepted = false;
         while !self.interim.lock().unsent.is_empty() {
             self.flushed.notified().await;
@@ -183,6 +191,18 @@ impl AsyncWrite for ClientStream {
     /// hyper flushes only when it has written all that it has, so an interim response cannot end up inside another one.
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.exchange.flusher.register(context.waker());
+        if self.exchange.ends_at_hang_up.load(Ordering::Relaxed) && self.encoded.is_empty() {
+            let mut byte = [0];
+            let mut read = ReadBuf::new(&mut byte);
+            if Pin::new(&mut self.stream)
+                .poll_read(context, &mut read)?
+                .is_ready()
+                && read.filled().is_empty()
+            {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+            }
+            self.encoded.extend_from_slice(read.filled());
+        }
         ready!(self.poll_interim(context, true))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }

@@ -138,7 +138,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             },
             "id" => request.id = Some(value),
             "result" => response.result = Some(parse_result(&value)?),
-            // Some sites refuse with a status such as 999.
+            // Some sites answer with a status such as 999.
             "httpStatus" => response.status = Some(parse_status(&value, 999)?),
             "retryAfterSeconds" => response.retry_after = Some(parse_seconds(&value)?),
             "control" => response.has_control_page = flag()?,

@@ -169,7 +169,10 @@ impl Requests<'_> {
         let caller = self.client.caller(selection);
         let answer = match command {
             Command::Report(report) => fleet::report(fleet, caller, *report).await?,
-            Command::Turn(request) => fleet::next_turn(fleet, caller, request).await?,
+            Command::Turn(request) => {
+                self.exchange.end_at_hang_up();
+                fleet::next_turn(fleet, caller, request).await?
+            },
         };
         let mut response = text_response(format!("{answer}\n"));
         headers::add(

@@ -74,7 +74,11 @@ impl State {
         let tried = connection.tried.unwrap_or_default();
         if let Some(route) = self.routes.get_mut(&route_id) {
             let reported = connection.tried.map(|_| connection.to.domain.clone());
+            if route.reported_sites.len() > MAX_VISITS {
+                route.reported_sites.clear();
+            }
             route.reported_sites.extend(reported);
+            route.may_have_logged_in |= route.reported_sites.is_empty();
             route.total_connections += usize::from(connection.retry.is_none());
             route.used_at = now;
             route.record_need(need.max(tried.len() + 1), now);
@@ -128,6 +132,7 @@ impl State {
         let (id, key) = (RouteId(self.next_number()), Arc::new(key.clone()));
         let mut route = Route::new(id, Arc::clone(&key), now);
         route.session_exit = self.past_sessions.remove(&key).map(|(exit, _)| exit);
+        route.may_have_logged_in = route.session_exit.is_some();
         let limited = self.limited_sites.get(&key.selection.pool);
         route.limited_sites = limited.cloned().unwrap_or_default();
         self.routes.insert(id, route);

@@ -41,8 +41,19 @@ impl State {
 
     /// A client has reported a response. Returns whether the one before it was a refusal.
     pub(crate) fn record_response(&mut self, id: LeaseId, refused_at: Option<Duration>) -> bool {
-        self.lease_mut(id)
-            .is_some_and(|lease| std::mem::replace(&mut lease.refused_at, refused_at).is_some())
+        let Some((route, lease)) = self.leases.get_mut(&id) else {
+            return false;
+        };
+        if let Some(route) = self.routes.get_mut(route) {
+            route.may_have_logged_in |= refused_at.is_none();
+        }
+        std::mem::replace(&mut lease.refused_at, refused_at).is_some()
+    }
+
+    pub(crate) fn may_have_logged_in(&self, visit: &Visit) -> bool {
+        self.routes
+            .get(&visit.route)
+            .is_none_or(|route| route.may_have_logged_in)
     }
 
     /// Whether the lease of a visit may carry a connection to this destination.

@@ -101,6 +101,8 @@ pub(super) struct Route {
     pub(super) limited_sites: LimitedSites,
     /// The registrable domains for which its clients take turns, and report the responses.
     pub(super) reported_sites: BTreeSet<String>,
+    /// A turn has worked, or it had connections before its first turn.
+    pub(super) may_have_logged_in: bool,
     pub(super) requests: Vec<RequestId>,
     /// The latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -138,6 +140,7 @@ impl Route {
             may_be_blocked: false,
             limited_sites: Arc::default(),
             reported_sites: BTreeSet::new(),
+            may_have_logged_in: false,
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),
