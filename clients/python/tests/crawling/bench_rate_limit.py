@@ -25,6 +25,7 @@ from .limits import (
     ForbiddenPages,
     Hit,
     Limit,
+    LimitedBlocklist,
     Lottery,
     Outage,
     Window,
@@ -139,6 +140,14 @@ KINDS |= {
         "100 exits, HAProxy, 2 in 10 s", limit=partial(Haproxy, 2, 10), rate=0.2, exits=100, length=5
     ),
     "banned-100": _refusing("100 exits, 60 of them banned", partial(Blocklist, 3), 0.32, 3, exits=100),
+    "banned-limit-100": _limited(
+        "100 exits, 60 banned, one request in 5 s",
+        limit=partial(LimitedBlocklist, 3),
+        rate=0.08,
+        exits=100,
+        length=5,
+        goals=(0.9, 1),
+    ),
     "banned-10": _refusing("two exits are banned after 20 pages", partial(Blocklist, 1, 20), 1.6, 3.4, page_seconds=1),
     "banned-rotating": _refusing("rotating gateway, 80 % banned", partial(Blocklist, 4), 3.2, 1.5, gateway="rotating"),
     "banned-sessions": _refusing(
