@@ -223,7 +223,7 @@ impl Collector {
         } else if self.args.dry_run {
             Some("it runs with --gc-dry-run or --dry-run")
         } else {
-            let cause = "they are more than a tenth of all instances";
+            let cause = "they are more than a tenth of all instances. It may still delete a few that are much older than the rest";
             found.too_many.then_some(cause)
         };
         view.kept_because = kept_because.map(Into::into);

@@ -129,3 +129,18 @@ impl FromIterator<(String, Arc<Middleware>)> for Providers {
         Self(Arc::new(providers.into_iter().collect()))
     }
 }
+
+/// Gives each provider the default limits, and metrics that are not exported.
+impl FromIterator<(String, Arc<dyn Provider>)> for Providers {
+    fn from_iter<I: IntoIterator<Item = (String, Arc<dyn Provider>)>>(providers: I) -> Self {
+        let wrap = |(name, provider): (String, _)| {
+            let clock = runtime_kit::SystemClock::shared();
+            let limiter = RateLimiter::new(&name, Limits::default(), Arc::clone(&clock));
+            // An empty registry refuses no metric.
+            let metrics = RequestMetrics::register(&prometheus::Registry::new()).ok()?;
+            let wrapped = Middleware::new(name.clone(), provider, metrics, clock, limiter);
+            Some((name, Arc::new(wrapped)))
+        };
+        providers.into_iter().filter_map(wrap).collect()
+    }
+}

@@ -116,6 +116,10 @@ impl Boot {
     }
 }
 
+#[expect(
+    clippy::print_stdout,
+    reason = "make test-slow-boot shows these figures"
+)]
 fn print_wait(cloud: &str, created: Timestamp, delay: u64, leased: Timestamp) {
     let wait = leased.duration_since(created + Duration::from_secs(delay));
     println!(

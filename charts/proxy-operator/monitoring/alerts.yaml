@@ -109,7 +109,8 @@ groups:
       runbook_url: docs/operations.md#proxylistnotfollowed
   - alert: ProxyReplacementChurn
     expr: |
-      sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3
+      (sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3
+        or sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause="Banned"}[1h])) > 2.5)
         > sum by (namespace, pool) (max by (namespace, pool, phase) (proxy_operator_proxies)) / 5
     for: 15m
     labels: {severity: warning}

@@ -14,6 +14,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
 const STRIKES: u32 = 3;
 const DOUBTFUL_STRIKES: u32 = 6;
 const RATE_LIMITED_STRIKES: u32 = 12;
+/// Further attempts wait this long, so that the server can learn a rate before they run out.
+const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// The delays of a page double up to this time, so that its rate limits outlast a minute.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
@@ -103,14 +105,22 @@ impl Page {
         if refusal.is_last_attempt || !has_patience || self.strikes >= self.most_strikes(refusal) {
             return None;
         }
+        let Some(doublings) = self.strikes.checked_sub(STRIKES).filter(|_| is_strike) else {
+            return Some(Duration::ZERO);
+        };
         // Without control requests, only time can show that the page is not the cause.
-        let waits =
-            is_strike && (refusal.is(ReportResult::RateLimited) || !refusal.has_control_page);
-        let doublings = self.strikes.checked_sub(STRIKES).filter(|_| waits);
-        Some(doublings.map_or(Duration::ZERO, |doublings| {
-            let doubled = Duration::from_secs(1 << doublings).min(MAX_DELAY);
+        let grows = refusal.is(ReportResult::RateLimited) || !refusal.has_control_page;
+        let doubled = (FIRST_DELAY * (1 << doublings)).min(MAX_DELAY);
+        Some(if grows {
             doubled.max(refusal.asked_pause().min(MAX_PAUSE))
-        }))
+        } else {
+            FIRST_DELAY
+        })
+    }
+
+    /// The exits of so many strikes have paused since, so the page was probably not their cause.
+    pub(crate) fn forgive(&mut self, strikes: usize) {
+        self.strikes = self.strikes.saturating_sub(strikes.try_into().unwrap_or(0));
     }
 
     fn most_strikes(&self, refusal: Response) -> u32 {
@@ -149,6 +159,18 @@ mod tests {
                 (delays.len() + 1, delays.iter().sum::<Duration>().as_secs()),
                 (attempts, seconds)
             );
+        }
+    }
+
+    #[test]
+    fn strikes_on_exits_that_pause_afterwards_use_up_no_attempts() {
+        let mut page = Page::default();
+        for _ in 0..20 {
+            assert!(
+                page.count(refusal(503, true), true, Duration::ZERO)
+                    .is_some()
+            );
+            page.forgive(1);
         }
     }
 

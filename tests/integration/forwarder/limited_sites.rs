@@ -63,7 +63,7 @@ async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_show() {
     let fleet = Fleet::start("forwarder-limits-session", |pool| {
-        pool.template.spec.max_leases = 1
+        pool.template.spec.max_leases = 1;
     })
     .await;
     let (shop, other, user) = (site(1).await, site(2).await, "account-7");
@@ -91,7 +91,7 @@ async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_
 #[tokio::test(flavor = "multi_thread")]
 async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
     let fleet = Fleet::start("forwarder-limits-full", |pool| {
-        (pool.replicas, pool.template.spec.max_leases) = (1, 1)
+        (pool.replicas, pool.template.spec.max_leases) = (1, 1);
     })
     .await;
     let (first, open, shop) = (site(1).await, site(2).await, site(3).await);
@@ -113,4 +113,20 @@ async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
         fleet.leases().await[0].spec.target,
         Some(shop.ip().to_string())
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_ceiling_reaches_a_running_crawl_before_its_renewal() {
+    let fleet = Fleet::start("forwarder-limits-new", |_| {}).await;
+    let (forwarder, shop) = (fleet.forwarder(&["--ttl=20m"]).await, site(1).await);
+    let _tunnel = forwarder.open("-", shop).await;
+    fleet
+        .limit_site(&shop.ip().to_string(), json!({"maxRequestsPerSecond": 2}))
+        .await;
+    wait_for("its first report", async || {
+        fleet
+            .site_status(shop, "unpacedLeases")
+            .filter(|it| *it > 0.0)
+    })
+    .await;
 }

@@ -17,6 +17,7 @@ use crate::support::{ban_member, create, deleted, wait_for, wait_until};
 async fn start_replacing(namespace: &'static str, replicas: i32) -> Fleet {
     Fleet::start(namespace, |pool| {
         (pool.replicas, pool.replace_banned) = (replicas, Some(ReplaceBanned::default()));
+        pool.limits.get_or_insert_default().creates_per_hour = Some(100);
     })
     .await
 }

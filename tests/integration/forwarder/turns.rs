@@ -69,7 +69,7 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
     let fleet = Fleet::start("forwarder-turns-rate", |pool| {
-        pool.template.spec.max_leases = 4
+        pool.template.spec.max_leases = 4;
     })
     .await;
     let (forwarder, clock) = (fleet.forwarder(&[]).await, SystemClock::shared());

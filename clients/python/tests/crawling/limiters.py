@@ -33,7 +33,8 @@ class Limiter(Limit):
     @property
     def hits(self) -> list[Hit]:
         *lines, self._unread = (self._unread + self._log.read()).split("\n")
-        self._hits += map(self.read, lines)
+        # HAProxy also logs the TLS handshakes with which Crawlee only asks for the protocol.
+        self._hits += (self.read(line) for line in lines if line != "error")
         return sorted(self._hits)
 
     @contextmanager
@@ -116,6 +117,7 @@ class Haproxy(Limiter):
                 log stdout format raw daemon
                 log-format "%Ts.%ms %HP %ST"
                 option dontlognull
+                error-log-format "error"
                 timeout connect 5s
                 timeout client 60s
                 timeout server 60s

@@ -141,6 +141,9 @@ impl Exit {
     }
 
     pub(super) fn set_limited_sites(&self, sites: &LimitedSites) {
+        if let Some(pacer) = self.pacer.as_ref().filter(|it| sites.contains(it.domain())) {
+            pacer.ask_for_pace();
+        }
         self.view
             .send_modify(|view| view.limited = Arc::clone(sites));
     }

@@ -202,6 +202,8 @@ impl Attempts {
     async fn handle_refusal(&mut self, usage: &mut Usage, refused: Reported) -> Option<Duration> {
         let (response, outlook) = (refused.response, refused.pacer().map(Pacer::outlook));
         self.page.is_site_fickle |= outlook != Some(None);
+        let explained = self.suspects.extract_if(.., |it| it.has_paused()).count();
+        self.page.forgive(explained);
         let state = if outlook.flatten().is_some_and(|it| it.is_refused) {
             ExitState::AfterPause
         } else if refused.follows_refusal || outlook.is_none() {

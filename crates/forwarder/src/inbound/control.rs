@@ -138,6 +138,11 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             },
             "id" => request.id = Some(value),
             "result" => response.result = Some(parse_result(&value)?),
+            // This is how curl prints a missing header, and a missing response.
+            "retryAfterSeconds" if value.is_empty() => {},
+            "httpStatus" if value == "000" => {
+                response.result = response.result.or(Some(ReportResult::Error))
+            },
             // Some sites answer with a status such as 999.
             "httpStatus" => response.status = Some(parse_status(&value, 999)?),
             "retryAfterSeconds" => response.retry_after = Some(parse_seconds(&value)?),
@@ -225,6 +230,8 @@ mod tests {
             let error = parse_turn(query, b"").unwrap_err();
             assert!(error.contains(problem), "{query}: {error}");
         }
+        let of_curl = parse_turn("id=1&httpStatus=000&retryAfterSeconds=", b"").unwrap();
+        assert!(of_curl.response.is(ReportResult::Error));
         let captcha = parse_turn(
             "",
             br#"{"id": "1", "httpStatus": 200, "result": "Banned", "retry": false}"#,

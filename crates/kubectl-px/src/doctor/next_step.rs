@@ -208,7 +208,8 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
         return next(list_remedy(&list.reason), None);
     }
     if is_false(c::READY) && pool.spec.replicas > 0 {
-        return next(POOL_GROWS, None);
+        let stalled = pool.condition(c::STALLED).filter(|it| it.status == "True");
+        return next(stalled.map_or(POOL_GROWS, |_| POOL_IS_STALLED), None);
     }
     let bans = pool.condition(c::BAN_REPLACEMENT);
     if let Some(stop) = bans.filter(|bans| bans.status == "False") {
@@ -221,6 +222,8 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
 }
 
 const POOL_GROWS: &str = "the operator continues until all members are ready";
+const POOL_IS_STALLED: &str =
+    "the pool is stalled, so waiting will not help: remove the cause that is shown above";
 const POOL_SHRINKS: &str = "the pool deletes its surplus members when their leases have ended";
 const POOL_WORKS: &str = "nothing";
 const PROXY_WORKS: &str = "nothing: the proxy works";

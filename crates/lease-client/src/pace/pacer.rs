@@ -340,10 +340,15 @@ impl Pacer {
         if is_first {
             let pacers = self.site.pacers.lock().clone();
             let others = pacers.iter().filter_map(Weak::upgrade);
-            for other in others.filter(|other| !other.has_pace()) {
-                other.timekeeper.lock().report_by(now);
-                other.changed.send_replace(());
-            }
+            others.for_each(|other| other.ask_for_pace());
+        }
+    }
+
+    /// The site has got a limit. A lease without a pace asks for it now, instead of at its next renewal.
+    pub fn ask_for_pace(&self) {
+        if !self.has_pace() {
+            self.timekeeper.lock().report_by(self.clock.elapsed());
+            self.changed.send_replace(());
         }
     }
 

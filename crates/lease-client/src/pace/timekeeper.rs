@@ -264,7 +264,9 @@ impl Timekeeper {
         if self.since.is_none() || (was_idle && !reports_regularly) {
             (self.since, self.successes) = (Some(now), 0);
         }
-        if self.refusals_in_a_row > 0 && self.latest_turn != self.present_turn() {
+        // A program that counts pages may need a second request to judge the first. Some sites count refused ones too.
+        let is_probe = self.counts_pages || self.latest_turn != self.present_turn();
+        if self.refusals_in_a_row > 0 && is_probe {
             self.probed_until = now + PROBE_TIME;
         }
         (self.last_start, self.latest_turn) = (Some(now), self.present_turn());
