@@ -14,7 +14,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
 const STRIKES: u32 = 3;
 const DOUBTFUL_STRIKES: u32 = 6;
 const RATE_LIMITED_STRIKES: u32 = 12;
-/// Further attempts wait this long, so that the server can learn a rate before they run out.
+/// From its third attempt on, a page waits this long, so that a rate limit shows before the attempts run out.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// The delays of a page double up to this time, so that its rate limits outlast a minute.
 const MAX_DELAY: Duration = Duration::from_secs(10);
@@ -105,7 +105,7 @@ impl Page {
         if refusal.is_last_attempt || !has_patience || self.strikes >= self.most_strikes(refusal) {
             return None;
         }
-        let Some(doublings) = self.strikes.checked_sub(STRIKES).filter(|_| is_strike) else {
+        let Some(doublings) = self.strikes.checked_sub(STRIKES - 1).filter(|_| is_strike) else {
             return Some(Duration::ZERO);
         };
         // Without control requests, only time can show that the page is not the cause.
@@ -126,7 +126,10 @@ impl Page {
     fn most_strikes(&self, refusal: Response) -> u32 {
         if refusal.is(ReportResult::RateLimited) {
             RATE_LIMITED_STRIKES
-        } else if self.is_site_fickle || !refusal.has_control_page {
+        } else if self.is_site_fickle
+            || !refusal.has_control_page
+            || refusal.is(ReportResult::Error)
+        {
             DOUBTFUL_STRIKES
         } else {
             STRIKES
@@ -149,9 +152,12 @@ mod tests {
     /// The numbers are those of docs/turns.md.
     #[test]
     fn a_page_that_working_exits_refuse_is_given_up() {
-        for (status, has_control_page, attempts, seconds) in
-            [(403, true, 3, 0), (503, false, 6, 7), (429, true, 12, 65)]
-        {
+        for (status, has_control_page, attempts, seconds) in [
+            (403, true, 3, 1),
+            (503, true, 6, 4),
+            (503, false, 6, 15),
+            (429, true, 12, 75),
+        ] {
             let (mut page, refusal) = (Page::default(), refusal(status, has_control_page));
             let delays: Vec<_> =
                 std::iter::from_fn(|| page.count(refusal, true, Duration::ZERO)).collect();

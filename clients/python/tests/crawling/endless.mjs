@@ -9,7 +9,7 @@ const { proxyUrls, ...options } = JSON.parse(json);
 const tls = { rejectUnauthorized: false };
 let pages = 0;
 const nextPage = () => `${site}/${pages++}`;
-const lose = (url, error) => console.log(`${error}`.split("\n")[0], "for url:", url);
+const lose = (url, error) => console.log(`${error}`.split(/[\r\n]/)[0], "for url:", url);
 
 function crawlWithFetch(fetch, retries) {
   const load = async (url) => {

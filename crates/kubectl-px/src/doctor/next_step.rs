@@ -120,7 +120,12 @@ impl NextStep {
     /// Waiting for the members of a pool does not help if they cannot be provisioned. The next step is then the remedy for that.
     pub(crate) fn unless_stuck_on(self, causes: &[Finding]) -> Self {
         match causes.iter().find_map(|cause| cause.remedy.as_ref()) {
-            Some(remedy) if self.action == POOL_GROWS || self.is_nothing() => next(remedy, None),
+            Some(remedy)
+                if [POOL_GROWS, POOL_IS_STALLED].contains(&self.action.as_str())
+                    || self.is_nothing() =>
+            {
+                next(remedy, None)
+            },
             Some(_) | None => self,
         }
     }
@@ -208,7 +213,9 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
         return next(list_remedy(&list.reason), None);
     }
     if is_false(c::READY) && pool.spec.replicas > 0 {
-        let stalled = pool.condition(c::STALLED).filter(|it| it.status == "True");
+        let stalled = pool
+            .condition(crawl_api::progress::STALLED)
+            .filter(|it| it.status == "True");
         return next(stalled.map_or(POOL_GROWS, |_| POOL_IS_STALLED), None);
     }
     let bans = pool.condition(c::BAN_REPLACEMENT);
