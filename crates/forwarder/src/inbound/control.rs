@@ -141,7 +141,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             // This is how curl prints a missing header, and a missing response.
             "retryAfterSeconds" if value.is_empty() => {},
             "httpStatus" if value == "000" => {
-                response.result = response.result.or(Some(ReportResult::Error))
+                response.result = response.result.or(Some(ReportResult::Error));
             },
             // Some sites answer with a status such as 999.
             "httpStatus" => response.status = Some(parse_status(&value, 999)?),

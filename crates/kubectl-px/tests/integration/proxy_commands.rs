@@ -260,7 +260,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         "no replica is the leader",
         "QuotaExceeded: default/us-1",
         "MassExternalDeletion: default/us-1",
-        "-> find out who deleted the instances",
+        "find out who deleted the instances",
         "3 of 3 are ready",
         "only the operator can do that",
         "--operator-url",
