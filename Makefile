@@ -13,12 +13,13 @@ help: ## Show this help
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ## Start the whole system on this machine and show it at work (DEMO_PROGRAMS=target/debug: compile nothing)
-	@./hack/demo/demo.sh
+demo: ## Start the whole system on this machine and show it at work (LIST=proxies.txt: with your proxies; DEMO_PROGRAMS=target/debug: compile nothing)
+	@./hack/demo/$(if $(LIST)$(PRICE_PER_GB)$(PROBE_URL),own-list,demo).sh
 
 .PHONY: demo-stop
 demo-stop: ## Stop the demo
 	@./hack/demo/demo.sh stop
+	@./hack/demo/own-list.sh stop
 
 .PHONY: test
 test: ## Run the unit tests and the main scenarios, or the tests that match ONLY=REGEX
@@ -112,9 +113,9 @@ conformance: ## Compare the aggregated API with the Go API server (CASE=part of 
 
 .PHONY: manifests
 manifests: ## Generate the CRDs and the copies of the table of reasons, and render the chart into manifests
-	@$(STEP) "Generate CRDs" cargo run $(CARGO_FLAGS) --quiet --package crawl-api --bin crdgen -- config/crd
-	@$(STEP) "Copy the table of reasons" cargo run $(CARGO_FLAGS) --quiet --package crawl-api --bin crdgen -- --reasons
-	@$(STEP) "Build devcluster" cargo build $(CARGO_FLAGS) --quiet --workspace --bin devcluster
+	@$(STEP) "Build the generators" cargo build $(CARGO_FLAGS) --quiet --workspace --bin crdgen --bin devcluster
+	@$(STEP) "Generate CRDs" $(or $(CARGO_TARGET_DIR),target)/debug/crdgen config/crd
+	@$(STEP) "Copy the table of reasons" $(or $(CARGO_TARGET_DIR),target)/debug/crdgen --reasons
 	@$(STEP) "Render the chart" ./hack/generate/render-manifests.sh
 
 .PHONY: reference

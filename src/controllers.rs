@@ -69,8 +69,8 @@ impl Controllers {
             .for_each(log_result)
     }
 
-    /// Runs the controller of ProxyPools. A pass over a pool starts when it or one of its members
-    /// changes, and when `triggers` name it.
+    /// Runs the controller of ProxyPools. A pass over a pool starts when it, one of its members
+    /// or one of its fallback pools changes, and when `triggers` name it.
     pub fn run_pools<S>(
         &self,
         proxies: &SharedWatch<Proxy>,
@@ -85,8 +85,12 @@ impl Controllers {
             let ctx = Arc::clone(&ctx);
             move |pool: &ProxyPool| ctx.forget(&pool.uid().unwrap_or_default())
         };
+        let all_pools = pools.store();
         self.controller(pools, self.concurrency, forget)
             .watches_shared_stream(proxies.touched_objects(), |proxy| pool::pool_of(&proxy))
+            .watches_shared_stream(pools.touched_objects(), move |fallback| {
+                pool::pools_falling_back_to(&all_pools, &fallback)
+            })
             .reconcile_on(triggers)
             .run(
                 skip_unreadable(

@@ -1,6 +1,6 @@
 //! Publishes Kubernetes events for actions, and for conditions whose status or reason changes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use crawl_api::text::single_line;
@@ -29,6 +29,7 @@ pub struct Events {
     published: Arc<Mutex<HashMap<Key, Published>>>,
     /// When old events were last removed from `published`.
     pruned: Arc<Mutex<Timestamp>>,
+    annotations: Option<BTreeMap<String, String>>,
 }
 
 /// Events with the same key are counted as one.
@@ -59,6 +60,18 @@ impl Events {
             clock,
             published: Arc::default(),
             pruned: Arc::default(),
+            annotations: None,
+        }
+    }
+
+    /// A publisher whose events have these annotations. They tell programs what the note tells people.
+    pub(crate) fn annotated(&self, annotations: &[(&str, String)]) -> Self {
+        let pairs = annotations
+            .iter()
+            .map(|(key, value)| ((*key).to_owned(), value.clone()));
+        Self {
+            annotations: Some(pairs.collect()),
+            ..self.clone()
         }
     }
 
@@ -173,6 +186,7 @@ impl Events {
             metadata: ObjectMeta {
                 generate_name: regarding.name.as_ref().map(|name| format!("{name}-")),
                 namespace: Some(namespace.into()),
+                annotations: self.annotations.clone(),
                 ..ObjectMeta::default()
             },
             type_: Some(match type_ {

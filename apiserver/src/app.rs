@@ -214,11 +214,16 @@ impl Startup {
                 });
             },
         }
+        let usage = Arc::clone(&lease_api.context.usage);
         let server = server
             .configure(|service| lease_api.serve(service))
             .configure(admission::serve(&admission)?);
-        self.tasks
-            .spawn("lease API", server.run(stop.cancelled_owned()));
+        let serving = Box::pin(server.run(stop.cancelled_owned()));
+        self.tasks.spawn("lease API", async move {
+            let served = serving.await;
+            usage.save_at_stop().await;
+            served
+        });
         self.started.set_ready();
         Ok(())
     }

@@ -15,13 +15,15 @@ use aggregated_api::registry::{CommitHook, TxnExtras};
 use aggregated_api::store::Revision;
 use crawl_api::conditions::api_time;
 use crawl_api::lease::{LeasePhase, ProxyLease};
-use crawl_api::lease_report::{LeaseBinding, ReportResult, Traffic};
+use crawl_api::lease_report::{LeaseBinding, LeaseReportSpec};
+use crawl_api::proxy_metrics::RequestTotals;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 
 use crate::allocator::lease::LeaseKey;
+use crate::proxy_traffic::totals_of_report;
 use crate::resources::proxyleases::binding::Binding;
 use crate::resources::proxyleases::{fields, status};
 
@@ -64,6 +66,7 @@ struct Counts {
     ok: i64,
     rate_limited: i64,
     banned: i64,
+    refusals: i64,
     errors: i64,
     bytes: i64,
     /// The binding began before this process became the leader.
@@ -86,6 +89,7 @@ pub(crate) struct EndedBinding {
     site: Option<String>,
     exit_ip: Option<String>,
     proxy_namespace: String,
+    pool: Option<String>,
     proxy: String,
     proxy_uid: String,
     proxy_host: Option<String>,
@@ -143,6 +147,7 @@ impl EndedBinding {
             site: status.target.clone(),
             exit_ip: status.exit_ip.clone(),
             proxy_namespace: proxy.namespace,
+            pool: status::pool(lease).map(Into::into),
             proxy: proxy.name,
             proxy_uid: proxy.uid,
             proxy_host: status.endpoint.as_ref().map(|at| at.host.clone()),
@@ -196,29 +201,28 @@ impl BindingLog {
         }
     }
 
-    pub(crate) fn count_traffic(&self, binding: &Binding, traffic: Traffic) {
-        let id = self.id(&binding.lease.uid, &binding.proxy_uid, binding.token);
-        self.count(id, |counts| {
-            counts.ok = counts.ok.saturating_add(traffic.ok.into());
-            counts.errors = counts.errors.saturating_add(traffic.errors.into());
-            counts.bytes = counts.bytes.saturating_add(traffic.bytes);
-        });
-    }
-
-    pub(crate) fn count_report(&self, binding: &Binding, result: ReportResult) {
+    pub(crate) fn count_requests(&self, binding: &Binding, requests: RequestTotals) {
         if binding.ended_at.is_some() {
             return;
         }
         let id = self.id(&binding.lease.uid, &binding.proxy_uid, binding.token);
         self.count(id, |counts| {
-            let count = match result {
-                ReportResult::Ok => &mut counts.ok,
-                ReportResult::RateLimited => &mut counts.rate_limited,
-                ReportResult::Banned => &mut counts.banned,
-                ReportResult::Error => &mut counts.errors,
-            };
-            *count = count.saturating_add(1);
+            for (sum, number) in [
+                (&mut counts.ok, requests.ok),
+                (&mut counts.rate_limited, requests.rate_limited),
+                (&mut counts.banned, requests.banned),
+                (&mut counts.refusals, requests.refusals),
+                (&mut counts.errors, requests.errors),
+                (&mut counts.bytes, requests.bytes),
+            ] {
+                *sum = sum.saturating_add(number);
+            }
         });
+    }
+
+    pub(crate) fn count_report(&self, binding: &Binding, report: &LeaseReportSpec) {
+        let in_traffic = report.in_traffic == Some(true);
+        self.count_requests(binding, totals_of_report(report.result, in_traffic));
     }
 
     fn count(&self, id: Id, change: impl FnOnce(&mut Counts)) {
@@ -237,9 +241,11 @@ impl BindingLog {
     /// Logs a binding that has ended, unless that was done before.
     pub(crate) fn log(&self, binding: &EndedBinding) {
         let id = self.id(&binding.key.uid, &binding.proxy_uid, binding.token);
-        let Some(counts) = self.state.lock().finish(id) else {
+        let Some(mut counts) = self.state.lock().finish(id) else {
             return;
         };
+        // The sums that contain a reported ban may come after the end.
+        counts.refusals = counts.refusals.max(counts.rate_limited + counts.banned);
         let line = Line {
             timestamp: binding.end,
             level: "INFO",

@@ -25,6 +25,7 @@ use crate::proxy_traffic::ProxyTraffic;
 use crate::resources::proxyleases::past_bindings::PastBindings;
 use crate::resources::proxyleases::{self, LeaseStrategy, StoreSpace};
 use crate::resources::{self, Collections, ComputedResources};
+use crate::usage::Usage;
 
 pub struct LeaseApiConfig {
     pub store: Arc<dyn Store>,
@@ -63,12 +64,21 @@ impl LeaseApi {
             namespaces,
         } = config;
         let metrics = Metrics::new(&registry)?;
+        let allocator = Allocator::new(Arc::clone(&clock), limits);
+        let cluster = Arc::new(ClusterCache::new(&namespaces));
         let context = ControllerContext {
-            allocator: Allocator::new(Arc::clone(&clock), limits),
+            usage: Usage::new(
+                allocator.clone(),
+                Arc::clone(&cluster),
+                Arc::clone(&store),
+                Arc::clone(&clock),
+                &registry,
+            )?,
+            allocator,
             collections: Collections::new(&cache, &clock).context("a resource cannot be served")?,
             ended_leases: EndedLeases::new(Arc::clone(&clock)),
             past_bindings: PastBindings::new(Arc::clone(&clock)),
-            cluster: Arc::new(ClusterCache::new(&namespaces)),
+            cluster,
             lookup: Arc::clone(&lookup),
             credential_reads: Arc::default(),
             heartbeat: Arc::default(),
@@ -91,6 +101,7 @@ impl LeaseApi {
             ended_leases: Arc::clone(&context.ended_leases),
             past_bindings: Arc::clone(&context.past_bindings),
             metrics,
+            usage: Arc::clone(&context.usage),
             traffic: ProxyTraffic::new(Arc::clone(&context.clock)),
             max_ttl,
         });

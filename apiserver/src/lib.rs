@@ -24,4 +24,5 @@ pub mod replication;
 pub mod resources;
 pub mod serving_certificate;
 pub mod storage;
+pub mod usage;
 pub mod watches;

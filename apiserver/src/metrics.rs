@@ -82,6 +82,11 @@ impl Metrics {
     }
 
     pub fn count_report(&self, report: &LeaseReportSpec) {
+        // `count_traffic` counts these results, but no refusals.
+        let is_summed = matches!(report.result, ReportResult::Ok | ReportResult::Error);
+        if is_summed && report.in_traffic == Some(true) {
+            return;
+        }
         let labels = [result(report.result), status_class(report.http_status)];
         self.requests.with_label_values(&labels).inc();
     }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease_report::{ReportResult, Traffic};
+use crawl_api::lease_report::{ReportResult, RequestCounts};
 use crawl_api::proxy_metrics::{RequestTotals, SiteMetrics};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -63,31 +63,7 @@ impl ProxyTraffic {
     }
 
     /// `target` is a registrable domain or [`ALL_TARGETS`].
-    pub fn add_report(&self, proxy_uid: &Arc<str>, target: &Arc<str>, result: ReportResult) {
-        let mut requests = RequestTotals::default();
-        let count = match result {
-            ReportResult::Ok => &mut requests.ok,
-            ReportResult::RateLimited => &mut requests.rate_limited,
-            ReportResult::Banned => &mut requests.banned,
-            ReportResult::Error => &mut requests.errors,
-        };
-        *count = 1;
-        self.add(proxy_uid, target, requests);
-    }
-
-    /// As [`Self::add_report`], for all requests since the last renewal.
-    pub fn add_traffic(&self, proxy_uid: &Arc<str>, target: &Arc<str>, traffic: Traffic) {
-        let Traffic { ok, errors, bytes } = traffic;
-        let requests = RequestTotals {
-            ok: ok.into(),
-            errors: errors.into(),
-            bytes,
-            ..RequestTotals::default()
-        };
-        self.add(proxy_uid, target, requests);
-    }
-
-    fn add(&self, proxy_uid: &Arc<str>, target: &Arc<str>, requests: RequestTotals) {
+    pub fn add(&self, proxy_uid: &Arc<str>, target: &Arc<str>, requests: RequestTotals) {
         let now = self.clock.elapsed();
         let mut periods = self.periods.lock();
         let [_, present] = periods_at(&mut periods, now);
@@ -117,6 +93,29 @@ impl ProxyTraffic {
             since,
             proxies.map(|(uid, sites)| (uid, sum(&sites))).collect(),
         )
+    }
+}
+
+/// What a report of one request adds. With `in_traffic`, the holder's sums contain the request, so the report only tells
+/// which kind of refusal it was.
+pub(crate) fn totals_of_report(result: ReportResult, in_traffic: bool) -> RequestTotals {
+    let (mut totals, new) = (RequestTotals::default(), i64::from(!in_traffic));
+    match result {
+        ReportResult::Ok => totals.ok = new,
+        ReportResult::RateLimited => (totals.rate_limited, totals.refusals) = (1, new),
+        ReportResult::Banned => (totals.banned, totals.refusals) = (1, new),
+        ReportResult::Error => totals.errors = new,
+    }
+    totals
+}
+
+pub(crate) fn totals_of_traffic(counts: RequestCounts) -> RequestTotals {
+    RequestTotals {
+        ok: counts.traffic.ok.into(),
+        errors: counts.traffic.errors.into(),
+        bytes: counts.traffic.bytes,
+        refusals: counts.refusals.into(),
+        ..RequestTotals::default()
     }
 }
 
@@ -186,8 +185,10 @@ fn sum(periods: &[&Sites]) -> ReportedTraffic {
         target: None,
         requests: others,
     });
-    let sites: Vec<_> = sites.chain(others).collect();
-    for site in &sites {
+    let mut sites: Vec<_> = sites.chain(others).collect();
+    for site in &mut sites {
+        // A ban is reported at once, and the sums that contain it may come later.
+        site.requests.refusals = site.requests.refused();
         total.add(site.requests);
     }
     ReportedTraffic { total, sites }

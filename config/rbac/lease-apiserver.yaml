@@ -161,7 +161,7 @@ rules:
   resources: [proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics]
+  resources: [leasedemands, proxymetrics, proxyusages]
   verbs: [get, list]
 # Asks which proxies could be leased. It leases none.
 - apiGroups: [leases.crawl.example.com]
@@ -180,7 +180,7 @@ rules:
   resources: [proxyleases, proxyendpoints, proxycooldowns, proxysites]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leaseadmissions, leasedemands, proxymetrics]
+  resources: [leaseadmissions, leasedemands, proxymetrics, proxyusages]
   verbs: [get, list]
 ---
 # For administrators of a namespace: change, renew and delete the leases of others, and decide how long exits rest for a
@@ -201,3 +201,7 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]
   verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+# poolusages show what other namespaces have crawled through the pools of this one.
+- apiGroups: [leases.crawl.example.com]
+  resources: [proxyusages, poolusages]
+  verbs: [get, list]

@@ -2,6 +2,8 @@
 #   kubectl create secret generic vendor --from-file=proxies=proxies.txt
 # Or let the operator download it:
 #   kubectl create secret generic vendor --from-literal=list-url=URL
+# Then label it as a list:
+#   kubectl label secret vendor crawl.example.com/proxy-list=true
 # If you may not read the Secret, see "Who may use a Secret as a list" in docs/vendors.md.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool

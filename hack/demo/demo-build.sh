@@ -1,5 +1,5 @@
 # Functions that get what the demo needs, as quickly as possible: our programs, a control plane and a Python environment.
-# demo.sh sources this after local-system.sh.
+# demo.sh and own-list.sh source this after local-system.sh.
 # shellcheck shell=bash
 
 : "${dir:?}" "${bin:?}"
@@ -33,28 +33,33 @@ compile_programs() {
         cargo build --locked --profile demo --workspace "${programs[@]/#/--bin=}" 2>&1 | show_cargo_progress
 }
 
-# Links our programs and kubectl into $bin. Sets python_bin, and KUBEBUILDER_ASSETS if the control plane is from conda-forge.
-build_demo() {
-    local built=${DEMO_PROGRAMS:-${CARGO_TARGET_DIR:-target}/demo} python_job conda_job program kubectl
+# Links our programs and kubectl into $bin. Sets KUBEBUILDER_ASSETS if the control plane is from conda-forge.
+build_programs() {
+    local built=${DEMO_PROGRAMS:-${CARGO_TARGET_DIR:-target}/demo} conda_job program kubectl
     # The downloads run while cargo compiles.
-    hack/setup/python.sh requests >"$dir/python-bin" 2>"$dir/logs/pip.log" &
-    python_job=$!
     hack/setup/prebuilt.sh "${control_plane[@]}" >"$dir/kubernetes-bin" &
     conda_job=$!
 
     [ -n "${DEMO_PROGRAMS:-}" ] || compile_programs
-    mkdir "$bin"
+    mkdir -p "$bin"
     for program in "${programs[@]}"; do
         [ -x "$built/$program" ] || fail "$built has no program $program; run cargo build --workspace, or unset DEMO_PROGRAMS"
-        ln -s "$(realpath "$built/$program")" "$bin"
+        ln -sf "$(realpath "$built/$program")" "$bin"
     done
 
-    wait "$python_job" || fail "cannot install the Python package requests; the demo needs Python 3.11 with venv and pip"
-    # shellcheck disable=SC2034
-    python_bin=$(cat "$dir/python-bin")
     wait "$conda_job"
     KUBEBUILDER_ASSETS=$(cat "$dir/kubernetes-bin")
     export KUBEBUILDER_ASSETS
     kubectl=$("$bin/devcluster" build "${control_plane[@]}" | grep '/kubectl$')
-    ln -s "$(realpath "$kubectl")" "$bin/kubectl"
+    ln -sf "$(realpath "$kubectl")" "$bin/kubectl"
+}
+
+# Also sets python_bin.
+build_demo() {
+    hack/setup/python.sh requests >"$dir/python-bin" 2>"$dir/logs/pip.log" &
+    local python_job=$!
+    build_programs
+    wait "$python_job" || fail "cannot install the Python package requests; the demo needs Python 3.11 with venv and pip"
+    # shellcheck disable=SC2034
+    python_bin=$(cat "$dir/python-bin")
 }

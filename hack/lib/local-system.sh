@@ -5,6 +5,8 @@
 : "${dir:?}"
 readonly group=leases.crawl.example.com api_version=v1alpha1
 readonly bin=${programs_dir:-${CARGO_TARGET_DIR:-target}/debug}
+# Nothing renews the tokens of the servers, so they last for ten years.
+readonly token_lifetime=87600h
 
 # A script may set these: values for the flag --connect-to of mock-cloud, and a command that runs the operator.
 connect_to=() operator_wrapper=()
@@ -86,7 +88,8 @@ stop_process() {
     rm -f "$file"
 }
 
-stop_all() {
+# Keeps the data, unless the argument is --purge.
+stop_processes() {
     local name
     for name in crawler forwarder proxy-operator lease-apiserver echo mock-cloud prometheus site; do
         if [ -f "$dir/pids/$name" ]; then
@@ -94,11 +97,15 @@ stop_all() {
         fi
     done
     if [ -d "$dir/cluster" ] && [ -x "$bin/devcluster" ]; then
-        "$bin/devcluster" --dir "$dir/cluster" down --purge
+        "$bin/devcluster" --dir "$dir/cluster" down "$@"
     elif [ -f "$dir/cluster/pid" ]; then
         # `cargo clean` has removed the program.
         stop_process "$dir/cluster/pid"
     fi
+}
+
+stop_all() {
+    stop_processes --purge
 }
 
 free_port() {
@@ -107,10 +114,14 @@ free_port() {
 
 # kubeconfig_with_token FILE TOKEN [NAMESPACE]: writes a kubeconfig for this cluster.
 kubeconfig_with_token() {
+    local config
     kubectl config view --raw --minify --flatten >"$1"
     chmod 600 "$1"
-    KUBECONFIG=$1 kubectl config set-credentials demo --token="$2" >/dev/null
+    KUBECONFIG=$1 kubectl config set-credentials demo --token=THE-TOKEN >/dev/null
     KUBECONFIG=$1 kubectl config set-context --current --user=demo --namespace="${3:-default}" >/dev/null
+    # Other users of the machine could read the token from the arguments of a program.
+    config=$(<"$1")
+    echo "${config/THE-TOKEN/$2}" >"$1"
 }
 
 # Prints the last lines of all logs.
@@ -135,12 +146,16 @@ use_control_plane() {
     export PATH
 }
 
-# Stops and deletes what an earlier run has left.
-reset_dir() {
+require_tools() {
     local tool
     for tool in cargo curl python3 setsid; do
         command -v "$tool" >/dev/null || fail "$tool is needed and not installed"
     done
+}
+
+# Stops and deletes what an earlier run has left.
+reset_dir() {
+    require_tools
     if [ -d "$dir" ]; then
         stop_all
         rm -rf "$dir"
@@ -159,13 +174,19 @@ start_control_plane() {
     start_built_control_plane
 }
 
+ensure_namespace() {
+    kubectl get namespace "$1" >/dev/null 2>&1 || run kubectl create namespace "$1"
+}
+
+# Its arguments are flags of `devcluster up`.
+# shellcheck disable=SC2120
 start_built_control_plane() {
     step "Start a control plane (etcd, kube-apiserver, kube-controller-manager)"
-    run "$bin/devcluster" --dir "$dir/cluster" up
+    run "$bin/devcluster" --dir "$dir/cluster" up "$@"
     use_control_plane
 
     step "Install CRDs and RBAC"
-    run kubectl create namespace proxy-operator
+    ensure_namespace proxy-operator
     run kubectl apply -f config/crd -f config/rbac
 }
 
@@ -185,7 +206,7 @@ start_mock_cloud() {
 # start_operator FLAG ...
 start_operator() {
     kubeconfig_with_token "$dir/operator.kubeconfig" \
-        "$(kubectl create token proxy-operator -n proxy-operator --duration=24h)"
+        "$(kubectl create token proxy-operator -n proxy-operator --duration="$token_lifetime")"
     start proxy-operator "${operator_wrapper[@]}" "$bin/proxy-operator" --kubeconfig "$dir/operator.kubeconfig" \
         --leader-elect-namespace proxy-operator --bind-address "127.0.0.1:$(free_port)" "$@"
 }
@@ -197,7 +218,7 @@ start_lease_apiserver() {
     port=$(free_port) admin_port=$(free_port)
     run "$bin/devcluster" --dir "$dir/cluster" register "$group" "$api_version" "$port" | tee "$dir/registered"
     kubeconfig_with_token "$dir/lease-apiserver.kubeconfig" \
-        "$(kubectl create token lease-apiserver -n proxy-operator --duration=24h)"
+        "$(kubectl create token lease-apiserver -n proxy-operator --duration="$token_lifetime")"
     start lease-apiserver "$bin/lease-apiserver" --kubeconfig "$dir/lease-apiserver.kubeconfig" \
         --bind-address 127.0.0.1 --secure-port "$port" --store "redb://$PWD/$dir/leases.redb" \
         --tls-cert-file "$(awk '/^certificate/ {print $2}' "$dir/registered")" \

@@ -34,7 +34,7 @@ allow devcluster
 allow bench-support devcluster runtime-kit
 allow mock-cloud runtime-kit
 allow fake-clouds mock-cloud runtime-kit
-allow proxy-dial crawl-api scaling
+allow proxy-dial crawl-api runtime-kit scaling
 allow replay crawl-api runtime-kit scaling
 allow lease-client crawl-api runtime-kit scaling
 allow forwarder crawl-api lease-client proxy-dial runtime-kit scaling

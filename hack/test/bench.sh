@@ -6,14 +6,14 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
         autoscale) targets+=(--bin proxy-operator) ;;
-        broad-crawl | hostile-site | rate-limit | replicas)
+        broad-crawl | hostile-site | rate-limit | replicas | fallback)
             in_python+=("$bench")
             continue
             ;;
@@ -24,7 +24,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit and replicas" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas and fallback" >&2
             exit 2
             ;;
     esac
@@ -41,6 +41,8 @@ for bench in "${in_python[@]}"; do
     elif [ "$bench" = replicas ]; then
         ./hack/proxy-servers.sh nginx
         module=(crawling.bench_replicas)
+    elif [ "$bench" = fallback ]; then
+        module=(crawling.bench_fallback)
     fi
     "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "${module[@]}"
 done

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions as c;
 use crawl_api::autoscale::scale_binding::ScaleBinding;
+use crawl_api::names;
 use jiff::SignedDuration;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, ResourceExt};
@@ -212,7 +213,12 @@ async fn evaluate(
                 "changed the replicas of {} {} from {} to {desired}: {cause}",
                 scaler.spec.target_ref.kind, scaler.spec.target_ref.name, target.replicas
             );
-            ctx.events
+            let events = ctx.events.annotated(&[
+                (names::ANNOTATION_SCALED_FROM, target.replicas.to_string()),
+                (names::ANNOTATION_SCALED_TO, desired.to_string()),
+                (names::ANNOTATION_SCALING_CAUSE, cause),
+            ]);
+            events
                 .publish_normal(scaler, "Scale", c::REASON_SUCCESSFUL_RESCALE, note)
                 .await;
         },

@@ -20,6 +20,8 @@ fn reasons_ended_by(event: EndedBy) -> impl Iterator<Item = &'static str> {
 /// The demand of a pool, and what a metric makes of it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Demand {
+    /// The pool, as `NAMESPACE/NAME`.
+    pool: String,
     status: LeaseDemandStatus,
     count_cooldown: bool,
     target_per_replica: f64,
@@ -46,7 +48,20 @@ impl Demand {
             .pool_ref
             .iter()
             .any(|pool| pool.name == *workload);
+        let namespace = metric
+            .subject
+            .scaler
+            .metadata
+            .namespace
+            .as_deref()
+            .unwrap_or_default();
+        let pool = metric
+            .spec
+            .pool_ref
+            .as_ref()
+            .map_or(workload, |pool| &pool.name);
         Self {
+            pool: format!("{namespace}/{pool}"),
             status,
             count_cooldown: metric.spec.count_cooldown.unwrap_or_default(),
             target_per_replica: metric.policy.target_per_replica,
@@ -181,7 +196,7 @@ impl Demand {
             let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
             (leases, (c::REASON_NEED_OWN_EXIT, cause.to_owned()))
         } else {
-            let cause = "the site is blocked, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
+            let cause = "the site is blocked, the budget is spent, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
             (
                 status.fit_no_proxy?,
                 (c::REASON_FIT_NO_PROXY, cause.to_owned()),
@@ -213,10 +228,11 @@ impl Demand {
                 self.can_grow() && i64::from(members) < i64::from(replicas)
             },
         };
+        let doctor = format!("kubectl px doctor --pool {}", self.pool);
         let mut unusable = reasons_ended_by(EndedBy::Repair);
         if starting > 0 {
             let cause = format!(
-                "{} starting. If this lasts, see kubectl px doctor POOL",
+                "{} starting. If this lasts, see {doctor}",
                 proxies(starting)
             );
             (c::REASON_PROXIES_STARTING, cause)
@@ -227,11 +243,12 @@ impl Demand {
             );
             (c::REASON_PROXIES_DRAINING, cause)
         } else if lacks_members {
-            let cause = "the pool has not created all proxies yet. If this lasts, see kubectl px doctor POOL";
-            (c::REASON_PROXIES_STARTING, cause.to_owned())
+            let cause =
+                format!("the pool has not created all proxies yet. If this lasts, see {doctor}");
+            (c::REASON_PROXIES_STARTING, cause)
         } else if let Some(reason) = unusable.find(|reason| self.members(reason) > 0) {
             let cause = format!(
-                "{} not leasable ({reason}): see kubectl px doctor POOL",
+                "{} not leasable ({reason}): see {doctor}",
                 proxies(self.members(reason))
             );
             (c::REASON_PROXIES_UNUSABLE, cause)

@@ -14,6 +14,7 @@ fn demand(fields: &Value) -> Demand {
     let fields = fields.as_object().unwrap().clone();
     status.as_object_mut().unwrap().extend(fields);
     Demand {
+        pool: "fleet/eu".to_owned(),
         status: serde_json::from_value(status).unwrap(),
         count_cooldown: false,
         target_per_replica: 2.0,

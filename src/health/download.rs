@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, LOCATION, TRANSFER_ENCODING};
+use http::header::{AUTHORIZATION, LINK, LOCATION, TRANSFER_ENCODING};
 use http::{HeaderValue, StatusCode, Version};
 use rustls::ClientConfig;
 use tokio::net::lookup_host;
@@ -50,6 +50,8 @@ pub(crate) enum DownloadError {
     Redirect,
     #[error("the response is larger than 4 MiB")]
     TooLarge,
+    #[error("the response's Link header names another page: ask the vendor for the whole list")]
+    Paginated,
     #[error("it took more than {TIMEOUT:?}")]
     Timeout,
 }
@@ -119,9 +121,27 @@ impl Downloader {
     }
 }
 
+/// Whether a Link header (RFC 8288) refers to a next or a previous page.
+fn names_other_page(links: &HeaderValue) -> bool {
+    let links = String::from_utf8_lossy(links.as_bytes()).to_lowercase();
+    links
+        .split([';', ','])
+        .filter_map(|parameter| parameter.trim().strip_prefix("rel="))
+        .flat_map(|relations| relations.split(['"', ' ']))
+        .any(|relation| ["next", "prev", "previous"].contains(&relation))
+}
+
 async fn read_body(mut response: reqwest::Response) -> Result<File, DownloadError> {
     if response.status() != StatusCode::OK {
         return Err(DownloadError::Status(response.status()));
+    }
+    if response
+        .headers()
+        .get_all(LINK)
+        .iter()
+        .any(names_other_page)
+    {
+        return Err(DownloadError::Paginated);
     }
     let may_be_cut_off = response.version() < Version::HTTP_2
         && response.content_length().is_none()

@@ -255,10 +255,8 @@ impl MonitoredProxies {
             tracing::debug!(proxy = %entry.proxy.proxy, uid, reason = failure.reason(), %failure, "probe failed");
         }
         entry.metrics.probe_ended(&outcome, ended);
-        if let Some(url) = url {
-            entry
-                .report_override
-                .record(&url, &outcome, ended.monotonic);
+        if let Some(url) = &url {
+            entry.report_override.record(url, &outcome, ended.monotonic);
         }
         let mut latency_updates = self.latency_updates.lock();
         let thresholds = Thresholds {
@@ -267,7 +265,9 @@ impl MonitoredProxies {
         };
         let was_unhealthy = entry.is_unhealthy();
         let latency = entry.history.verdict().latency;
-        let changed = entry.history.record(&outcome, thresholds, ended);
+        let changed = entry
+            .history
+            .record(&outcome, url.as_ref(), thresholds, ended);
         if !was_unhealthy && latency.is_some() && entry.history.verdict().latency != latency {
             latency_updates.count(ended.monotonic);
         }

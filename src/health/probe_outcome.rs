@@ -124,6 +124,20 @@ impl ProbeFailure {
         }
     }
 
+    /// The message, with the URL that was probed if another one may work.
+    pub(crate) fn describe(&self, url: Option<&Url>) -> String {
+        let is_before_request = matches!(
+            self,
+            Self::ConnectionRefused | Self::ConnectTimeout | Self::Connect(_) | Self::ProxyTls(_)
+        );
+        match url.filter(|_| self.may_come_from_target() && !is_before_request) {
+            Some(url) => format!(
+                "{self} (the probe requested {url}; healthCheck.probeUrl or healthCheck.probes sets another URL)"
+            ),
+            None => self.to_string(),
+        }
+    }
+
     /// Whether the target or the operator's own network can be the cause. A direct probe then shows it.
     pub(crate) fn may_come_from_target(&self) -> bool {
         match self {

@@ -102,6 +102,8 @@ pub(crate) struct ProbeHistory {
     unhealthy_cause: Option<&'static str>,
     /// The verdict's message may describe an old configuration. The next success replaces it.
     message_is_outdated: bool,
+    /// No probe has ended since the health check changed, so the message of a failure may name an old URL.
+    check_has_changed: bool,
     average_latency: Option<Duration>,
     latency_updated: Option<Duration>,
     /// Start of the wait for the first success.
@@ -131,6 +133,7 @@ impl ProbeHistory {
             latest_failures: None,
             unhealthy_cause: None,
             message_is_outdated: true,
+            check_has_changed: false,
             average_latency: verdict.latency,
             latency_updated: None,
             monitored_since: verdict.since,
@@ -159,12 +162,14 @@ impl ProbeHistory {
         self.failures_in_a_row = 0;
         self.latest_failures = None;
         self.message_is_outdated = true;
+        self.check_has_changed = true;
     }
 
     /// Adds a probe. Returns whether the verdict has changed.
     pub(crate) fn record(
         &mut self,
         outcome: &ProbeOutcome,
+        url: Option<&Url>,
         thresholds: Thresholds,
         at: ProbeTime,
     ) -> bool {
@@ -172,14 +177,16 @@ impl ProbeHistory {
             ProbeOutcome::Succeeded { success, latency } => {
                 self.record_success(success, *latency, thresholds, at)
             },
-            ProbeOutcome::Failed(failure) => self.record_failure(failure, thresholds, at),
+            ProbeOutcome::Failed(failure) => self.record_failure(failure, url, thresholds, at),
             ProbeOutcome::ContradictedByClients { failure, url } => {
                 self.record_contradicted_failure(failure, url)
             },
             ProbeOutcome::TargetFailed(failure) => self.set_undecided_message(format!(
-                "{UNDECIDED}; the probe's target fails without the proxy too: {failure}"
+                "{UNDECIDED}; the probe's target fails without the proxy too: {}",
+                failure.describe(url)
             )),
         };
+        self.check_has_changed = false;
         let was_flapping = self.verdict.flapping;
         let is_recent = |change: &Duration| at.monotonic.saturating_sub(*change) < FLAPPING_WINDOW;
         self.changes.retain(is_recent);
@@ -195,6 +202,7 @@ impl ProbeHistory {
     fn record_failure(
         &mut self,
         failure: &ProbeFailure,
+        url: Option<&Url>,
         thresholds: Thresholds,
         at: ProbeTime,
     ) -> bool {
@@ -202,17 +210,21 @@ impl ProbeHistory {
         let is_excused = self.is_starting(thresholds.start_period, at)
             && (failure.may_come_from_boot() || with_same_reason < thresholds.failures);
         let cause = failure.reason();
-        let (reason, message) = self.describe_failure(failure, thresholds, at);
+        let (reason, message) = self.describe_failure(failure, url, thresholds, at);
         if self.verdict.healthy == Some(false) {
             let is_known = self.verdict.reason == reason
                 && self.unhealthy_cause.is_none_or(|known| known == cause);
+            let is_outdated = self.check_has_changed && self.verdict.message != message;
             // Causes that alternate would write the status after each probe.
-            if is_known || with_same_reason < thresholds.failures {
+            if !is_outdated && (is_known || with_same_reason < thresholds.failures) {
                 return false;
             }
         } else if is_excused || self.failures_in_a_row < thresholds.failures || !self.may_change(at)
         {
-            let message = format!("{UNDECIDED}; the last probe failed: {failure}");
+            let message = format!(
+                "{UNDECIDED}; the last probe failed: {}",
+                failure.describe(url)
+            );
             return with_same_reason == 1 && self.set_undecided_message(message);
         } else {
             self.set_healthy(false, at);
@@ -227,6 +239,7 @@ impl ProbeHistory {
     fn describe_failure(
         &self,
         failure: &ProbeFailure,
+        url: Option<&Url>,
         thresholds: Thresholds,
         at: ProbeTime,
     ) -> (&'static str, String) {
@@ -237,12 +250,13 @@ impl ProbeHistory {
         let reason = failure.reason();
         if never_succeeded && timed_out && !failure.needs_configuration_change() {
             let text = format!(
-                "no probe has succeeded in {} seconds; the last one failed with {reason}: {failure}",
-                timeout.as_secs()
+                "no probe has succeeded in {} seconds; the last one failed with {reason}: {}",
+                timeout.as_secs(),
+                failure.describe(url)
             );
             (REASON_PROBE_NEVER_SUCCEEDED, text)
         } else {
-            (reason, failure.to_string())
+            (reason, failure.describe(url))
         }
     }
 

@@ -66,7 +66,7 @@ fn record_all(history: &mut ProbeHistory, thresholds: Thresholds, probes: &str) 
             't' => ProbeOutcome::TargetFailed(ProbeFailure::UnexpectedStatus(503)),
             other => panic!("{other}"),
         };
-        let changed = history.record(&outcome, thresholds, at(10 * index));
+        let changed = history.record(&outcome, None, thresholds, at(10 * index));
         let verdict = history.verdict();
         changes.push(match (changed, verdict.healthy, verdict.reason.as_str()) {
             (false, ..) => '.',
@@ -144,15 +144,15 @@ fn the_message_of_an_undecided_proxy_has_the_last_failure() {
 fn after_a_change_of_the_health_check_the_next_success_updates_the_message() {
     let of = |url: &str| success_with(|success| success.message = url.into());
     let mut history = new();
-    assert!(history.record(&of("a"), THREE_ONE, at(0)));
+    assert!(history.record(&of("a"), None, THREE_ONE, at(0)));
     assert!(
-        !history.record(&of("b"), THREE_ONE, at(1)),
+        !history.record(&of("b"), None, THREE_ONE, at(1)),
         "two URLs alternate"
     );
     history.reset_counters();
-    assert!(history.record(&of("b"), THREE_ONE, at(2)));
+    assert!(history.record(&of("b"), None, THREE_ONE, at(2)));
     assert_eq!(history.verdict().message, "b");
-    assert!(!history.record(&of("a"), THREE_ONE, at(3)));
+    assert!(!history.record(&of("a"), None, THREE_ONE, at(3)));
 }
 
 #[test]
@@ -167,11 +167,11 @@ fn the_time_of_a_change_is_the_end_of_the_last_probe_that_was_needed() {
 #[test]
 fn a_new_exit_ip_changes_the_verdict_and_a_missing_one_does_not() {
     let mut history = new();
-    assert!(history.record(&exit("192.0.2.1"), THREE_ONE, at(0)));
-    assert!(!history.record(&exit("192.0.2.1"), THREE_ONE, at(1)));
-    assert!(!history.record(&success(10), THREE_ONE, at(2)));
+    assert!(history.record(&exit("192.0.2.1"), None, THREE_ONE, at(0)));
+    assert!(!history.record(&exit("192.0.2.1"), None, THREE_ONE, at(1)));
+    assert!(!history.record(&success(10), None, THREE_ONE, at(2)));
     assert_eq!(history.verdict().exit_ip.as_deref(), Some("192.0.2.1"));
-    assert!(history.record(&exit("192.0.2.2"), THREE_ONE, at(3)));
+    assert!(history.record(&exit("192.0.2.2"), None, THREE_ONE, at(3)));
     assert_eq!(history.verdict().exit_ip.as_deref(), Some("192.0.2.2"));
     assert_eq!(history.verdict().since, at(0).wall);
     record_all(&mut history, THREE_ONE, "rrr+");
@@ -191,39 +191,39 @@ fn the_latency_is_updated_after_a_minute_if_it_changed_much() {
         (400, 590, false),
     ] {
         let mut history = new();
-        assert!(history.record(&success(first), THREE_ONE, at(0)));
+        assert!(history.record(&success(first), None, THREE_ONE, at(0)));
         let mut changes = 0;
         // Long enough for the average to reach the new value.
         for second in 1..40 {
-            changes += u32::from(history.record(&success(then), THREE_ONE, at(second)));
+            changes += u32::from(history.record(&success(then), None, THREE_ONE, at(second)));
         }
         assert_eq!(changes, 0, "not within a minute: {first} to {then}");
         assert_eq!(
-            history.record(&success(then), THREE_ONE, at(61)),
+            history.record(&success(then), None, THREE_ONE, at(61)),
             is_updated,
             "{first} to {then}"
         );
-        assert!(!history.record(&success(then), THREE_ONE, at(62)));
+        assert!(!history.record(&success(then), None, THREE_ONE, at(62)));
     }
 }
 
 #[test]
 fn after_a_restart_the_latency_is_not_updated_for_a_minute() {
     let mut before = new();
-    before.record(&success(100), THREE_ONE, at(0));
+    before.record(&success(100), None, THREE_ONE, at(0));
     let mut history = ProbeHistory::starting_from(before.verdict().clone());
     for second in 0..60 {
-        assert!(!history.record(&success(400), THREE_ONE, at(second)));
+        assert!(!history.record(&success(400), None, THREE_ONE, at(second)));
     }
-    assert!(history.record(&success(400), THREE_ONE, at(61)));
+    assert!(history.record(&success(400), None, THREE_ONE, at(61)));
 }
 
 #[test]
 fn one_slow_probe_does_not_update_the_latency() {
     let mut history = new();
-    history.record(&success(100), THREE_ONE, at(0));
-    assert!(!history.record(&success(250), THREE_ONE, at(100)));
-    assert!(!history.record(&success(100), THREE_ONE, at(130)));
+    history.record(&success(100), None, THREE_ONE, at(0));
+    assert!(!history.record(&success(250), None, THREE_ONE, at(100)));
+    assert!(!history.record(&success(100), None, THREE_ONE, at(130)));
     assert_eq!(history.verdict().latency, Some(Duration::from_millis(100)));
 }
 
@@ -242,12 +242,12 @@ fn at_least_five_seconds_pass_between_two_changes() {
     };
     let fails = ProbeOutcome::Failed(ProbeFailure::ConnectionRefused);
     let mut history = new();
-    assert!(history.record(&success(10), eager, at(0)));
+    assert!(history.record(&success(10), None, eager, at(0)));
     for second in 1..5 {
-        assert!(!history.record(&fails, eager, at(second)), "{second}");
+        assert!(!history.record(&fails, None, eager, at(second)), "{second}");
     }
-    assert!(history.record(&fails, eager, at(5)));
-    assert!(!history.record(&success(10), eager, at(6)));
+    assert!(history.record(&fails, None, eager, at(5)));
+    assert!(!history.record(&success(10), None, eager, at(6)));
     assert_eq!(history.verdict().healthy, Some(false));
 }
 
@@ -264,8 +264,8 @@ fn more_than_five_changes_in_ten_minutes_are_flapping() {
     assert!(!other.verdict().flapping, "five changes");
     // The first of the six changes was at second 30.
     let success = success(10);
-    assert!(!history.record(&success, THREE_ONE, at(629)));
-    assert!(history.record(&success, THREE_ONE, at(630)));
+    assert!(!history.record(&success, None, THREE_ONE, at(629)));
+    assert!(history.record(&success, None, THREE_ONE, at(630)));
     assert!(!history.verdict().flapping);
 }
 
@@ -275,13 +275,13 @@ fn without_a_success_the_reason_becomes_probe_never_succeeded_after_the_timeout(
     let refused = ProbeOutcome::Failed(ProbeFailure::ProxyAuth);
     let mut history = new();
     for second in [0, 30, 60] {
-        history.record(&fails, THREE_ONE, at(second));
+        history.record(&fails, None, THREE_ONE, at(second));
     }
     assert_eq!(history.verdict().reason, "ConnectionRefused");
     let mut restarted = ProbeHistory::starting_from(history.verdict().clone());
     for second in [599, 600, 630] {
-        history.record(&fails, THREE_ONE, at(second));
-        restarted.record(&fails, THREE_ONE, at(second + 60));
+        history.record(&fails, None, THREE_ONE, at(second));
+        restarted.record(&fails, None, THREE_ONE, at(second + 60));
     }
     assert_eq!(history.verdict().reason, "ProbeNeverSucceeded");
     assert_eq!(
@@ -290,17 +290,20 @@ fn without_a_success_the_reason_becomes_probe_never_succeeded_after_the_timeout(
          nothing listens on the proxy's port"
     );
     assert_eq!(restarted.verdict().reason, "ProbeNeverSucceeded");
-    assert!(!history.record(&fails, THREE_ONE, at(660)), "nothing new");
+    assert!(
+        !history.record(&fails, None, THREE_ONE, at(660)),
+        "nothing new"
+    );
     // Another machine would not help against rejected credentials, so they keep their reason.
     for second in [690, 720, 750] {
-        history.record(&refused, THREE_ONE, at(second));
+        history.record(&refused, None, THREE_ONE, at(second));
     }
     assert_eq!(history.verdict().reason, "ProxyAuthFailed");
     // After a success, failures keep their reason too.
     let mut worked = new();
-    worked.record(&success(10), THREE_ONE, at(0));
+    worked.record(&success(10), None, THREE_ONE, at(0));
     for second in [700, 730, 760] {
-        worked.record(&fails, THREE_ONE, at(second));
+        worked.record(&fails, None, THREE_ONE, at(second));
     }
     assert_eq!(worked.verdict().reason, "ConnectionRefused");
 }
@@ -332,7 +335,7 @@ fn a_failure_that_clients_contradict_keeps_the_proxy_healthy_until_a_probe_fails
     let mut history = new();
     assert_eq!(record_all(&mut history, THREE_ONE, "+rr"), "H..");
     assert!(history.turns_unhealthy_next(THREE_ONE, at(30)));
-    assert!(history.record(&timed_out, THREE_ONE, at(30)));
+    assert!(history.record(&timed_out, None, THREE_ONE, at(30)));
     assert_eq!(
         (history.verdict().healthy, history.verdict().since),
         (Some(true), at(0).wall)
@@ -341,15 +344,15 @@ fn a_failure_that_clients_contradict_keeps_the_proxy_healthy_until_a_probe_fails
     assert!(message.contains("probes of https://target.example/ fail"));
     let refused = contradicted(ProbeFailure::ConnectionRefused);
     for (second, outcome) in [(40, &timed_out), (50, &refused), (60, &timed_out)] {
-        assert!(!history.record(outcome, THREE_ONE, at(second)));
+        assert!(!history.record(outcome, None, THREE_ONE, at(second)));
     }
     let mut without_reports = history.clone();
     let failed = ProbeOutcome::Failed(ProbeFailure::TimedOut);
-    assert!(without_reports.record(&failed, THREE_ONE, at(70)));
+    assert!(without_reports.record(&failed, None, THREE_ONE, at(70)));
     assert_eq!(without_reports.verdict().healthy, Some(false));
     assert_eq!(without_reports.verdict().reason, "ProbeTimedOut");
 
-    assert!(history.record(&success(10), THREE_ONE, at(70)));
+    assert!(history.record(&success(10), None, THREE_ONE, at(70)));
     assert_eq!(history.verdict().reason, REASON_PROBE_SUCCEEDED);
     assert!(!history.turns_unhealthy_next(THREE_ONE, at(80)));
 }
@@ -368,7 +371,7 @@ fn only_an_unhealthy_proxy_has_a_correlated_failure() {
     record_all(&mut history, THREE_ONE, "rr");
     assert!(history.set_correlated_failure(correlated()));
     assert!(!history.set_correlated_failure(correlated()), "unchanged");
-    history.record(&success(10), THREE_ONE, at(100));
+    history.record(&success(10), None, THREE_ONE, at(100));
     assert_eq!(history.verdict().correlated_failure, None);
 }
 
@@ -396,10 +399,32 @@ fn a_restart_neither_ends_nor_extends_the_start_period() {
     record_all(&mut history, NEW_INSTANCE, "rrrr");
     let mut history = ProbeHistory::starting_from(history.verdict().clone());
     for second in 300..600 {
-        history.record(&fails, NEW_INSTANCE, at(second));
+        history.record(&fails, None, NEW_INSTANCE, at(second));
         assert_eq!(history.verdict().healthy, None);
     }
-    history.record(&fails, NEW_INSTANCE, at(600));
+    history.record(&fails, None, NEW_INSTANCE, at(600));
     assert_eq!(history.verdict().healthy, Some(false));
     assert_eq!(history.verdict().reason, "ProbeNeverSucceeded");
+}
+
+#[test]
+fn a_failure_names_the_url_of_the_present_health_check() {
+    let fails = ProbeOutcome::Failed(ProbeFailure::UnexpectedStatus(403));
+    let [a, b] = ["https://a.example/", "https://b.example/"].map(|url| Url::parse(url).unwrap());
+    let mut history = new();
+    for second in 0..3 {
+        history.record(&fails, Some(&a), THREE_ONE, at(second));
+        let message = &history.verdict().message;
+        assert!(
+            message.contains("https://a.example/; healthCheck.probeUrl"),
+            "{message}"
+        );
+    }
+    history.reset_counters();
+    assert!(history.record(&fails, Some(&b), THREE_ONE, at(3)));
+    assert!(history.verdict().message.contains(b.as_str()));
+    assert!(
+        !history.record(&fails, Some(&a), THREE_ONE, at(4)),
+        "two URLs alternate"
+    );
 }

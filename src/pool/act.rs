@@ -13,11 +13,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, ObjectMeta, Patch, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
+use proxy_dial::list::ListedEndpoint;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 
 use super::context::Context;
-use super::endpoint_list::ListedEndpoint;
 use super::error::Error;
 use super::member::{self, Member};
 use super::plan::{Action, DeletionReason};

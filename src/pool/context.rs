@@ -42,7 +42,7 @@ pub struct Context {
     pub(super) max_list_proxies: usize,
     pub(super) parsed_lists: ParsedLists,
     pub(super) member_secrets: MemberSecrets,
-    pools: Option<Store<ProxyPool>>,
+    pub(super) pools: Option<Store<ProxyPool>>,
     pub(super) shutdown: CancellationToken,
     /// Tries new passwords from a downloaded list. Without it they are used untried.
     pub(super) health: Option<Engine>,

@@ -19,7 +19,7 @@ use super::lease_counts::{self, LeaseCounts};
 use super::list_secrets::ListData;
 use super::plan::{self, Action};
 use super::state::PoolState;
-use super::{act, banned, cooldown_growth, list_downloads, member_secrets, read, status};
+use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
 use crate::post_params;
 
 /// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
@@ -157,6 +157,9 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     let mut status = status::compute_status(pool, &state, shown, now);
     let newly_chosen = bans.as_ref().map_or(0, |bans| bans.newly_chosen);
     banned::set_status(&mut status, bans, now);
+    if let Some(pools) = &ctx.pools {
+        fallback::set_condition(&mut status, pool, pools, now);
+    }
     write_status(ctx, pool, status).await?;
     ctx.replacements.count_banned(pool, newly_chosen);
     if let Some(failure) = failure {

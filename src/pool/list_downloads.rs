@@ -8,9 +8,9 @@ use crawl_api::conditions as c;
 use crawl_api::endpoint::Scheme;
 use futures::FutureExt;
 use parking_lot::Mutex;
+use proxy_dial::list::Unused;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::endpoint_list::Unused;
 use super::kept_members::{Download, History};
 use super::limits::SUPPORTED_MEMBERS;
 use super::list_secrets::{ListData, Unreadable};

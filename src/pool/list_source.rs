@@ -9,10 +9,10 @@ use crawl_api::endpoint::Scheme;
 use crawl_api::pool::ListSecretRef;
 use http::HeaderValue;
 use k8s_openapi::ByteString;
+use proxy_dial::list;
 use runtime_kit::text_file;
 use url::Url;
 
-use super::endpoint_list;
 use super::list_secrets::Unreadable;
 
 const URL: &str = "list-url";
@@ -46,7 +46,7 @@ pub(super) fn parse<'a>(
         message: format!("key {key} of Secret {name} {problem}"),
     };
     let text = |key: &str| Some(text_file::decode(&data.get(key)?.0).trim().to_owned());
-    let scheme = text(SCHEME).map_or(Ok(Scheme::Http), |text| endpoint_list::parse_scheme(&text));
+    let scheme = text(SCHEME).map_or(Ok(Scheme::Http), |text| list::parse_scheme(&text));
     let scheme = scheme.map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?;
     let Some(url) = text(URL) else {
         let file = data.get(key).ok_or_else(|| Unreadable {

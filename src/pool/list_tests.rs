@@ -15,9 +15,9 @@ use kube::ResourceExt;
 use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
 use proptest::prelude::*;
+use proxy_dial::list::ListedEndpoint;
 use serde_json::json;
 
-use super::endpoint_list::ListedEndpoint;
 use super::expectations::Expectations;
 use super::kept_members::Download;
 use super::list_secrets::{ListData, Unreadable};

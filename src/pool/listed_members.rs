@@ -12,10 +12,10 @@ use crawl_api::conditions as c;
 use crawl_api::endpoint::Endpoint;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, generated_secret_name};
+use proxy_dial::list::{ListedEndpoint, UnusedLine};
 use runtime_kit::plural::count_with;
 use sha2::{Digest, Sha256};
 
-use super::endpoint_list::{ListedEndpoint, UnusedLine};
 use super::expectations::Expected;
 use super::kept_members::{Counts, Doubt, History};
 use super::list_secrets::{ListData, Unreadable};

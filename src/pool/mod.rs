@@ -20,6 +20,7 @@ mod context;
 mod cooldown_growth;
 mod deletion_order;
 mod error;
+mod fallback;
 mod last_applied;
 mod limits;
 mod member;
@@ -31,7 +32,6 @@ mod template;
 mod writes;
 
 // Members from a list of endpoints.
-mod endpoint_list;
 mod kept_members;
 mod list_downloads;
 mod list_permission;
@@ -61,6 +61,7 @@ pub use self::context::Context;
 pub use self::controller::{error_policy, reconcile};
 pub(crate) use self::cooldown_growth::pool_of_scaler;
 pub use self::error::Error;
+pub(crate) use self::fallback::pools_falling_back_to;
 pub(crate) use self::limits::SUPPORTED_MEMBERS;
 pub(crate) use self::member::pool_in_name;
 pub use self::membership::pool_of;

@@ -4,9 +4,9 @@
 
 use crawl_api::pool::PoolPlacement;
 use jiff::Timestamp;
+use proxy_dial::list::ListedEndpoint;
 
 use super::deletion_order;
-use super::endpoint_list::ListedEndpoint;
 use super::lease_counts::LeaseCounts;
 use super::listed_members::ListState;
 use super::member::{Member, Outdated, Readiness};

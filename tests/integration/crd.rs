@@ -608,3 +608,31 @@ async fn the_operators_role_is_sufficient_and_does_not_include_all_secrets() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nonsense_in_fallback_pools_prices_and_budgets_is_refused_with_field_and_remedy() {
+    namespace(&cluster().await.client().await.unwrap(), "costs").await;
+    let pools = untyped("costs", "ProxyPool").await;
+    let valid = json!({"fallbackPools": ["a", "b"], "pricePerGB": "0.01", "budgetPerDay": "0.5"});
+    let valid = listed(json!({}), valid);
+    for spec in [&valid, &listed(json!({}), json!({"pricePerGB": "0"}))] {
+        assert_eq!(dry_run(&pools, "ProxyPool", spec).await, Ok(()));
+    }
+    for (field, value, remedy) in [
+        ("fallbackPools", json!(["a", "x"]), "remove its own name"),
+        ("fallbackPools", json!(["a", "b", "a"]), "each pool once"),
+        ("fallbackPools", json!(["team/a"]), "without a namespace"),
+        ("pricePerGB", json!("-1"), "a number from 0"),
+        ("pricePerGB", json!("$4"), "without a currency"),
+        ("pricePerGB", json!("0.00"), "set the price"),
+        ("pricePerGB", Value::Null, "set the price"),
+        ("budgetPerDay", json!("-20"), "a number above 0"),
+        ("budgetPerDay", json!("0.0"), "leave it out for no limit"),
+    ] {
+        let mut spec = valid.clone();
+        spec[field] = value;
+        let refused = dry_run(&pools, "ProxyPool", &spec).await.unwrap_err();
+        let has_field = refused.contains(&format!("spec.{field}"));
+        assert!(has_field && refused.contains(remedy), "{spec}: {refused}");
+    }
+}

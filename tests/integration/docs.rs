@@ -97,6 +97,7 @@ const TESTED_PAGES: &[&str] = &[
     "docs/admission.md",
     "docs/autoscaling.md",
     "docs/cooldowns.md",
+    "docs/crawl-openly.md",
     "docs/crawlers.md",
     "docs/credentials.md",
     "docs/forwarder.md",
@@ -109,6 +110,7 @@ const TESTED_PAGES: &[&str] = &[
     "docs/tutorial.md",
     "docs/upgrade.md",
     "docs/vendors.md",
+    "docs/your-list.md",
 ];
 
 /// The tests find only code blocks in `bash`.

@@ -86,7 +86,8 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let cause = text.lines().find(|line| line.contains("SecretForbidden"));
     assert!(cause.unwrap().starts_with("FAIL"), "{text}");
     let next = "NEXT\nlet both servers use the Secrets of the namespace.";
-    px.wait_for("doctor --pool fleet/eu", false, next).await;
+    let text = px.wait_for("doctor --pool fleet/eu", false, next).await;
+    assert!(text.contains(&both), "{text}");
 
     // Only lease-apiserver may not read the passwords. A new operator does not wait for its next attempt.
     px.env.allow_secrets();
@@ -116,7 +117,7 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let is_one_failure = |page: &Value| {
         let problems = page["problems"].as_array().unwrap().iter();
         let failures: Vec<_> = problems.filter(|found| found["level"] == "fail").collect();
-        matches!(failures[..], [only] if only["remedy"] == format!("Allow it: {REMEDY}"))
+        matches!(failures[..], [only] if only["remedy"] == json!({"advice": "Allow it", "command": REMEDY}))
     };
     let page = px.wait_for_page("-n fleet", is_one_failure).await;
     assert_eq!(page["pools"][0]["grants"], false);

@@ -1,5 +1,6 @@
 //! Tests of pools whose members come from a list of endpoints in a Secret.
 
+mod create_command;
 mod downloads;
 mod permissions;
 

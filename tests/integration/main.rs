@@ -55,3 +55,4 @@ mod slow_boot;
 mod support;
 mod teams;
 mod unreadable_objects;
+mod usage;

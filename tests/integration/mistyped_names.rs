@@ -14,7 +14,7 @@ const POOLS: &str = "\"ue\" not found. Namespace mistyped has these proxypools: 
 const LEASES: &str = "not found. Namespace mistyped has these proxyleases: waiting.";
 
 /// The commands that take a pool. `POOL` stands for its flags.
-const WITH_POOL: [&str; 13] = [
+const WITH_POOL: [&str; 14] = [
     "create POOL",
     "px connect POOL --listen 127.0.0.1:0",
     "px lease hold POOL -- true",
@@ -22,6 +22,7 @@ const WITH_POOL: [&str; 13] = [
     "px lease list POOL",
     "px why POOL",
     "px top POOL",
+    "px top POOL --since 7d",
     "px cordon POOL",
     "px uncordon POOL",
     "px drain POOL --wait",

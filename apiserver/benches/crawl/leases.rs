@@ -110,6 +110,7 @@ impl Leases {
             keeps_pace: false,
         };
         let constraints = LeaseConstraints {
+            pools: Vec::new(),
             candidates: Candidates::Pool(testing::pool()),
             target: Some(target(worker)),
             schemes: [Scheme::Http].iter().collect(),

@@ -12,7 +12,7 @@ use crawl_api::proxy::ExitMode;
 use crate::allocator::limits::cooldowns::{Cooldowns, Parties};
 use crate::allocator::limits::proxy_usage::ProxyUsage;
 use crate::allocator::limits::target_capacity::ExitIndex;
-use crate::allocator::model::pool_info::PoolInfo;
+use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
 
@@ -37,6 +37,12 @@ pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<()
     refuse_if(
         !info.allows_target(request.host.as_deref()),
         Reason::TargetNotAllowed,
+    )?;
+    refuse_if(
+        info.pool
+            .as_ref()
+            .is_some_and(|it| lease.spent_pools.contains(it)),
+        Reason::BudgetSpent,
     )?;
     let cooldown = proxy.cooldown_end(request.target.as_deref(), &request.namespace);
     refuse_if(cooldown.is_some(), Reason::InCooldown)?;
@@ -93,6 +99,8 @@ pub(crate) struct LeaseFacts<'a> {
     pub(crate) request: &'a LeaseRequest,
     /// Whether a `ProxySite` of its namespace, or of that of its candidates, blocks its target.
     pub(crate) is_blocked: bool,
+    /// The pools whose budget its namespace has spent.
+    pub(crate) spent_pools: Vec<PoolKey>,
     pub(crate) exits: AcceptedExits,
     /// Proxies on whose exit its session has a lease for the target. The site sees one identity, so the lease needs no
     /// further place there.

@@ -24,7 +24,7 @@ const NO_MEMORY: &str = "--store=memory ends with its process: name redb:///path
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Writes a backup of leases, sessions and cooldowns. The server may be running.
+    /// Writes a backup of leases, sessions, cooldowns and usage. The server may be running.
     ///
     /// Encrypted values stay encrypted. With --encryption-provider-config, the command checks that they can be decrypted.
     Backup {

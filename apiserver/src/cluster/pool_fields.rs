@@ -27,6 +27,11 @@ struct SpecFields {
     max_leases_per_target: Option<i32>,
     replace_banned: Option<ReplaceBanned>,
     ipv6_prefix_length: Option<u8>,
+    #[serde(default)]
+    fallback_pools: Vec<String>,
+    #[serde(rename = "pricePerGB")]
+    price_per_gb: Option<String>,
+    budget_per_day: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -55,6 +60,9 @@ impl PoolFields {
                 lease_policy: spec.lease_policy,
                 replace_banned: spec.replace_banned,
                 ipv6_prefix_length: spec.ipv6_prefix_length,
+                fallback_pools: spec.fallback_pools,
+                price_per_gb: spec.price_per_gb,
+                budget_per_day: spec.budget_per_day,
                 max_leases_per_target: spec
                     .max_leases_per_target
                     .unwrap_or(defaults.max_leases_per_target),

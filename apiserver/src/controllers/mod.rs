@@ -48,6 +48,7 @@ use crate::resources::Collections;
 use crate::resources::proxyleases::fields;
 use crate::resources::proxyleases::past_bindings::PastBindings;
 use crate::resources::proxyleases::status::{self, EndReason};
+use crate::usage::Usage;
 
 /// Concurrent transactions of one controller.
 const CONCURRENCY: usize = 32;
@@ -68,6 +69,7 @@ pub struct ControllerContext {
     /// For grants records. Objects are written through `collections`.
     pub store: Arc<dyn Store>,
     pub metrics: Arc<Metrics>,
+    pub usage: Arc<Usage>,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -80,6 +82,7 @@ impl ControllerContext {
         spawn(spawner, "cooldowns", self.clone().sync_cooldowns());
         spawn(spawner, "sessions", self.clone().sync_sessions());
         spawn(spawner, "sites", self.clone().sync_sites());
+        spawn(spawner, "usage", Arc::clone(&self.usage).keep_saving());
         spawn(spawner, "lease conditions", self.clone().sync_conditions());
         spawn(
             spawner,

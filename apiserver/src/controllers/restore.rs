@@ -20,6 +20,7 @@ impl ControllerContext {
     pub async fn restore(&self) -> Result<(), ApiError> {
         self.allocator.start_restore();
         self.restore_bans().await?;
+        self.usage.restore().await?;
         // Such a store may have lost grants. Each took a revision, so their tokens are below the present one.
         if self.store.revision() >= REVISION_SKIP {
             let floor = self.store.revision().cast_signed();

@@ -17,6 +17,7 @@ pub mod proxymetrics;
 pub mod proxysites;
 mod references;
 mod target_domain;
+mod usages;
 
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ use crawl_api::lease_review::LeaseReview;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
 use crawl_api::site::ProxySite;
+use crawl_api::usage::{PoolUsage, ProxyUsage};
 use runtime_kit::clock::Clock;
 
 use self::proxyleases::LeaseStrategy;
@@ -65,6 +67,8 @@ pub struct ComputedResources {
     demands: ComputedResource<LeaseDemand>,
     metrics: ComputedResource<ProxyMetrics>,
     reviews: ComputedResource<LeaseReview>,
+    proxy_usages: ComputedResource<ProxyUsage>,
+    pool_usages: ComputedResource<PoolUsage>,
 }
 
 impl ComputedResources {
@@ -77,6 +81,8 @@ impl ComputedResources {
                 traffic: Arc::clone(&leases.traffic),
             })?,
             reviews: proxyleases::reviews(leases)?,
+            proxy_usages: usages::resource(&leases.usage)?,
+            pool_usages: usages::resource(&leases.usage)?,
         })
     }
 }
@@ -95,7 +101,7 @@ pub fn needs_leader(request: &Attributes) -> bool {
         Attributes::Resource { verb, resource, .. } => {
             let is_computed = matches!(
                 &**resource,
-                "leaseadmissions" | "leasedemands" | "proxymetrics"
+                "leaseadmissions" | "leasedemands" | "proxymetrics" | "proxyusages" | "poolusages"
             );
             is_computed || !matches!(&**verb, "get" | "list" | "watch")
         },
@@ -116,6 +122,8 @@ pub fn serve(
         .computed_resource(computed.demands)
         .computed_resource(computed.metrics)
         .computed_resource(computed.reviews)
+        .computed_resource(computed.proxy_usages)
+        .computed_resource(computed.pool_usages)
         .resource(leases)
         .resource(Resource::new(collections.endpoints.clone()))
         .resource(proxycooldowns::resource(

@@ -15,6 +15,7 @@ impl PoolHandler {
     fn remove(&self, key: &PoolKey) {
         self.0.allocator.observe_pool(key, None);
         self.0.cluster.remove_pool(key);
+        self.0.usage.enforce_budgets();
     }
 }
 
@@ -35,6 +36,7 @@ impl WatchHandler for PoolHandler {
         let info = PoolInfo::of(&pool);
         self.0.allocator.observe_pool(key, Some(info));
         self.0.cluster.insert_pool(key.clone(), pool);
+        self.0.usage.enforce_budgets();
     }
 
     async fn deleted(&self, key: PoolKey) {

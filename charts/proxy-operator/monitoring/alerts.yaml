@@ -85,6 +85,13 @@ groups:
     annotations:
       summary: A site refuses most exits of pool {{ $labels.namespace }}/{{ $labels.pool }}.
       runbook_url: docs/operations.md#proxypoolbanned
+  - alert: ProxyBudgetNearlySpent
+    expr: max by (namespace, pool_namespace, pool) (lease_apiserver_budget_spent_ratio) >= 0.8
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: Namespace {{ $labels.namespace }} has spent {{ $value | humanizePercentage }} of today's budget in pool {{ $labels.pool_namespace }}/{{ $labels.pool }}.
+      runbook_url: docs/operations.md#proxybudgetnearlyspent
   - alert: CloudCredentialsRefused
     # After a refusal the operator calls again every five minutes, and searches for orphans every ten.
     expr: sum by (provider) (increase(proxy_operator_provider_requests_total{result=~"unauthenticated|forbidden"}[12m])) > 0

@@ -45,7 +45,7 @@ rules:
   resources: [proxyleases, proxyendpoints]
   verbs: [get, list, watch]
 - apiGroups: [leases.crawl.example.com]
-  resources: [leasedemands, proxymetrics]
+  resources: [leasedemands, proxymetrics, proxyusages, poolusages]
   verbs: [get, list]
 - apiGroups: [leases.crawl.example.com]
   resources: [proxycooldowns, proxysites]

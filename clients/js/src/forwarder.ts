@@ -40,6 +40,8 @@ export interface Turn {
   action: "Fetch" | "Retry" | "Control" | "Stop";
   id: string;
   user: string;
+  /** The exit is one of a fallback pool, so its page is no good for control requests. */
+  fallback?: boolean;
 }
 
 function defaultUrl(): string {

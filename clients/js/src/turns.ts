@@ -83,7 +83,7 @@ export class Turns<R extends { url: string; method: string }> {
         if (!page || !control) page = attempt;
         const { reply, report } = attempt;
         if (page.isGood && reply) {
-          if (request.method === "GET" && reply.status === 200 && reply.body !== undefined)
+          if (request.method === "GET" && reply.status === 200 && reply.body !== undefined && !turn.fallback)
             this.#remember(host, request);
           await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
           return reply;
@@ -93,7 +93,8 @@ export class Turns<R extends { url: string; method: string }> {
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         turn = await this.forwarder.turn(fields, signal).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
-          if (!retry || ++restarts > MAX_RESTARTS) return { ...turn, action: "Stop" as const };
+          if (!error.causes.includes("FallbackPool")) restarts++;
+          if (!retry || restarts > MAX_RESTARTS) return { ...turn, action: "Stop" as const };
           return this.#take(host, signal, error.reason === "UnknownTurn" ? undefined : error);
         });
       } while (turn.action !== "Stop");

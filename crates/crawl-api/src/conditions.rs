@@ -39,6 +39,9 @@ pub const LIST_VALID: &str = "ListValid";
 /// Of a pool. Present and False only while a part of `allowedNamespaces` can match no namespace.
 pub const ALLOWED_NAMESPACES_VALID: &str = "AllowedNamespacesValid";
 
+/// Of a pool. Present and False only while one of its `fallbackPools` does not exist.
+pub const FALLBACK_POOLS_FOUND: &str = "FallbackPoolsFound";
+
 /// Of a pool. Present and False only while it is to have more members than have been tested. It creates them all the same.
 pub const SIZE_SUPPORTED: &str = "SizeSupported";
 
@@ -263,6 +266,9 @@ pub const REASON_PRICE_LIMIT: &str = "PriceLimit";
 
 /// `replicas` or the list asks for more than 10,000 members.
 pub const REASON_POOL_TOO_LARGE: &str = "PoolTooLarge";
+
+/// `fallbackPools` names a pool that the namespace does not have. Leases skip it.
+pub const REASON_POOL_NOT_FOUND: &str = "PoolNotFound";
 
 /// Every line of the list is used.
 pub const REASON_LIST_READ: &str = "ListRead";

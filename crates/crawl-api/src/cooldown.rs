@@ -29,7 +29,7 @@ pub fn exits_covering(exit_ip: &str) -> impl Iterator<Item = String> + use<> {
     std::iter::once(exit_ip.to_owned()).chain(prefix_of(exit_ip))
 }
 
-/// An exit that rests for a site.
+/// An exit that is in cooldown for a site.
 #[derive(CustomResource, Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[kube(
     group = "leases.crawl.example.com",
@@ -50,7 +50,7 @@ pub fn exits_covering(exit_ip: &str) -> impl Iterator<Item = String> + use<> {
         description = "Address that the site sees"
     ),
     printcolumn(
-        name = "Target",
+        name = "Site",
         json_path = ".spec.target",
         type_ = "string",
         description = "The site; empty for all sites"

@@ -84,8 +84,12 @@ fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let rest = text.rsplit_once(" || !has(self.");
     let last = rest.and_then(|(_, rest)| rest.strip_suffix(')'));
     let last = last.filter(|_| !text.contains('?'));
-    first.into_iter().chain(last).any(|name| {
-        name.chars().all(char::is_alphanumeric) && !members(old, "properties").contains_key(name)
+    first.into_iter().chain(last).any(|path| {
+        let find = |schema: Map<String, Value>, name: &str| {
+            members(&schema, "properties").get(name).map(object)
+        };
+        path.chars().all(|c| c.is_alphanumeric() || c == '.')
+            && path.split('.').try_fold(old.clone(), find).is_none()
     })
 }
 
@@ -217,7 +221,9 @@ fn only_changes_that_break_objects_are_found() {
 fn a_rule_may_get_an_alternative_or_restrict_a_new_field() {
     let schema = |rule: &str| {
         let rules = json!([{"rule": rule}]);
-        object(&json!({"properties": {"old": {}}, "x-kubernetes-validations": rules}))
+        object(
+            &json!({"properties": {"old": {"properties": {"old": {}}}}, "x-kubernetes-validations": rules}),
+        )
     };
     for (rule, is_break) in [
         ("self.old > 1 || self.old == 0", false),
@@ -225,6 +231,8 @@ fn a_rule_may_get_an_alternative_or_restrict_a_new_field() {
         ("self.old > 1 && self.old < 5", true),
         ("self.old > 1 || true ? false : true", true),
         ("self.old > 5 || !has(self.old)", true),
+        ("!has(self.old.new) || false", false),
+        ("!has(self.old.old) || false", true),
     ] {
         let breaks = find_breaks("spec", &schema("self.old > 1"), &schema(rule));
         assert_eq!(!breaks.is_empty(), is_break, "{rule}");

@@ -101,7 +101,7 @@ pub fn has_random_id(metadata: &ObjectMeta) -> bool {
         description = "URL to use as the proxy, without credentials"
     ),
     printcolumn(
-        name = "Target",
+        name = "Site",
         json_path = ".status.target",
         type_ = "string",
         description = "Registrable domain the lease is for"
@@ -300,6 +300,13 @@ pub struct ProxyLeaseStatus {
     /// The leased proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<LeasedProxy>,
+    /// The pool of that proxy, or an empty text if it has none. It is one of `fallbackPools` while the site refuses the
+    /// pool of `spec.poolRef`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// The fallback pools of `spec.poolRef` that the holder may lease for its target, in their order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fallback_pools: Vec<String>,
     /// Address of the proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<LeasedEndpoint>,
@@ -411,6 +418,10 @@ pub struct LeaseRenewal {
     /// Traffic through the proxy since the last renewal, for clients that count it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<Traffic>,
+    /// Requests that the site has refused since the last renewal. They are only counted, and start no cooldown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000_000))]
+    pub refusals: Option<u32>,
     /// Set in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<LeaseRenewalStatus>,
@@ -433,6 +444,9 @@ pub struct LeaseRenewalStatus {
     /// The pace of the lease, if its site has a limit. A holder that has a pace already ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pace: Option<Pace>,
+    /// The present `status.fallbackPools` of the lease.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fallback_pools: Vec<String>,
 }
 
 impl ProxyLease {

@@ -12,7 +12,7 @@ use crate::rotation::{Rotation, RotationRequest};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Traffic {
-    /// Requests that got a response, whatever its status code.
+    /// Requests that got a response, whatever its status code, unless the holder counts them as refusals.
     #[serde(default)]
     #[schemars(range(min = 0, max = 1_000_000_000))]
     pub ok: i32,
@@ -24,6 +24,27 @@ pub struct Traffic {
     #[serde(default)]
     #[schemars(range(min = 0, max = 1_125_899_906_842_624_i64))]
     pub bytes: i64,
+}
+
+/// [`Traffic`], together with the requests that the site has refused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(description = "Requests through the leased proxy that the server has not been told of.")]
+#[non_exhaustive]
+pub struct RequestCounts {
+    /// The successes, the errors and the bytes.
+    #[serde(flatten)]
+    pub traffic: Traffic,
+    /// Requests that the site has refused. They are only counted, and start neither a pause nor a cooldown.
+    #[schemars(range(max = 1_000_000_000))]
+    pub refusals: u32,
+}
+
+impl RequestCounts {
+    /// Joins the two parts that a renewal has.
+    pub fn new(traffic: Traffic, refusals: u32) -> Self {
+        Self { traffic, refusals }
+    }
 }
 
 /// Body of `POST …/proxyleases/<name>/report`: the result of one request through the leased proxy.
@@ -79,6 +100,17 @@ pub struct LeaseReportSpec {
     /// Offers the exit of a lease with `spec.crawl`. The result must be OK, and stands for no single request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<RotationRequest>,
+    /// Requests that no renewal has carried. They count for the proxy of `binding`, even if the lease has left it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<RequestCounts>,
+    /// If true, the holder counts its requests in renewals or in `traffic`, so this report adds no request of its own to
+    /// the usage. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_traffic: Option<bool>,
+    /// If true, a page that was refused through this exit has come through a fallback pool, while no page has come
+    /// through the pool of this exit. That may close the pool for the site. The result must be OK. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_worked: Option<bool>,
 }
 
 /// The result of a request.

@@ -71,6 +71,9 @@ pub struct LeaseReviewStatus {
     /// The registrable domains whose ceiling or block would bind a lease for them. Only `onlyLimitedSites` asks for these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limited_sites: Option<Vec<String>>,
+    /// The pool whose proxies were reviewed instead of those of `spec.poolRef`, because the site refuses that one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_pool: Option<String>,
 }
 
 /// Why a lease could not get some proxies.

@@ -43,3 +43,4 @@ pub mod rotation;
 pub mod site;
 pub mod target;
 pub mod text;
+pub mod usage;

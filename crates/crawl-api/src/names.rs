@@ -90,3 +90,10 @@ pub const ANNOTATION_RESUME: &str = "crawl.example.com/resume";
 /// Annotation of a ProxyLease: `true` if its name or requestID is random, so that the crawler's next attempt will have
 /// another one. The demand of the pool then counts denied attempts as if they had neither.
 pub const ANNOTATION_RANDOM_ID: &str = "crawl.example.com/random-id";
+
+/// Annotation of an event with the reason `SuccessfulRescale`: the replicas before the change.
+pub const ANNOTATION_SCALED_FROM: &str = "autoscale.example.com/from-replicas";
+/// Annotation of the same event: the replicas after the change.
+pub const ANNOTATION_SCALED_TO: &str = "autoscale.example.com/to-replicas";
+/// Annotation of the same event: the cause of the change, in words.
+pub const ANNOTATION_SCALING_CAUSE: &str = "autoscale.example.com/cause";

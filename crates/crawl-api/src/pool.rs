@@ -98,6 +98,9 @@ pub enum LeasePolicy {
     ),
     validation = Rule::new("size(self.metadata.name) <= 57")
         .message("the name of a pool has at most 57 characters: it is a label of its members, and their names are longer"),
+    validation = Rule::new("!has(self.spec.fallbackPools) || !(self.metadata.name in self.spec.fallbackPools)")
+        .message("a pool cannot fall back to itself: remove its own name from fallbackPools")
+        .field_path(".spec.fallbackPools"),
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",
@@ -143,6 +146,25 @@ pub enum LeasePolicy {
     validation = Rule::new("!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]")
         .message("ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128, which counts each address")
         .field_path(".ipv6PrefixLength"),
+    validation = Rule::new("!has(self.fallbackPools) || self.fallbackPools.all(a, a.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'))")
+        .message("fallbackPools can name only pools of the same namespace: write each name in lower case, and without a namespace")
+        .field_path(".fallbackPools"),
+    validation = Rule::new("!has(self.fallbackPools) || self.fallbackPools.all(a, self.fallbackPools.exists_one(b, a == b))")
+        .message("fallbackPools names a pool twice: list each pool once, the cheapest first")
+        .field_path(".fallbackPools"),
+    validation = Rule::new("!has(self.pricePerGB) || self.pricePerGB.matches('^[0-9]{1,9}([.][0-9]{1,6})?$')")
+        .message("pricePerGB must be a number from 0 with at most 9 digits before the point and 6 after it: write it like '4.00', without a currency")
+        .field_path(".pricePerGB"),
+    validation = Rule::new("!has(self.budgetPerDay) || self.budgetPerDay.matches('^[0-9]{1,9}([.][0-9]{1,6})?$')")
+        .message("budgetPerDay must be a number above 0 with at most 9 digits before the point and 6 after it: write it like '20', without a currency")
+        .field_path(".budgetPerDay"),
+    validation = Rule::new("!has(self.budgetPerDay) || !self.budgetPerDay.matches('^[0.]+$')")
+        .message("budgetPerDay cannot be 0: leave it out for no limit, or stop new leases with kubectl px cordon --pool")
+        .field_path(".budgetPerDay"),
+    validation = Rule::new("!has(self.budgetPerDay) || (has(self.pricePerGB) && self.pricePerGB.matches('[1-9]'))")
+        .message("budgetPerDay needs a pricePerGB above 0, because free traffic never uses it up: set the price, or remove the budget")
+        .reason(Reason::FieldValueRequired)
+        .field_path(".pricePerGB"),
     validation = Rule::new("self.template.spec.exit.mode != 'Session' || has(self.external) || (has(self.template.spec.auth) && has(self.template.spec.auth.secretRef))")
         .message("auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session")
         .reason(Reason::FieldValueRequired)
@@ -201,6 +223,25 @@ pub struct ProxyPoolSpec {
     /// Limits on the number, the price and the creation of members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<PoolLimits>,
+    /// Other pools of this namespace, the cheapest first. While a site refuses this pool, its leases get the next one
+    /// that their holder may lease. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4), inner(length(max = 57)))]
+    pub fallback_pools: Vec<String>,
+    /// What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as "4.00". All prices have the
+    /// same currency. Default: 0.
+    #[serde(
+        default,
+        rename = "pricePerGB",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(length(max = 16))]
+    pub price_per_gb: Option<String>,
+    /// What each leasing namespace may spend on this pool's traffic in a day (UTC): a decimal number in quotes, such as
+    /// "20". Its leases then wait for the next day. This needs `pricePerGB`. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    pub budget_per_day: Option<String>,
 }
 
 /// Where a pool finds members that somebody else runs.
@@ -489,6 +530,9 @@ impl ProxyPoolSpec {
             max_leases_per_target: default_max_leases_per_target(),
             placements: Vec::new(),
             limits: None,
+            fallback_pools: Vec::new(),
+            price_per_gb: None,
+            budget_per_day: None,
         }
     }
 }

@@ -57,6 +57,12 @@ use serde::{Deserialize, Serialize};
         json_path = ".status.total.bytes",
         type_ = "integer",
         description = "Bytes sent and received"
+    ),
+    printcolumn(
+        name = "Refusals",
+        json_path = ".status.total.refusals",
+        type_ = "integer",
+        description = "All requests that a site refused"
     )
 )]
 #[serde(rename_all = "camelCase")]
@@ -108,6 +114,9 @@ pub struct RequestTotals {
     pub errors: i64,
     /// Bytes sent and received.
     pub bytes: i64,
+    /// All requests that the site refused: those of `rateLimited` and `banned`, and those that holders have only counted.
+    #[serde(default)]
+    pub refusals: i64,
 }
 
 impl RequestTotals {
@@ -119,6 +128,7 @@ impl RequestTotals {
             banned,
             errors,
             bytes,
+            refusals,
         } = other;
         for (sum, number) in [
             (&mut self.ok, ok),
@@ -126,22 +136,22 @@ impl RequestTotals {
             (&mut self.banned, banned),
             (&mut self.errors, errors),
             (&mut self.bytes, bytes),
+            (&mut self.refusals, refusals),
         ] {
             *sum = sum.saturating_add(number);
         }
     }
 
+    /// The number of refused requests, also if `refusals` is missing, as in servers before 0.4.0.
+    pub fn refused(self) -> i64 {
+        self.refusals
+            .max(self.rate_limited.saturating_add(self.banned))
+    }
+
     /// Number of requests, whatever their result.
     pub fn requests(self) -> i64 {
-        let Self {
-            ok,
-            rate_limited,
-            banned,
-            errors,
-            bytes: _,
-        } = self;
-        [rate_limited, banned, errors]
+        [self.refused(), self.errors]
             .into_iter()
-            .fold(ok, i64::saturating_add)
+            .fold(self.ok, i64::saturating_add)
     }
 }

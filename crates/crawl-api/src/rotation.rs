@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::ProxyLeaseStatus;
-use crate::lease_report::Traffic;
+use crate::lease_report::RequestCounts;
 
 /// The crawl that a lease belongs to: the leases that one process has for one site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
@@ -34,7 +34,7 @@ pub struct RotationRequest {
     /// The time since the start of the last request. The next holder of the exit waits only for the rest of its interval.
     pub idle_milliseconds: u32,
     /// The requests since the last renewal. They count only if the lease leaves its exit.
-    pub traffic: Traffic,
+    pub traffic: RequestCounts,
 }
 
 /// What has happened at a rotation.

@@ -162,6 +162,51 @@ pub struct ProxySiteStatus {
     /// The hosts of the site that have refused requests of this namespace. The busiest one comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostStatus>,
+    /// The pools that the site refuses, so that the leases of this namespace get their fallback pools.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closed_pools: Vec<ClosedPool>,
+}
+
+/// A pool that a site refuses.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ClosedPool {
+    /// The namespace of the pool.
+    pub namespace: String,
+    /// The name of the pool.
+    pub name: String,
+    /// Why the server has closed it.
+    pub cause: ClosingCause,
+    /// When the server closed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Time>,
+    /// From this time on, leases try the pool again. A success then opens it, and a refusal sets a later time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_trial_time: Option<Time>,
+}
+
+/// Why a pool is closed for a site.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum ClosingCause {
+    /// The site has refused every exit that was tried, but has accepted a fallback pool.
+    #[default]
+    Refused,
+    /// The site has banned one exit after another.
+    Banned,
+}
+
+impl ClosingCause {
+    /// Names the cause in a clause that can follow "because".
+    pub fn meaning(self) -> &'static str {
+        match self {
+            Self::Refused => {
+                "the site refused every exit that was tried, but accepted a fallback pool"
+            },
+            Self::Banned => "the site banned one exit after another",
+        }
+    }
 }
 
 /// What the server has learned about one host of a site.

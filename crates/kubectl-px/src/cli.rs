@@ -20,6 +20,7 @@ use crate::lease::release::Release;
 use crate::lease::renew::Renew;
 use crate::lease::report::Report;
 use crate::lease::rotate::Rotate;
+use crate::pool_create::CreatePool;
 use crate::resume::Resume;
 use crate::session::GLOBAL_FLAGS;
 use crate::terminal::{exit_code, print};
@@ -98,7 +99,10 @@ Examples:
   kubectl px top --pool eu
 
   # Show which sites ban
-  kubectl px top --by site";
+  kubectl px top --by site
+
+  # Show where the money went in the last week
+  kubectl px top --since 7d --by site,pool,namespace";
 
 const WHY_EXAMPLES: &str = "\
 Examples:
@@ -168,6 +172,9 @@ enum PxCommand {
     /// Use a proxy, and report how it works.
     #[command(subcommand)]
     Lease(LeaseCommand),
+    /// Create a pool from your list of proxies.
+    #[command(subcommand)]
+    Pool(PoolCommand),
     /// Find out what is wrong, and what to do.
     ///
     /// Checks the installation, or shows the state of one proxy or pool.
@@ -200,9 +207,10 @@ enum PxCommand {
     /// End the cooldowns of proxies, also those after bans.
     #[command(after_help = FORGIVE_EXAMPLES)]
     Forgive(Box<Forgive>),
-    /// Show successes, bans and bytes by exit and site.
+    /// Show successes, refusals, bytes and cost by exit, site or pool.
     ///
-    /// Lease holders have reported them in the last hour.
+    /// Exits and sites are shown for the last hour. With --since, -A, or the keys pool, namespace and
+    /// day, it shows daily sums with their cost, by default those of today.
     #[command(after_help = TOP_EXAMPLES)]
     Top(Box<Top>),
     /// Show which proxies of a pool can be leased for a site, and why not the others.
@@ -271,6 +279,11 @@ enum LeaseCommand {
     Rotate(Box<Rotate>),
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum PoolCommand {
+    Create(Box<CreatePool>),
+}
+
 /// Runs `kubectl create lease`.
 pub fn run_create_lease() -> ExitCode {
     if let Some(words) = words_to_complete() {
@@ -296,6 +309,7 @@ pub fn run_px() -> ExitCode {
             PxCommand::Lease(LeaseCommand::Renew(renew)) => Box::pin(renew.run()).await,
             PxCommand::Lease(LeaseCommand::Report(report)) => Box::pin(report.run()).await,
             PxCommand::Lease(LeaseCommand::Rotate(rotate)) => Box::pin(rotate.run()).await,
+            PxCommand::Pool(PoolCommand::Create(create)) => Box::pin(create.run()).await,
             PxCommand::Doctor(doctor) => Box::pin(doctor.run()).await,
             PxCommand::Dashboard(dashboard) => Box::pin(dashboard.run()).await,
             PxCommand::Cordon(flags) => Box::pin(cordon::run(Operation::Cordon, *flags)).await,

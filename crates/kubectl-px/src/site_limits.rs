@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use crawl_api::lease::ProxyLease;
-use crawl_api::lease::denial::{Reason, Shortage};
-use crawl_api::lease_review::LeaseReviewSpec;
+use crawl_api::lease::denial::{BUDGET_SPENT, Reason, Shortage};
+use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::{OTHER_HOSTS, Rate, RateLimit};
-use crawl_api::site::{self, HostStatus, LearnedFor, ProxySite};
+use crawl_api::site::{self, ClosedPool, HostStatus, LearnedFor, ProxySite};
 use crawl_api::target;
 use kube::ResourceExt;
 use kube::api::ListParams;
@@ -20,6 +20,9 @@ use crate::session::Session;
 /// From this share of refusals on, the pauses slow a crawl down.
 const MANY_PERCENT: f64 = 5.0;
 
+const BUDGET_VERDICT: &str =
+    "The crawl waits, because its daily budget in this pool is spent. More exits would not help.";
+
 /// The objects that apply to a lease: that of its own namespace, and that of the namespace of its pool.
 #[derive(Debug, Default)]
 pub(crate) struct SiteLimits {
@@ -30,6 +33,7 @@ pub(crate) struct SiteLimits {
     notes: Vec<String>,
     /// The proxies that the lease could get now.
     free: i32,
+    is_budget_spent: bool,
 }
 
 /// What is known about the limits of a site, in sentences.
@@ -43,9 +47,14 @@ pub(crate) struct Explanation {
 
 impl SiteLimits {
     /// Reads the objects for a lease in the session's namespace. What cannot be read is explained, and is no error.
-    pub(crate) async fn read(session: &Session, lease: &LeaseReviewSpec, free: i32) -> Self {
+    pub(crate) async fn read(
+        session: &Session,
+        lease: &LeaseReviewSpec,
+        review: &LeaseReviewStatus,
+    ) -> Self {
         let without_sites = || Self {
-            free,
+            free: review.free,
+            is_budget_spent: review.reasons.iter().any(|it| it.reason == BUDGET_SPENT),
             ..Self::default()
         };
         let Some(Ok(domain)) = lease.target.as_deref().map(target::registrable) else {
@@ -78,6 +87,7 @@ impl SiteLimits {
 
     pub(crate) fn explain(&self) -> Explanation {
         let verdict = match &self.domain {
+            _ if self.is_budget_spent && self.free == 0 => Some(BUDGET_VERDICT.to_owned()),
             Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites, Some(self.free))),
             Some(domain) if self.notes.is_empty() => Some(format!(
                 "No limit is known for {domain}, because it has no ProxySite."
@@ -229,7 +239,29 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
         .hosts
         .iter()
         .flat_map(|it| host_facts(it, has_several));
-    facts.into_iter().chain(of_hosts).flatten().collect()
+    let closed = status
+        .closed_pools
+        .iter()
+        .map(|pool| describe_closing(site, pool));
+    closed
+        .chain(facts.into_iter().chain(of_hosts).flatten())
+        .collect()
+}
+
+/// Names a pool that the site refuses, the cause, and the next trial.
+pub(crate) fn describe_closing(site: &ProxySite, pool: &ClosedPool) -> String {
+    let trial = pool
+        .next_trial_time
+        .as_ref()
+        .map(|time| format!(" From {} on, leases try the pool again.", time.0));
+    format!(
+        "Pool {}/{} is closed for the crawlers of namespace {}, because {}.{}",
+        pool.namespace,
+        pool.name,
+        site.namespace().unwrap_or_default(),
+        pool.cause.meaning(),
+        trial.unwrap_or_default()
+    )
 }
 
 fn learned_rate(rate: Option<Rate>, learned_for: Option<LearnedFor>) -> Option<String> {
@@ -408,6 +440,16 @@ pub(crate) mod tests {
                 assert_eq!(is_replaced, asks_for_more && is_in_vain, "{reason:?}");
             }
         }
+    }
+
+    #[test]
+    fn more_exits_are_not_advised_while_the_budget_is_spent() {
+        let site = site("a", &json!({}), &json!({"limitedBy": "SitePerExit"}));
+        let limits = SiteLimits {
+            is_budget_spent: true,
+            ..SiteLimits::of(vec![site])
+        };
+        assert_eq!(limits.explain().conclusions, [BUDGET_VERDICT]);
     }
 
     #[test]

@@ -1,4 +1,7 @@
-//! `kubectl px top`: the requests that lease holders have reported, by exit and site.
+//! `kubectl px top`: the requests that lease holders have reported, in the last hour or in [`daily`] sums.
+
+pub(crate) mod daily;
+mod output;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -10,21 +13,51 @@ use crawl_api::target;
 use kube::ResourceExt;
 use kube::api::ListParams;
 
+use self::output::{Cell, Column, Format, Sheet};
 use crate::error::Error;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
-use crate::table::render_table;
 use crate::terminal::{exit_code, print, print_to_stderr};
 
 /// Stands for the sites beyond the busiest of a proxy, and for requests whose site was not reported.
 pub(crate) const OTHER_SITES: &str = "(others)";
 
+const NUMBERS: [Column; 7] = [
+    ("OK", "ok"),
+    ("RATE-LIMITED", "rateLimited"),
+    ("BANNED", "banned"),
+    ("ERRORS", "errors"),
+    ("SUCCESS", "successPercent"),
+    ("BYTES", "bytes"),
+    ("REFUSALS", "refusals"),
+];
+const DAILY_HINT: &str =
+    "--since 7d shows earlier days, and what your namespace has used in shared pools.";
+
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("pool", |pool| pool.help("Only the members of a pool, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Top {
-    /// What has a row of its own.
-    #[arg(long, value_enum, value_name = "KEY", default_value = "exit")]
-    by: Key,
+    /// What has a row of its own, separated by commas. Default: exit, or site,pool for daily sums.
+    #[arg(long, value_enum, value_name = "KEY", value_delimiter = ',')]
+    by: Vec<Key>,
+
+    /// Show daily sums with their cost: for so many days in UTC, from 1d (today) to 35d, or from a date such as 2026-05-01.
+    #[arg(long, value_name = "DAYS")]
+    since: Option<String>,
+
+    /// Show the daily sums of all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+
+    /// Output format.
+    #[arg(
+        short,
+        long,
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "table"
+    )]
+    output: Format,
 
     #[command(flatten)]
     pool: PoolFlags,
@@ -45,6 +78,12 @@ enum Key {
     Site,
     /// Each site of each proxy.
     Both,
+    /// Each pool, in daily sums.
+    Pool,
+    /// Each leasing namespace, in daily sums.
+    Namespace,
+    /// Each day, in daily sums.
+    Day,
 }
 
 impl Top {
@@ -54,22 +93,37 @@ impl Top {
 
     async fn show(&self) -> Result<(), Error> {
         let pool = self.pool.resolve()?;
-        let session = self.kube.session_for_pool(pool.as_ref()).await?;
-        let metrics = self.read(&session, pool.as_ref()).await?;
+        let has_daily_key = self
+            .by
+            .iter()
+            .any(|key| matches!(key, Key::Pool | Key::Namespace | Key::Day));
+        let sheet = if has_daily_key || self.since.is_some() || self.all_namespaces {
+            Box::pin(self.daily(pool.as_ref())).await?
+        } else {
+            Box::pin(self.last_hour(pool.as_ref())).await?
+        };
+        print(&sheet.render(self.output))
+    }
+
+    async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<Sheet, Error> {
+        let session = self.kube.session_for_pool(pool).await?;
+        let metrics = self.read(&session, pool).await.map_err(|error| {
+            let hint = error.is_forbidden().then(|| DAILY_HINT.to_owned());
+            error.with_hint(hint)
+        })?;
         if metrics.is_empty() {
             session.require_namespace().await?;
-            if let Some(pool) = &pool {
+            if let Some(pool) = pool {
                 session.require_pool(pool).await?;
             }
             let namespace = &session.namespace;
             let to_site = self.domain.as_ref().map(|domain| format!(" to {domain}"));
             let to_site = to_site.unwrap_or_default();
             print_to_stderr(&format!(
-                "No requests{to_site} were reported in the last hour for proxies in {namespace} namespace."
+                "No requests{to_site} were reported in the last hour for proxies in {namespace} namespace. {DAILY_HINT}"
             ));
-            return Ok(());
         }
-        print(&render(self.by, &metrics))
+        Ok(sheet(&self.by, &metrics))
     }
 
     async fn read(
@@ -101,37 +155,36 @@ fn keep_only_site(metrics: &mut ProxyMetrics, domain: &str) -> bool {
 }
 
 /// The busiest rows come first.
-fn render(by: Key, metrics: &[ProxyMetrics]) -> String {
-    let names: &[&str] = match by {
-        Key::Exit => &["PROXY", "EXIT-IP"],
-        Key::Site => &["SITE"],
-        Key::Both => &["PROXY", "EXIT-IP", "SITE"],
-    };
+fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
+    let has = |key| by.contains(&key) || by.contains(&Key::Both);
+    let (by_exit, by_site) = (has(Key::Exit) || by.is_empty(), has(Key::Site));
     let mut totals: BTreeMap<Vec<String>, RequestTotals> = BTreeMap::new();
     for metrics in metrics {
         let status = metrics.status.clone().unwrap_or_default();
         let exit = vec![metrics.name_any(), status.exit_ip.unwrap_or_default()];
-        if by == Key::Exit {
+        if !by_site {
             totals.entry(exit).or_default().add(status.total);
             continue;
         }
         for site in status.sites {
-            let site_name = site.target.unwrap_or_else(|| OTHER_SITES.to_owned());
-            let key = match by {
-                Key::Exit | Key::Both => [exit.clone(), vec![site_name]].concat(),
-                Key::Site => vec![site_name],
-            };
+            let mut key = if by_exit { exit.clone() } else { Vec::new() };
+            key.push(site.target.unwrap_or_else(|| OTHER_SITES.to_owned()));
             totals.entry(key).or_default().add(site.requests);
         }
     }
     let mut rows: Vec<_> = totals.into_iter().collect();
     rows.sort_by_key(|(_, total)| -total.requests());
-    let rows: Vec<_> = rows
+    let exit = [("PROXY", "proxy"), ("EXIT-IP", "exitIP")]
         .into_iter()
-        .map(|(key, total)| [key, cells(total)].concat())
-        .collect();
-    let numbers = ["OK", "RATE-LIMITED", "BANNED", "ERRORS", "SUCCESS", "BYTES"];
-    render_table(&[names, &numbers].concat(), &rows)
+        .filter(|_| by_exit);
+    let site = by_site.then_some(("SITE", "site"));
+    Sheet {
+        columns: exit.chain(site).chain(NUMBERS).collect(),
+        rows: rows
+            .into_iter()
+            .map(|(key, total)| cells(key, total))
+            .collect(),
+    }
 }
 
 /// `None` without requests.
@@ -139,12 +192,15 @@ pub(crate) fn success_percent(total: RequestTotals) -> Option<i64> {
     total.ok.saturating_mul(100).checked_div(total.requests())
 }
 
-fn cells(total: RequestTotals) -> Vec<String> {
-    let success = success_percent(total).map(|percent| format!("{percent}%"));
-    let success = success.unwrap_or_default();
-    let counts = [total.ok, total.rate_limited, total.banned, total.errors];
-    let counts = counts.iter().map(ToString::to_string);
-    counts.chain([success, quantity(total.bytes)]).collect()
+fn cells(key: Vec<String>, total: RequestTotals) -> Vec<Cell> {
+    let success = success_percent(total);
+    let percent = success.map(|percent| format!("{percent}%"));
+    let mut cells: Vec<_> = key.into_iter().map(Cell::plain).collect();
+    cells.extend([total.ok, total.rate_limited, total.banned, total.errors].map(Cell::plain));
+    cells.push(Cell(percent.unwrap_or_default(), success.into()));
+    cells.push(Cell(quantity(total.bytes), total.bytes.into()));
+    cells.push(Cell::plain(total.refused()));
+    cells
 }
 
 /// In the units of `kubectl top`.
@@ -186,7 +242,7 @@ mod tests {
             metrics("b", &[(Some("x.example"), 5, 0), (None, 2, 0)]),
         ];
         let lines = |by| -> Vec<String> {
-            let text = render(by, &all);
+            let text = sheet(&[by], &all).render(Format::Table);
             let lines = text
                 .lines()
                 .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
@@ -195,19 +251,19 @@ mod tests {
         assert_eq!(
             lines(Key::Exit),
             [
-                "PROXY EXIT-IP OK RATE-LIMITED BANNED ERRORS SUCCESS BYTES",
-                "b 203.0.113.7 7 0 0 0 100% 7Mi",
-                "a 203.0.113.7 1 0 1 0 50% 1Mi",
+                "PROXY EXIT-IP OK RATE-LIMITED BANNED ERRORS SUCCESS BYTES REFUSALS",
+                "b 203.0.113.7 7 0 0 0 100% 7Mi 0",
+                "a 203.0.113.7 1 0 1 0 50% 1Mi 1",
             ]
         );
         assert_eq!(
             lines(Key::Site)[1..],
-            ["x.example 6 0 1 0 85% 6Mi", "(others) 2 0 0 0 100% 2Mi"]
+            ["x.example 6 0 1 0 85% 6Mi 1", "(others) 2 0 0 0 100% 2Mi 0"]
         );
         assert_eq!(lines(Key::Both).len(), 4);
         assert_eq!(
             lines(Key::Both)[1],
-            "b 203.0.113.7 x.example 5 0 0 0 100% 5Mi"
+            "b 203.0.113.7 x.example 5 0 0 0 100% 5Mi 0"
         );
     }
 

@@ -6,11 +6,9 @@ use crawl_api::text::single_line;
 use k8s_openapi::api::apps::v1::Deployment;
 
 use crate::error::Error;
+use crate::secret_bindings::SERVERS;
 use crate::session::{KubeFlags, Session, parse_namespace};
 use crate::terminal::{exit_code, print};
-
-/// The names of the Deployments, and of their main containers.
-const SERVERS: [&str; 2] = ["proxy-operator", "lease-apiserver"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Version {

@@ -65,10 +65,11 @@ impl Why {
             Ok(status) => status,
             Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
         };
-        let limits = SiteLimits::read(&session, &spec, status.free).await;
+        let limits = SiteLimits::read(&session, &spec, &status).await;
         let group = pool.map(|pool| {
             let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
-            Scope::group_of(namespace, Some(&pool.name))
+            let reviewed = status.fallback_pool.as_ref().unwrap_or(&pool.name);
+            Scope::group_of(namespace, Some(reviewed))
         });
         let asked = Question {
             namespace: &session.namespace,
@@ -107,13 +108,13 @@ fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
         return format!("To find the cause and its remedy: {doctor}");
     }
     let mut remedy = denial_remedy(reason, pool, site);
-    if let Some(first) = remedy.get_mut(..1) {
+    if let Some(first) = remedy.advice.get_mut(..1) {
         first.make_ascii_uppercase();
     }
-    if !remedy.contains(": kubectl ") {
-        remedy.push('.');
+    if remedy.command.is_none() {
+        remedy.advice.push('.');
     }
-    remedy
+    remedy.to_string()
 }
 
 fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
@@ -144,6 +145,9 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
         text.extend([format!(" when namespace {} asks for it", asked.namespace)]);
     }
     text.push_str(".\n");
+    if let Some(fallback) = status.fallback_pool.as_deref().map(single_line) {
+        text.extend([format!("They belong to the fallback pool {fallback}, because the site refuses the pool that you named.\n")]);
+    }
     if let (0, Some(pool)) = (total, &asked.pool) {
         let doctor = pool.doctor_command();
         text.extend([format!(
@@ -214,6 +218,30 @@ mod tests {
              Wait, and crawl the site more slowly. After wrong reports, end the cooldowns: \
              kubectl px forgive --pool n/eu --site example.com\n"
         );
+    }
+
+    #[test]
+    fn a_closed_pool_has_its_cause_its_next_trial_and_its_fallback() {
+        let status = json!({"free": 2, "fallbackPool": "residential"});
+        let closed = json!({"namespace": "n", "name": "eu", "cause": "Banned", "nextTrialTime": "2030-01-01T00:10:00Z"});
+        let limits = SiteLimits::of(vec![site(
+            "n",
+            &json!({}),
+            &json!({"closedPools": [closed]}),
+        )]);
+        let text = render(
+            &serde_json::from_value(status).unwrap(),
+            &limits,
+            &question(),
+        );
+        for words in [
+            "the fallback pool residential",
+            "Pool n/eu is closed",
+            "because the site banned one exit after another",
+            "From 2030-01-01T00:10:00Z on",
+        ] {
+            assert!(text.contains(words), "{text}");
+        }
     }
 
     #[test]

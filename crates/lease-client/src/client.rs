@@ -13,7 +13,8 @@ use crawl_api::lease::{
 };
 use crawl_api::lease_credentials::{LeaseCredentials, LeaseCredentialsStatus};
 use crawl_api::lease_report::{
-    AfterReport, LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, Traffic,
+    AfterReport, LeaseReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts,
+    Traffic,
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -222,10 +223,20 @@ impl LeaseClient {
         name: &str,
         traffic: Option<Traffic>,
     ) -> Result<LeaseRenewalStatus, Error> {
+        self.renew_with_counts(name, traffic.map(|it| RequestCounts::new(it, 0)))
+            .await
+    }
+
+    pub(crate) async fn renew_with_counts(
+        &self,
+        name: &str,
+        counts: Option<RequestCounts>,
+    ) -> Result<LeaseRenewalStatus, Error> {
         let renewal = LeaseRenewal {
             api_version: format!("{LEASE_GROUP}/{LEASE_VERSION}"),
             kind: "LeaseRenewal".to_owned(),
-            spec: traffic,
+            spec: counts.map(|it| it.traffic),
+            refusals: counts.map(|it| it.refusals).filter(|it| *it > 0),
             ..LeaseRenewal::default()
         };
         let params = PostParams::default();

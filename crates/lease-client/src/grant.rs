@@ -30,6 +30,10 @@ pub struct Grant {
     pub exit_ip: Option<String>,
     /// Whether the server has accepted `spec.crawl`, and the proxy is no gateway.
     pub can_rotate: bool,
+    /// The name of the proxy's pool. Servers before 0.4.0 do not tell it.
+    pub pool: Option<String>,
+    /// The pools after that one, for the last attempts at a page. They are in the namespace of the proxy.
+    pub fallback_pools: Vec<String>,
     allowed_targets: Vec<String>,
     denied_targets: Vec<String>,
     pacing: Pacing,
@@ -84,6 +88,8 @@ impl Grant {
             proxy,
             endpoint,
             credentials,
+            fallback_pools: pools_after(status.pool.as_ref(), &status.fallback_pools),
+            pool: status.pool,
             exit_ip: status.exit_ip,
             can_rotate: is_fixed && spec.crawl.is_some(),
             allowed_targets: status.allowed_targets,
@@ -137,11 +143,20 @@ impl Grant {
     pub(crate) fn updated(&self, lease: &Lease) -> Self {
         let status = lease.typed.status.clone().unwrap_or_default();
         Self {
+            fallback_pools: pools_after(status.pool.as_ref(), &status.fallback_pools),
             allowed_targets: status.allowed_targets,
             denied_targets: status.denied_targets,
             ..self.clone()
         }
     }
+}
+
+fn pools_after(serving: Option<&String>, pools: &[String]) -> Vec<String> {
+    pools
+        .rsplit(|pool| Some(pool) == serving)
+        .next()
+        .unwrap_or_default()
+        .to_vec()
 }
 
 fn parse_url(text: &str) -> Option<(Endpoint, Option<Credentials>)> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crawl_api::lease::{LeasePhase, ProxyLease, ProxyLeaseSpec, mark_random_id};
 use crawl_api::lease_report::{
-    AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, Traffic,
+    AfterReport, LeaseReportSpec, LeaseReportStatus, ReportResult, RequestCounts, Traffic,
 };
 use crawl_api::target;
 use kube::ResourceExt;
@@ -288,7 +288,7 @@ impl HeldLease {
 
     /// Adds to the traffic that the next renewal reports. It sends nothing.
     pub fn count(&self, traffic: Traffic) {
-        self.keeper.traffic.add(traffic);
+        self.keeper.traffic.add(RequestCounts::new(traffic, 0));
         if !self.keeper.client.has_manual_turns
             && let Some(grant) = self.keeper.grant()
             && let Some(pacer) = grant.pacer()
@@ -296,6 +296,13 @@ impl HeldLease {
             let count = |number: i32| number.try_into().unwrap_or(0);
             self.record_results(pacer, count(traffic.ok), count(traffic.errors));
         }
+    }
+
+    /// Counts a request that the site has refused, and that you do not pass to [`Self::report`]. It starts no pause.
+    pub fn count_refusal(&self) {
+        self.keeper
+            .traffic
+            .add(RequestCounts::new(Traffic::default(), 1));
     }
 
     /// Reports the result of a request that went through `grant`. If the lease has another proxy by now, the report counts
@@ -320,6 +327,7 @@ impl HeldLease {
             {
                 let mut refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
                 refusal.keeps_exit = spec.then == Some(AfterReport::Keep);
+                self.count_refusal();
                 return Ok(pause(pacer, grant, refusal).await);
             }
         }
@@ -337,6 +345,7 @@ impl HeldLease {
         grant: &Grant,
         refusal: RateRefusal,
     ) -> Result<LeaseReportStatus, Error> {
+        self.count_refusal();
         if let Some(pacer) = self.pacer_of(grant)
             && self.record_results(pacer, refusal.http_status.is_some().into(), 1)
             && pacer.can_pause()

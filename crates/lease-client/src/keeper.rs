@@ -4,17 +4,18 @@
 //! differ.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::lease::{DRAINING, LeasePhase, LeaseRenewalStatus};
-use crawl_api::lease_report::{LeaseBinding, LeaseReportSpec, LeaseReportStatus, Traffic};
+use crawl_api::lease_report::{LeaseBinding, LeaseReportSpec, LeaseReportStatus, ReportResult};
 use futures::StreamExt;
 use jiff::Timestamp;
 use runtime_kit::backoff::BackoffPolicy;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::counters::Counters;
 use crate::pace::Inference;
 use crate::{Error, Grant, Lease, LeaseClient, LeaseState, Notice, is_object_missing};
 
@@ -131,7 +132,11 @@ impl Keeper {
         };
         let renewal = async {
             match self.traffic.take() {
-                Some(traffic) => self.client.renew(&self.name, Some(traffic)).await.map(drop),
+                Some(traffic) => self
+                    .client
+                    .renew_with_counts(&self.name, Some(traffic))
+                    .await
+                    .map(drop),
                 None => Ok(()),
             }
         };
@@ -149,7 +154,15 @@ impl Keeper {
     ) -> Result<LeaseReportStatus, Error> {
         spec.binding = Some(grant.binding.clone());
         let sent = self.client.clock.elapsed();
-        let status = self.client.report(&self.name, spec).await?;
+        // The next proxy may have another price. Only a server that names the pool reads the counts in a report.
+        let may_leave = spec.then.is_some() || spec.result != ReportResult::Ok;
+        let is_present = self.grant().is_some_and(|it| it.binding == grant.binding);
+        let carries_counts =
+            may_leave && is_present && grant.pool.is_some() && spec.traffic.is_none();
+        let counts = carries_counts.then(|| self.traffic.take()).flatten();
+        spec.traffic = spec.traffic.or(counts);
+        let status = self.client.report(&self.name, spec).await;
+        let status = status.inspect_err(|_| self.traffic.add(counts.unwrap_or_default()))?;
         if status.phase == Some(LeasePhase::Pending) {
             self.restart_ttl(sent);
         }
@@ -207,7 +220,8 @@ impl Keeper {
             {
                 pacer.adopt(status.pace);
             }
-            if let Some(deadline) = status.drain_deadline
+            let has_left = status.binding.is_none() && grant.is_none_or(|it| it.pool.is_some());
+            if let Some(deadline) = status.drain_deadline.filter(|_| !has_left)
                 && !std::mem::replace(&mut drain_announced, true)
             {
                 let (lease, deadline) = (self.name.clone(), deadline.0);
@@ -220,7 +234,7 @@ impl Keeper {
     async fn renew(&self, left: Duration) -> Result<LeaseRenewalStatus, Error> {
         let traffic = self.traffic.take();
         let limit = left.clamp(MIN_RENEWAL_TIMEOUT, MAX_RENEWAL_TIMEOUT);
-        let renewal = self.client.renew(&self.name, traffic);
+        let renewal = self.client.renew_with_counts(&self.name, traffic);
         let renewed = self.client.within(limit, renewal).await;
         let in_contact = renewed.as_ref().err().is_none_or(is_pending);
         self.in_contact.store(in_contact, Ordering::Relaxed);
@@ -440,41 +454,6 @@ pub(crate) fn is_final(error: &Error) -> bool {
         409 => status.reason != LEASE_PENDING,
         code => matches!(code, 400 | 410 | 422),
     })
-}
-
-/// Traffic that was not reported yet.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    ok: AtomicI64,
-    errors: AtomicI64,
-    bytes: AtomicI64,
-}
-
-impl Counters {
-    pub(crate) fn add(&self, traffic: Traffic) {
-        let Traffic { ok, errors, bytes } = traffic;
-        for (counter, more) in [
-            (&self.ok, ok.into()),
-            (&self.errors, errors.into()),
-            (&self.bytes, bytes),
-        ] {
-            if more > 0 {
-                counter.fetch_add(more, Ordering::Relaxed);
-            }
-        }
-    }
-
-    /// Within the limits of the API, because a refused renewal would end the lease.
-    pub(crate) fn take(&self) -> Option<Traffic> {
-        let take = |counter: &AtomicI64, max| counter.swap(0, Ordering::Relaxed).clamp(0, max);
-        let requests = |counter| take(counter, 1_000_000_000).try_into().unwrap_or_default();
-        let traffic = Traffic {
-            ok: requests(&self.ok),
-            errors: requests(&self.errors),
-            bytes: take(&self.bytes, 1 << 50),
-        };
-        (traffic != Traffic::default()).then_some(traffic)
-    }
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@
 #![warn(missing_docs)]
 
 mod client;
+mod counters;
 mod error;
 mod grant;
 mod held;

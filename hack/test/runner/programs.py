@@ -102,6 +102,7 @@ def all_programs(built: dict[str, RustProgram], python_folder: str) -> list[Prog
         Program("scripts", [*pytest, "hack/test/runner", "hack/test/test_links.py"]),
         Program("doc-tests", ["cargo", "test", *CARGO_FLAGS, "--quiet", "--workspace", "--doc"]),
         Program(conformance.name, conformance.command, conformance.folder),
+        Program("own-list", [f"{python_folder}/python", "hack/test/test-own-list.py"]),
         Program("oldest-kubernetes", ["env", "--unset=KUBEBUILDER_ASSETS", "hack/test/test-oldest-kubernetes.sh"]),
         *(
             Program(f"{crate}/alone", ["cargo", "check", *CARGO_FLAGS, "--quiet", "--package", crate])

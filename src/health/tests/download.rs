@@ -92,6 +92,10 @@ async fn only_a_complete_response_counts() {
             format!("200 OK\r\n\r\n{}", "x".repeat((4 << 20) + 1)),
             "4 MiB",
         ),
+        (
+            "200 OK\r\nLink: </>; rel=first, </?hunter2>; rel=\"next\"\r\n\r\nlist".to_owned(),
+            "another page",
+        ),
         (redirect("/hunter2"), "more than 5 times"),
         (redirect("data:,hunter2"), "invalid URL"),
     ] {

@@ -75,7 +75,7 @@ impl Cluster {
         let [port, etcd] = [ReservedPort::reserve()?, ReservedPort::reserve()?];
         Ok(Self {
             url: format!("https://127.0.0.1:{}", port.number()),
-            etcd_url: format!("http://127.0.0.1:{}", etcd.number()),
+            etcd_url: options.etcd_url(etcd.number()),
             kubeconfig: dir.join(KUBECONFIG),
             dir,
             temporary,
@@ -125,7 +125,7 @@ impl Cluster {
             pki: &pki_dir,
             etcd_data: &self.dir.join("etcd"),
             etcd_url: &self.etcd_url,
-            etcd_peer_url: &format!("http://127.0.0.1:{}", self.free_port()?),
+            etcd_peer_url: &options.etcd_url(self.free_port()?),
             serving: &serving,
             front_proxy_client: &front_proxy_client,
             service_account: &service_account,
@@ -143,6 +143,9 @@ impl Cluster {
         apiserver
             .args(components::apiserver_args(&layout))
             .args(&options.apiserver_args);
+        if options.private_etcd {
+            components::require_etcd_certificate(&pki_dir, &mut etcd, &mut apiserver)?;
+        }
         let mut manager = self.command(Binary::KubeControllerManager)?;
         manager
             .args(components::controller_manager_args(&layout))
@@ -224,7 +227,7 @@ impl Cluster {
         &self.url
     }
 
-    /// URL of etcd, which requires no authentication.
+    /// URL of etcd, which requires no authentication without [`Options::private_etcd`].
     pub fn etcd_url(&self) -> &str {
         &self.etcd_url
     }

@@ -1,8 +1,10 @@
 //! The flags of the control plane's components.
 
 use std::path::Path;
+use std::process::Command;
 
-use crate::pki::CertFiles;
+use crate::error::Result;
+use crate::pki::{Authority, CertFiles};
 
 /// Files and addresses that several components use.
 pub(crate) struct Layout<'a> {
@@ -64,6 +66,37 @@ pub(crate) fn etcd_args(layout: &Layout<'_>) -> Vec<std::ffi::OsString> {
         ),
         flag("log-level", "warn"),
     ]
+}
+
+/// Makes etcd require a client certificate, and gives the only one to kube-apiserver.
+pub(crate) fn require_etcd_certificate(
+    pki: &Path,
+    etcd: &mut Command,
+    apiserver: &mut Command,
+) -> Result<()> {
+    let ca = Authority::load_or_create(pki, "etcd-ca")?;
+    let ca_file = pki.join("etcd-ca.crt");
+    let serving = ca.serving(&["127.0.0.1"])?.write(pki, "etcd")?;
+    let client = ca
+        .client("kube-apiserver", &[])?
+        .write(pki, "etcd-client")?;
+    // The port for peers gives access to the data too.
+    for prefix in ["", "peer-"] {
+        etcd.args([
+            flag(&format!("{prefix}cert-file"), &serving.cert),
+            flag(&format!("{prefix}key-file"), &serving.key),
+            flag(&format!("{prefix}trusted-ca-file"), &ca_file),
+            flag(&format!("{prefix}client-cert-auth"), "true"),
+        ]);
+    }
+    // The gateway would be a client without such a certificate.
+    etcd.arg(flag("enable-grpc-gateway", "false"));
+    apiserver.args([
+        flag("etcd-cafile", &ca_file),
+        flag("etcd-certfile", &client.cert),
+        flag("etcd-keyfile", &client.key),
+    ]);
+    Ok(())
 }
 
 pub(crate) fn apiserver_args(layout: &Layout<'_>) -> Vec<std::ffi::OsString> {

@@ -61,7 +61,7 @@ impl Files {
 }
 
 /// Runs a cluster in `dir` until SIGINT or SIGTERM.
-pub(crate) async fn run(dir: &Path) -> anyhow::Result<()> {
+pub(crate) async fn run(dir: &Path, protect_data: bool) -> anyhow::Result<()> {
     let files = Files::new(dir)?;
     fs::create_dir_all(&files.dir)
         .with_context(|| format!("cannot create {}", files.dir.display()))?;
@@ -75,7 +75,10 @@ pub(crate) async fn run(dir: &Path) -> anyhow::Result<()> {
     // Nobody should commit the keys.
     fs::write(files.dir.join(".gitignore"), "*\n").context("cannot write .gitignore")?;
     fs::write(files.pid(), std::process::id().to_string()).context("cannot write the pid file")?;
-    let options = Options::default().dir(&files.dir);
+    let mut options = Options::default().dir(&files.dir);
+    if protect_data {
+        options = options.durable().private_etcd();
+    }
     let cluster = tokio::select! {
         started = Cluster::start(options) => started?,
         _ = interrupt.recv() => return Ok(()),
@@ -108,7 +111,7 @@ pub(crate) async fn run(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Starts the owner in the background, and returns when the cluster is ready.
-pub(crate) async fn up(dir: &Path) -> anyhow::Result<()> {
+pub(crate) async fn up(dir: &Path, protect_data: bool) -> anyhow::Result<()> {
     let files = Files::new(dir)?;
     if files.is_ready() {
         print_line(&format!("Already running in {}.", files.dir.display()));
@@ -129,7 +132,8 @@ pub(crate) async fn up(dir: &Path) -> anyhow::Result<()> {
         .arg(program)
         .arg("--dir")
         .arg(&files.dir)
-        .args(["up", "--foreground"]);
+        .args(["up", "--foreground"])
+        .args(protect_data.then_some("--protect-data"));
     let mut owner = command
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)

@@ -32,6 +32,9 @@ enum Action {
         /// Run in the foreground until Ctrl-C
         #[arg(long)]
         foreground: bool,
+        /// Let etcd sync to disk, and refuse the other users of this machine
+        #[arg(long)]
+        protect_data: bool,
     },
     /// Stop the control plane
     Down {
@@ -67,8 +70,14 @@ enum Action {
 async fn main() -> ExitCode {
     let args = Args::parse();
     let outcome = match args.command {
-        Action::Up { foreground: true } => daemon::run(&args.dir).await,
-        Action::Up { foreground: false } => daemon::up(&args.dir).await,
+        Action::Up {
+            foreground: true,
+            protect_data,
+        } => daemon::run(&args.dir, protect_data).await,
+        Action::Up {
+            foreground: false,
+            protect_data,
+        } => daemon::up(&args.dir, protect_data).await,
         Action::Down { purge } => daemon::down(&args.dir, purge).await,
         Action::Kubeconfig => daemon::print_kubeconfig(&args.dir),
         Action::Logs { component } => daemon::print_logs(&args.dir, component.as_deref()),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 pub struct Options {
     pub(crate) dir: Option<PathBuf>,
     pub(crate) durable: bool,
+    pub(crate) private_etcd: bool,
     pub(crate) apiserver_args: Vec<String>,
     pub(crate) controller_manager_args: Vec<String>,
     pub(crate) controller_manager_env: Vec<(String, String)>,
@@ -26,6 +27,18 @@ impl Options {
     pub fn durable(mut self) -> Self {
         self.durable = true;
         self
+    }
+
+    /// Lets only kube-apiserver connect to etcd. By default, every user of the machine can.
+    #[must_use]
+    pub fn private_etcd(mut self) -> Self {
+        self.private_etcd = true;
+        self
+    }
+
+    pub(crate) fn etcd_url(&self, port: u16) -> String {
+        let scheme = if self.private_etcd { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{port}")
     }
 
     /// Adds a flag, such as `--audit-policy-file=…`. It overrides earlier ones.

@@ -304,3 +304,18 @@ tests:
     - {labels: '{alertname="AutoScalerContested", namespace="a", name="gitops"}', value: 1}
     - {labels: '{alertname="AutoScalerContested", namespace="a", name="hpa"}', value: 1}
     - {labels: '{alertname="AutoScalerContested", namespace="a", name="twin"}', value: 1}
+
+- name: one of two teams reaches 80 % of its budget, and then a new day begins
+  interval: 1m
+  input_series:
+  - *operator
+  - *lease-api
+  - {series: 'lease_apiserver_budget_spent_ratio{namespace="a", pool_namespace="fleet", pool="eu"}', values: 0.79x5 0.8x5 stale}
+  - {series: 'lease_apiserver_budget_spent_ratio{namespace="b", pool_namespace="fleet", pool="eu"}', values: 0.5x11 stale}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 5m, exp_samples: []}
+  - expr: *firing
+    eval_time: 8m
+    exp_samples:
+    - {labels: '{alertname="ProxyBudgetNearlySpent", namespace="a", pool_namespace="fleet", pool="eu"}', value: 1}
+  - {expr: *firing, eval_time: 13m, exp_samples: []}

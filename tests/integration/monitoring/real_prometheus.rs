@@ -128,6 +128,7 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
     let mut spec = pool_spec(2);
     spec.template.spec.port = 3129;
     spec.template.spec.max_leases = 1;
+    (spec.price_per_gb, spec.budget_per_day) = (Some("4".into()), Some("20".into()));
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
     let scaler = "config/samples/autoscaler_proxypool.yaml";
     kubectl(env.cluster, &["apply", "-n", NAMESPACE, "-f", scaler]);

@@ -74,6 +74,7 @@ impl Server {
             keeps_pace: true,
         };
         let constraints = LeaseConstraints {
+            pools: Vec::new(),
             candidates: Candidates::Pool(testing::pool()),
             target: Some(SITE.into()),
             schemes: [Scheme::Http].iter().collect(),

@@ -9,6 +9,7 @@ pub(super) mod grants;
 mod leases;
 mod moved_cooldowns;
 mod owner_bans;
+mod pool_choice;
 pub(super) mod proxies;
 pub mod proxy_snapshot;
 pub(super) mod resync;
@@ -29,6 +30,7 @@ use crate::allocator::index::recent_denials::RecentDenials;
 use crate::allocator::index::wait_queue::{Position, QueueKey, WaitQueue};
 use crate::allocator::limits::ban_history::{BanHistory, BanTimes};
 use crate::allocator::limits::ban_record::BanKey;
+use crate::allocator::limits::closed_pools::ClosedPools;
 use crate::allocator::limits::cooldowns::CooldownKey;
 use crate::allocator::limits::exchanges::Exchanges;
 use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
@@ -36,6 +38,7 @@ use crate::allocator::limits::report_limit::ReportLimit;
 use crate::allocator::limits::sessions::Sessions;
 use crate::allocator::limits::sites::Sites;
 use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyId;
 
 /// After this many proxies, long work pauses.
@@ -55,6 +58,10 @@ pub(crate) struct State {
     recent_denials: RecentDenials,
     sessions: Sessions,
     sites: Sites,
+    closed_pools: ClosedPools,
+    /// The pools whose budget each namespace has spent, and the monotonic time at which the next day begins.
+    spent_budgets: HashMap<Arc<str>, Vec<PoolKey>>,
+    next_budgets_at: Duration,
     exchanges: Exchanges,
     ban_history: BanHistory,
     report_limit: ReportLimit,

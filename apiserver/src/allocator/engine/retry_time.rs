@@ -32,6 +32,7 @@ impl State {
         target_free_at: &mut TargetFreeAt,
     ) -> Option<Duration> {
         let is_timed = match reason.ended_by() {
+            _ if reason == Reason::BudgetSpent => return Some(self.next_budgets_at),
             // The end of this one depends on the whole pool, so `with_shares` computes it.
             _ if reason == Reason::AboveFairShare => false,
             EndedBy::ReleaseInPool | EndedBy::ReleaseForTarget | EndedBy::Time => true,

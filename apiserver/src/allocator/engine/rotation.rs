@@ -54,7 +54,8 @@ impl State {
         is_dry_run: bool,
     ) -> Result<Move<Option<Exchange>>, WritePending> {
         let heir = self.heir_of(uid, request);
-        let decision = (heir.is_some().then_some(Move::GiveWay))
+        let gives_way = heir.is_some() || self.should_return(request);
+        let decision = (gives_way.then_some(Move::GiveWay))
             .or_else(|| self.next_exit(uid, request, asked))
             .unwrap_or(Move::Stay(ASK_AGAIN));
         if is_dry_run || matches!(decision, Move::Stay(_)) {

@@ -92,6 +92,7 @@ impl State {
         let lease = LeaseFacts {
             request,
             is_blocked: false,
+            spent_pools: Vec::new(),
             exits: AcceptedExits::Any,
             shared: Vec::new(),
             earlier_leases: None,
@@ -183,6 +184,11 @@ impl State {
                     .limits(domain, &request.namespace, owner)
                     .any(|limits| limits.blocked)
             }),
+            spent_pools: self
+                .spent_budgets
+                .get(&request.namespace)
+                .cloned()
+                .unwrap_or_default(),
             exits,
             shared,
             earlier_leases: None,

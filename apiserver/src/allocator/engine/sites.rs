@@ -174,6 +174,7 @@ impl State {
     pub(crate) fn restore_site(&mut self, key: &SiteKey, limits: SiteLimits, state: &SiteState) {
         self.set_site_limits(key, limits);
         self.sites.restore(key, state, self.now);
+        self.closed_pools.restore(key, &state.closed_pools);
     }
 
     pub(crate) fn blocked_leases(&self) -> Vec<LeaseKey> {

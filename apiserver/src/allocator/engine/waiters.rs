@@ -123,7 +123,11 @@ impl State {
     }
 
     /// Adds a lease that was stored as Pending to the queue.
-    pub(crate) fn enqueue(&mut self, lease: TrackedLease, request: LeaseRequest) {
+    pub(crate) fn enqueue(&mut self, mut lease: TrackedLease, mut request: LeaseRequest) {
+        if let Some(pool) = self.choose_pool(&request) {
+            request = request.in_pool(pool);
+            lease.session = request.session_key();
+        }
         self.arrived
             .extend(self.waiting.push(lease.key.clone(), request));
         self.leases.insert(lease);

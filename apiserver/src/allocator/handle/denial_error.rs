@@ -44,7 +44,9 @@ impl Denial {
         // The advice to try again does not help against these reasons, so the message says what does.
         let remedies = self
             .reasons()
-            .filter(|reason| reason.ended_by() == EndedBy::Nothing)
+            .filter(|reason| {
+                reason.ended_by() == EndedBy::Nothing || *reason == Reason::BudgetSpent
+            })
             .map(Reason::remedy);
         for remedy in remedies {
             message = format!("{message}. {remedy}");

@@ -5,6 +5,7 @@ use aggregated_api::store::Revision;
 use crawl_api::pace::{Pace, PaceReport, Rate};
 
 use super::Allocator;
+use crate::allocator::engine::State;
 use crate::allocator::limits::sites::{PaceOutcome, Refusal, SiteKey, SiteLimits, SiteState};
 use crate::allocator::model::constraints::LeaseConstraints;
 use crate::allocator::model::lease::LeaseKey;
@@ -93,8 +94,7 @@ impl Allocator {
 
     /// Forgets the sites that have no limit any more, and returns the state of the others.
     pub fn site_states(&self) -> Vec<(SiteKey, SiteState)> {
-        let now = self.0.clock.elapsed();
-        self.0.update(|state| state.sites_mut().states(now))
+        self.0.update(State::site_states)
     }
 
     /// Whether a ceiling applies to the leases of `namespace` on proxies of `proxy_namespace`.

@@ -325,6 +325,13 @@ impl ProxyIndex {
         self.first_candidates(candidates, usize::MAX)
     }
 
+    pub(crate) fn members(&self, pool: &PoolKey) -> impl Iterator<Item = ProxyFacts<'_>> {
+        let group = self.group(&Candidates::Pool(pool.clone())).into_iter();
+        group
+            .flat_map(|it| &it.members)
+            .filter_map(|id| self.facts(*id))
+    }
+
     pub(crate) fn first_candidates(
         &mut self,
         candidates: &Candidates,

@@ -166,6 +166,17 @@ impl WaitQueue {
         with_uids.collect()
     }
 
+    /// The unserved waiters that have fallback pools, by uid.
+    pub(crate) fn with_choice_of_pools(&self) -> Vec<(Arc<str>, Arc<LeaseRequest>)> {
+        let waiters = self
+            .waiters
+            .values()
+            .filter(|it| it.reserved.is_none() && !it.request.pools.is_empty());
+        waiters
+            .map(|it| (Arc::clone(&it.lease.uid), Arc::clone(&it.request)))
+            .collect()
+    }
+
     pub(crate) fn remove(&mut self, uid: &str) -> Option<Waiter> {
         self.take(uid).map(|(_, waiter)| waiter)
     }

@@ -2,6 +2,7 @@
 
 pub mod ban_history;
 pub(crate) mod ban_record;
+pub mod closed_pools;
 pub mod cooldowns;
 pub(super) mod exchanges;
 pub(super) mod fair_share;

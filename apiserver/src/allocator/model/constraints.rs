@@ -21,6 +21,8 @@ pub struct LeaseConstraints {
     pub namespace: Arc<str>,
     pub session: Option<SessionConstraint>,
     pub crawl: Option<Arc<CrawlKey>>,
+    /// Its own pool and its fallback pools, of which `candidates` is one. It is empty if the lease has no such choice.
+    pub pools: Vec<PoolKey>,
 }
 
 /// Identifies the leases that one process has for one site, and that rotate.
@@ -33,6 +35,15 @@ pub struct CrawlKey {
 }
 
 impl LeaseConstraints {
+    /// The same lease, if this pool serves it.
+    pub(crate) fn in_pool(&self, pool: &PoolKey) -> Self {
+        Self {
+            candidates: Candidates::Pool(pool.clone()),
+            session: self.session.as_ref().map(|it| it.in_pool(pool)),
+            ..self.clone()
+        }
+    }
+
     pub fn session_key(&self) -> Option<Arc<SessionKey>> {
         let session = self.session.as_ref()?;
         Some(Arc::clone(&session.key))
@@ -49,6 +60,15 @@ pub struct SessionConstraint {
     pub required: bool,
     /// Whether the lease accepts no other exit while that of its session is merely in use.
     pub waits: bool,
+}
+
+impl SessionConstraint {
+    /// A session has another exit in each pool.
+    pub(crate) fn in_pool(&self, pool: &PoolKey) -> Self {
+        let mut session = self.clone();
+        Arc::make_mut(&mut session.key).candidates = Candidates::Pool(pool.clone());
+        session
+    }
 }
 
 /// Identifies a session.

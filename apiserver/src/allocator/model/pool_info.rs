@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crawl_api::cooldown::PREFIX_LENGTH;
 use crawl_api::pool::{LeasePolicy, ProxyPool};
+use crawl_api::site::ClosingCause;
 use serde::{Deserialize, Serialize};
 
 /// Namespace and name of a pool.
@@ -26,7 +27,23 @@ pub struct PoolInfo {
     pub grows_for_cooldowns: bool,
 }
 
+/// A site refuses a pool. The times are seconds of the monotonic clock, and may be negative.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Closure {
+    pub cause: ClosingCause,
+    pub since: f64,
+    pub next_trial: f64,
+}
+
 impl PoolKey {
+    /// Another pool of the same namespace.
+    pub(crate) fn sibling(&self, name: &str) -> Self {
+        Self {
+            namespace: Arc::clone(&self.namespace),
+            name: name.into(),
+        }
+    }
+
     /// `None` if the object has no name or namespace, which every stored pool has.
     pub fn of(pool: &ProxyPool) -> Option<Self> {
         Some(Self {

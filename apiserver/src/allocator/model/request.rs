@@ -7,6 +7,7 @@ use crawl_api::target;
 use super::constraints::{
     Candidates, CrawlKey, LeaseConstraints, SchemeSet, SessionConstraint, SessionKey,
 };
+use super::pool_info::PoolKey;
 
 /// [`LeaseConstraints`] whose target is split into host and registrable domain.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -21,6 +22,7 @@ pub(crate) struct LeaseRequest {
     pub(crate) namespace: Arc<str>,
     pub(crate) session: Option<SessionConstraint>,
     pub(crate) crawl: Option<Arc<CrawlKey>>,
+    pub(crate) pools: Vec<PoolKey>,
 }
 
 impl LeaseRequest {
@@ -32,6 +34,7 @@ impl LeaseRequest {
             namespace,
             session,
             crawl,
+            pools,
         } = constraints.clone();
         let target = host.as_deref().map(|host| target::domain_of(host).into());
         Self {
@@ -42,6 +45,16 @@ impl LeaseRequest {
             namespace,
             session,
             crawl,
+            pools,
+        }
+    }
+
+    /// The same lease, if this pool serves it.
+    pub(crate) fn in_pool(&self, pool: &PoolKey) -> Self {
+        Self {
+            candidates: Candidates::Pool(pool.clone()),
+            session: self.session.as_ref().map(|it| it.in_pool(pool)),
+            ..self.clone()
         }
     }
 

@@ -88,6 +88,7 @@ pub(crate) fn for_target(target: Option<&str>) -> LeaseConstraints {
         namespace: "crawlers".into(),
         session: None,
         crawl: None,
+        pools: Vec::new(),
     }
 }
 

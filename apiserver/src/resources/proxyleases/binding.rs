@@ -21,6 +21,10 @@ pub struct Binding {
     pub holder: Arc<str>,
     pub proxy_uid: Arc<str>,
     pub proxy_namespace: Arc<str>,
+    /// The name of the proxy's pool.
+    pub pool: Option<Arc<str>>,
+    /// Whether the lease has a fallback pool after that one.
+    pub can_fall_back: bool,
     /// Fencing token. With the uid of the proxy, it identifies the binding.
     pub token: i64,
     /// The exit that the proxy had, as the allocator identifies it.
@@ -48,7 +52,7 @@ impl Binding {
         });
         let lease_key = fields::key(lease);
         let session = lease.spec.session.as_ref().and_then(|_| {
-            let constraints = fields::constraints(&lease_key.namespace, &lease.spec).ok();
+            let constraints = status::constraints(&lease_key.namespace, lease).ok();
             constraints.as_ref().and_then(LeaseConstraints::session_key)
         });
         Some(Self {
@@ -60,6 +64,11 @@ impl Binding {
                 .into(),
             proxy_uid: proxy.uid.as_str().into(),
             proxy_namespace: proxy.namespace.as_str().into(),
+            pool: status::pool(lease).map(Into::into),
+            can_fall_back: status
+                .fallback_pools
+                .last()
+                .is_some_and(|last| Some(&**last) != status::pool(lease)),
             token: status.last_token.unwrap_or_default(),
             exit: exit_id(status.exit_ip.as_deref(), &proxy.uid),
             target: status.target.as_deref().unwrap_or(ALL_TARGETS).into(),

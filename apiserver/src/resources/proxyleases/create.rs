@@ -122,7 +122,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         if let Some(existing) = existing {
             return self.repeat_create(ctx, lease, existing).await;
         }
-        let constraints = self.constraints(ctx, &lease).await?;
+        let constraints = self.constraints(ctx, &mut lease).await?;
         let holder = self.assign_holder(&ctx.user, &mut lease).await?;
         self.space.check().await?;
         if ctx.dry_run {
@@ -220,11 +220,11 @@ impl LeaseStrategy {
         Some(FieldError::invalid("spec.ttlSeconds", ttl, &detail))
     }
 
-    /// Which proxies the lease accepts. Fails if the user may not lease from its pool.
+    /// Which proxies the lease accepts now. Also sets `status.fallbackPools`. Fails if the user may not lease from its pool.
     pub(super) async fn constraints(
         &self,
         ctx: &RequestCtx,
-        lease: &ProxyLease,
+        lease: &mut ProxyLease,
     ) -> Result<LeaseConstraints, ApiError> {
         self.check_watched(lease, &ctx.namespace)?;
         match self.cluster.proxies_and_pools_watch() {
@@ -238,10 +238,16 @@ impl LeaseStrategy {
         if let Some(pool) = &lease.spec.pool_ref {
             self.check_pool_access(ctx, lease, pool).await?;
         }
-        fields::constraints(&ctx.namespace, &lease.spec).map_err(|error| {
+        lease.status.get_or_insert_default().fallback_pools =
+            self.fallback_pools(ctx, lease).await?;
+        let constraints = status::constraints(&ctx.namespace, lease).map_err(|error| {
             let selector = &lease.spec.selector;
             let field = FieldError::invalid("spec.selector", selector, &error);
             invalid(lease, &[field])
+        })?;
+        Ok(match self.allocator.choose_pool(&constraints) {
+            Some(pool) => constraints.in_pool(&pool),
+            None => constraints,
         })
     }
 

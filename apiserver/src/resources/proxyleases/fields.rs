@@ -92,16 +92,20 @@ pub(super) fn crawl(namespace: &str, spec: &ProxyLeaseSpec) -> Option<Arc<CrawlK
     }))
 }
 
+pub(super) fn pool(namespace: &str, spec: &ProxyLeaseSpec) -> Option<PoolKey> {
+    spec.pool_ref.as_ref().map(|pool| PoolKey {
+        namespace: pool.namespace.as_deref().unwrap_or(namespace).into(),
+        name: pool.name.as_str().into(),
+    })
+}
+
 /// Which proxies a lease of this namespace accepts.
 ///
 /// # Errors
 /// The selector is invalid.
 pub fn constraints(namespace: &str, spec: &ProxyLeaseSpec) -> Result<LeaseConstraints, String> {
-    let candidates = match (&spec.pool_ref, &spec.selector) {
-        (Some(pool), _) => Candidates::Pool(PoolKey {
-            namespace: pool.namespace.as_deref().unwrap_or(namespace).into(),
-            name: pool.name.as_str().into(),
-        }),
+    let candidates = match (pool(namespace, spec), &spec.selector) {
+        (Some(pool), _) => Candidates::Pool(pool),
         (None, Some(selector)) => Candidates::labels(namespace, selector)?,
         (None, None) => Candidates::Namespace(namespace.into()),
     };
@@ -109,6 +113,7 @@ pub fn constraints(namespace: &str, spec: &ProxyLeaseSpec) -> Result<LeaseConstr
         session: session(namespace, &candidates, spec),
         crawl: crawl(namespace, spec),
         candidates,
+        pools: Vec::new(),
         target: target_domain::host_of(spec).map(Into::into),
         schemes: spec.schemes.iter().collect(),
         namespace: namespace.into(),
@@ -145,12 +150,7 @@ pub fn changed_fields(
         keeps_pace: _,
         crawl,
     } = new;
-    let pool_key = |spec: &ProxyLeaseSpec| {
-        let pool = spec.pool_ref.clone()?;
-        let namespace = pool.namespace.unwrap_or_else(|| namespace.to_owned());
-        Some((namespace, pool.name))
-    };
-    let has_same_pool = pool_key(new) == pool_key(old);
+    let has_same_pool = pool(namespace, new) == pool(namespace, old);
     let has_same_target = target_domain::of(new) == target_domain::of(old);
     // A missing value equals the default.
     let has_same_session_ttl = session_ttl(new) == session_ttl(old);

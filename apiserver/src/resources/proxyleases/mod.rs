@@ -1,11 +1,14 @@
 //! The resource `proxyleases`. Each verb and each subresource has its own file.
 
 pub mod binding;
+mod counts;
 mod create;
 mod credentials;
 mod delete;
+mod fallback;
 pub mod fields;
 mod holder;
+mod leaving;
 mod pace;
 pub mod past_bindings;
 mod pool_access;
@@ -39,6 +42,7 @@ use crate::cluster::lookup::ClusterLookup;
 use crate::ended_leases::EndedLeases;
 use crate::metrics::Metrics;
 use crate::proxy_traffic::ProxyTraffic;
+use crate::usage::Usage;
 
 pub const MIN_TTL: Duration = Duration::from_secs(10);
 /// For users whose token is not bound to a pod.
@@ -62,6 +66,7 @@ pub struct LeaseStrategy {
     pub past_bindings: Arc<PastBindings>,
     pub metrics: Arc<Metrics>,
     pub traffic: Arc<ProxyTraffic>,
+    pub usage: Arc<Usage>,
     /// For all users; at most [`MAX_POD_TTL`].
     pub max_ttl: Duration,
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::RequestCtx;
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
-use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
+use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult};
 
 use super::binding::Binding;
-use super::{LeaseStrategy, fields};
+use super::{LeaseStrategy, fields, status};
 use crate::allocator::sites::{PaceOutcome, Refusal, Verdict};
 use crate::resources::{check_proxies_listed, target_domain};
 
@@ -45,9 +45,25 @@ pub(super) fn validate_report(
     is_other_site.then(|| FieldError::forbidden("spec.pace", detail))
 }
 
-/// Whether a report only asks for the next pace or exit, and tells of no single request.
+/// Whether a report only carries counts or asks for the next pace or exit, and tells of no single request.
 pub(super) fn is_routine(report: &LeaseReportSpec) -> bool {
-    (report.pace.is_some() || report.rotation.is_some()) && report.result == ReportResult::Ok
+    let has_only_counts = report.in_traffic == Some(true) && report.then.is_none();
+    (has_only_counts || report.pace.is_some() || report.rotation.is_some())
+        && report.result == ReportResult::Ok
+}
+
+/// Whether a report of `OK` means that the holder has seen a good page. A rotation is reported as `OK` too, and the forwarder
+/// counts a 403 as a success for the pace.
+pub(super) fn shows_acceptance(spec: &LeaseReportSpec) -> bool {
+    !is_routine(spec)
+        && spec.then != Some(AfterReport::Replace)
+        && spec.fallback_worked != Some(true)
+}
+
+/// Whether the response was a rate limit, whatever the report calls it. `Banned` is the default of the forwarder's `/report`.
+pub(super) fn looks_like_rate_limit(spec: &LeaseReportSpec) -> bool {
+    spec.http_status == Some(429)
+        || (spec.http_status == Some(503) && spec.retry_after_seconds.is_some())
 }
 
 /// Whether the site has refused a request without saying that there were too many.
@@ -65,7 +81,8 @@ fn is_error(report: &LeaseReportSpec) -> bool {
 pub(super) fn has_response(report: &LeaseReportSpec) -> bool {
     match report.result {
         ReportResult::Ok if report.pace.is_none() => {
-            report.rotation.is_none_or(|it| it.traffic.ok > 0)
+            let counts = report.rotation.map(|it| it.traffic).or(report.traffic);
+            !is_routine(report) || counts.is_some_and(|it| it.traffic.ok > 0)
         },
         ReportResult::Ok => report.pace.as_ref().is_none_or(|pace| pace.successes > 0),
         ReportResult::RateLimited => !is_unexplained(report) || report.http_status.is_some(),
@@ -132,14 +149,16 @@ impl LeaseStrategy {
         lease: &ProxyLease,
         report: &LeaseReportSpec,
         verdict: Verdict,
+        is_pool_closed: bool,
     ) -> bool {
         let has_free_exit = || {
-            let constraints = fields::constraints(&fields::key(lease).namespace, &lease.spec);
+            let constraints = status::constraints(&fields::key(lease).namespace, lease);
             constraints.is_ok_and(|constraints| self.allocator.has_unpaused_exit(&constraints))
         };
         let has_session = lease.spec.session.is_some();
         report.pace.as_ref().is_some_and(|pace| pace.may_move)
             && match verdict {
+                _ if is_pool_closed => true,
                 Verdict::Continues => false,
                 Verdict::Waits => !has_session && has_free_exit(),
                 Verdict::Closed => {

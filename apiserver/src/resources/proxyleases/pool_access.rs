@@ -32,13 +32,8 @@ impl LeaseStrategy {
             Some(pool) => Some(pool),
             None => self.lookup.pool(&key).await?.map(Arc::new),
         };
-        let is_open = match &pool {
-            _ if namespace == ctx.namespace => true,
-            Some(pool) => self.is_open(pool, &ctx.namespace).await?,
-            None => false,
-        };
         // Comes before the check that the pool exists. Otherwise users could find out the names of all pools.
-        if !is_open && !ctx.may(&lease_from(&key)).await? {
+        if !self.may_lease(ctx, &key, pool.as_deref()).await? {
             let why = format!(
                 "pool {namespace}/{} is not open to namespace {:?}, and user {:?} may not {VERB_LEASE:?} from it",
                 key.name, ctx.namespace, ctx.user.name
@@ -52,6 +47,20 @@ impl LeaseStrategy {
             return Err(invalid(lease, &[error]));
         }
         Ok(())
+    }
+
+    pub(super) async fn may_lease(
+        &self,
+        ctx: &RequestCtx,
+        key: &PoolKey,
+        pool: Option<&ProxyPool>,
+    ) -> Result<bool, ApiError> {
+        let is_open = match pool {
+            _ if *key.namespace == *ctx.namespace => true,
+            Some(pool) => self.is_open(pool, &ctx.namespace).await?,
+            None => false,
+        };
+        Ok(is_open || ctx.may(&lease_from(key)).await?)
     }
 
     /// Whether the pool's `allowedNamespaces` include a namespace.

@@ -1,4 +1,6 @@
 //! `proxyleases/renew`: the ttl of the lease begins again. If its proxy is drained, the lease ends earlier.
+//!
+//! If its budget is spent, or a cheaper pool is open again, the lease gives up its proxy instead, and waits for another one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +13,13 @@ use aggregated_api::store::Revision;
 use async_trait::async_trait;
 use crawl_api::conditions::api_time;
 use crawl_api::lease::{LeaseRenewal, LeaseRenewalStatus, ProxyLease};
-use crawl_api::lease_report::Traffic;
+use crawl_api::lease_report::RequestCounts;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::binding::Binding;
-use super::{LeaseStrategy, fields, response_metadata, status};
+use super::{LeaseStrategy, fallback, fields, response_metadata, status};
+use crate::allocator::joined;
 use crate::allocator::lease::LeaseKey;
 
 pub(super) struct Renew(pub(super) Arc<LeaseStrategy>);
@@ -38,7 +41,17 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         check_name(body, &name)?;
         strategy.check_holder(ctx, &lease, "renew").await?;
         strategy.check_bound(&lease, "renewed")?;
+        strategy.update_fallback_pools(ctx, &mut lease).await;
 
+        let counts = RequestCounts::new(body.spec.unwrap_or_default(), body.refusals.unwrap_or(0));
+        let binding = Binding::of(&lease, &*ctx.clock).filter(|_| !ctx.dry_run);
+        let counted = count_on_commit(strategy, binding.as_ref(), Some(counts));
+        if let Some(binding) = &binding {
+            strategy.observe(binding, fallback::of_counts(counts));
+            if let Some(why) = strategy.cause_to_leave(&lease, binding, counts) {
+                return Box::pin(strategy.leave_at_renewal(ctx, &lease, why, counted)).await;
+            }
+        }
         let key = fields::key(&lease);
         let (now, elapsed) = (ctx.now, ctx.clock.elapsed());
         let ttl = fields::ttl(&lease.spec);
@@ -68,6 +81,11 @@ impl SubresourceStrategy<ProxyLease> for Renew {
                 remaining_seconds: i32::try_from(remaining.as_secs()).unwrap_or(i32::MAX),
                 drain_deadline: until_drained.map(|drain| api_time(status::add(now, drain))),
                 binding: lease.binding(),
+                fallback_pools: lease
+                    .status
+                    .as_ref()
+                    .map(|it| it.fallback_pools.clone())
+                    .unwrap_or_default(),
                 pace: lease.status.as_ref().and_then(|status| status.pace.clone()),
             }),
             spec: body.spec,
@@ -79,26 +97,90 @@ impl SubresourceStrategy<ProxyLease> for Renew {
             TxnExtras::with_hook(PendingRenewal {
                 strategy: Arc::clone(strategy),
                 renewal: Some((key, renewed_at.0, elapsed + ttl)),
-                traffic: body.spec.and_then(|traffic| {
-                    let binding = Binding::of(&lease, &*ctx.clock)?;
-                    Some((traffic, binding))
-                }),
+                has_success: counts.traffic.ok > 0,
             })
         };
         Ok(SubresourceWrite {
             parent: Some(lease),
-            extras,
+            extras: joined(counted, extras),
             body: answer,
         })
     }
 }
 
 impl LeaseStrategy {
-    pub(super) fn count_traffic(&self, binding: &Binding, traffic: Traffic) {
-        self.metrics.count_traffic(traffic);
-        self.past_bindings.log().count_traffic(binding, traffic);
-        self.traffic
-            .add_traffic(&binding.proxy_uid, &binding.target, traffic);
+    /// A holder that reports no traffic may be unable to follow its lease to another proxy, so it does not return.
+    fn cause_to_leave(
+        &self,
+        lease: &ProxyLease,
+        binding: &Binding,
+        counts: RequestCounts,
+    ) -> Option<&'static str> {
+        if self.usage.is_spent_with(binding, counts.traffic.bytes) {
+            return Some("because the namespace has spent the pool's budgetPerDay");
+        }
+        let has_fallen_back = status::pool(lease)? != lease.spec.pool_ref.as_ref()?.name;
+        let returns = has_fallen_back
+            && counts != RequestCounts::default()
+            && self
+                .allocator
+                .should_return(&status::constraints(&binding.lease.namespace, lease).ok()?);
+        returns.then_some("because it returns from its fallback pool")
+    }
+
+    /// The answer looks like the end of a drain, which released clients follow too.
+    async fn leave_at_renewal(
+        &self,
+        ctx: &RequestCtx,
+        before: &ProxyLease,
+        why: &str,
+        counted: TxnExtras,
+    ) -> Result<SubresourceWrite<ProxyLease, LeaseRenewal>, ApiError> {
+        let mut lease = before.clone();
+        status::set_replaced(&mut lease, why, ctx.now);
+        let extras = self
+            .leave_proxy(ctx, (before, &lease), status::REASON_REPLACED, counted)
+            .await?;
+        let body = LeaseRenewal {
+            metadata: response_metadata(&lease),
+            status: Some(LeaseRenewalStatus {
+                expires_at: api_time(status::add(ctx.now, fields::ttl(&lease.spec))),
+                remaining_seconds: lease.spec.ttl_seconds,
+                drain_deadline: Some(api_time(ctx.now)),
+                binding: None,
+                pace: None,
+                fallback_pools: Vec::new(),
+            }),
+            ..LeaseRenewal::default()
+        };
+        Ok(SubresourceWrite {
+            parent: Some(lease),
+            extras,
+            body,
+        })
+    }
+}
+
+/// Counts requests if the renewal or the report that carries them succeeds. Otherwise the holder sends them again.
+pub(super) fn count_on_commit(
+    strategy: &Arc<LeaseStrategy>,
+    binding: Option<&Binding>,
+    counts: Option<RequestCounts>,
+) -> TxnExtras {
+    match binding.zip(counts.filter(|it| *it != RequestCounts::default())) {
+        Some((binding, counts)) => {
+            TxnExtras::with_hook(PendingCounts(Arc::clone(strategy), binding.clone(), counts))
+        },
+        None => TxnExtras::default(),
+    }
+}
+
+struct PendingCounts(Arc<LeaseStrategy>, Binding, RequestCounts);
+
+impl CommitHook for PendingCounts {
+    fn committed(self: Box<Self>, _: Revision) {
+        let Self(strategy, binding, counts) = *self;
+        strategy.count_traffic(&binding, counts);
     }
 }
 
@@ -116,8 +198,7 @@ struct PendingRenewal {
     strategy: Arc<LeaseStrategy>,
     /// The lease, when it was renewed, and the monotonic time at which it expires.
     renewal: Option<(LeaseKey, Timestamp, Duration)>,
-    /// The proxy had this traffic.
-    traffic: Option<(Traffic, Binding)>,
+    has_success: bool,
 }
 
 impl CommitHook for PendingRenewal {
@@ -128,11 +209,8 @@ impl CommitHook for PendingRenewal {
         let strategy = &self.strategy;
         let allocator = &strategy.allocator;
         allocator.confirm_renewal(&key.uid, renewed_at, expires_at);
-        if let Some((traffic, binding)) = &self.traffic {
-            strategy.count_traffic(binding, *traffic);
-            if traffic.ok > 0 {
-                allocator.report_success(&key.uid, renewed_at);
-            }
+        if self.has_success {
+            allocator.report_success(&key.uid, renewed_at);
         }
     }
 }

@@ -23,16 +23,14 @@ use kube::ResourceExt;
 
 use super::binding::Binding;
 use super::past_bindings::MAX_REPORT_DELAY;
-use super::rotation::{self, LastTraffic};
+use super::renew::count_on_commit;
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
-use super::{LeaseStrategy, fields, pace, response_metadata};
+use super::{LeaseStrategy, pace, response_metadata, rotation};
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
-use crate::allocator::lease::{LeaseKey, StoredLease};
 use crate::allocator::sites::Verdict;
 use crate::allocator::{Allocator, joined};
 use crate::binding_log::{BindingLog, EndedBinding, ROTATED};
-use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::metrics::Metrics;
 use crate::resources::{proxycooldowns, references, target_domain};
 
@@ -68,21 +66,28 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let binding = present.or_else(|| strategy.past_binding(&lease, named));
 
         let (mut result, verdict) = strategy
-            .count_report(ctx, spec, target, binding.as_ref())
+            .count_report(ctx, spec, target.clone(), binding.as_ref())
             .await?;
+        let judged = LeaseReportSpec {
+            result: judged(spec, verdict),
+            ..spec.clone()
+        };
+        let of_site = binding
+            .as_ref()
+            .filter(|it| !ctx.dry_run && target.is_none_or(|site| site == it.target));
+        let is_pool_closed = of_site.is_some_and(|it| strategy.observe_report(it, &judged));
+        let counts = count_on_commit(strategy, binding.as_ref(), spec.traffic);
         let accepted = AcceptedReport {
             allocator: strategy.allocator.clone(),
             metrics: Arc::clone(&strategy.metrics),
             log: Arc::clone(strategy.past_bindings.log()),
             binding: binding.filter(|_| is_present),
             at: ctx.now,
-            report: LeaseReportSpec {
-                result: judged(spec, verdict),
-                ..spec.clone()
-            },
+            report: judged,
         };
         let asked = spec.then.unwrap_or(AfterReport::Keep);
-        let moves = asked == AfterReport::Keep && strategy.moves(&lease, spec, verdict);
+        let moves =
+            asked == AfterReport::Keep && strategy.moves(&lease, spec, verdict, is_pool_closed);
         let then = if moves { AfterReport::Replace } else { asked };
         let can_change = is_present && strategy.check_bound(&lease, "released").is_ok();
         let before = (status::phase(&lease), lease.binding());
@@ -113,7 +118,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         };
         Ok(SubresourceWrite {
             parent: is_changed.then_some(lease),
-            extras,
+            extras: joined(counts, extras),
             body,
         })
     }
@@ -133,8 +138,14 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let holder = Some(&*binding.holder);
         strategy.check_user(ctx, name, holder, "report on").await?;
         let target = validate(spec, name)?;
-        let status = strategy.count_report(ctx, spec, target, Some(&binding));
+        let status = strategy.count_report(ctx, spec, target.clone(), Some(&binding));
         let (status, _) = status.await?;
+        if !ctx.dry_run && target.is_none_or(|site| site == binding.target) {
+            strategy.observe_report(&binding, spec);
+        }
+        if let Some(counts) = spec.traffic.filter(|_| !ctx.dry_run) {
+            strategy.count_traffic(&binding, counts);
+        }
         if !ctx.dry_run && !pace::is_routine(spec) {
             strategy.metrics.count_report(spec);
         }
@@ -163,11 +174,7 @@ impl Report {
     ) -> Result<(ProxyLease, TxnExtras), ApiError> {
         let Self(strategy) = self;
         let ended = EndedBinding::of(&lease, ROTATED, Some(&ctx.user.name), ctx.now);
-        let traffic = report
-            .binding
-            .clone()
-            .map(|it| LastTraffic(Arc::clone(strategy), it, asked.traffic));
-        let traffic = traffic.map_or_else(TxnExtras::default, TxnExtras::with_hook);
+        let traffic = count_on_commit(strategy, report.binding.as_ref(), Some(asked.traffic));
         let (rotation, exchange) = strategy.rotate(ctx, &mut lease, asked).await?;
         let outcome = result.rotation.insert(rotation).outcome;
         let (lease, extras) = if let Some(exchange) = exchange {
@@ -192,22 +199,10 @@ fn invalid(lease: &str, error: FieldError) -> ApiError {
     ApiError::invalid(LEASE_GROUP, Report::KIND, lease, &[error])
 }
 
-/// Whether a report of `OK` means that the holder has seen a good page. A rotation is reported as `OK` too, and the forwarder
-/// counts a 403 as a success for the pace.
-fn shows_acceptance(spec: &LeaseReportSpec) -> bool {
-    !pace::is_routine(spec) && spec.then != Some(AfterReport::Replace)
-}
-
-/// Whether the response was a rate limit, whatever the report calls it. `Banned` is the default of the forwarder's `/report`.
-fn looks_like_rate_limit(spec: &LeaseReportSpec) -> bool {
-    spec.http_status == Some(429)
-        || (spec.http_status == Some(503) && spec.retry_after_seconds.is_some())
-}
-
 /// What a report counts as. An unexplained refusal that has outlasted the pauses is a ban.
 fn judged(spec: &LeaseReportSpec, verdict: Verdict) -> ReportResult {
     let is_ban = verdict == Verdict::Cooldown && pace::is_unexplained(spec);
-    if is_ban && !looks_like_rate_limit(spec) {
+    if is_ban && !pace::looks_like_rate_limit(spec) {
         ReportResult::Banned
     } else {
         spec.result
@@ -221,6 +216,12 @@ fn validate(spec: &LeaseReportSpec, lease: &str) -> Result<Option<Arc<str>>, Api
             references::validate_proxy_uid("spec.binding.proxyUID", &binding.proxy_uid)
     {
         return Err(invalid(lease, error));
+    }
+    if spec.fallback_worked == Some(true) && spec.result != ReportResult::Ok {
+        return Err(invalid(
+            lease,
+            FieldError::forbidden("spec.fallbackWorked", "needs the result OK"),
+        ));
     }
     let Some(target) = &spec.target else {
         return Ok(None);
@@ -267,7 +268,13 @@ impl LeaseStrategy {
         let verdict = paced.as_ref().map(|it| it.verdict).unwrap_or_default();
         let result = judged(spec, verdict);
         if !ctx.dry_run && !pace::is_routine(spec) {
-            self.traffic.add_report(&binding.proxy_uid, &target, result);
+            let is_no_request = result == ReportResult::Ok && !pace::shows_acceptance(spec);
+            self.count_request(
+                binding,
+                &target,
+                result,
+                is_no_request || spec.in_traffic == Some(true),
+            );
         }
         let is_paused = paced.is_some() && verdict != Verdict::Cooldown;
         let pace = paced.and_then(|paced| paced.pace);
@@ -283,12 +290,16 @@ impl LeaseStrategy {
         let exit = self
             .allocator
             .counted_exit(&binding.proxy_uid, &binding.exit);
+        // The growing cooldowns of trials would delay the return to the pool.
+        let refusal = refusal.filter(|it| {
+            *it != BanKind::Banned || target != binding.target || !self.is_pool_refused(binding)
+        });
         let Some(refusal) = refusal.filter(|_| !ctx.dry_run && !self.is_gateway(binding)) else {
             if spec.result == ReportResult::Ok && pace::has_response(spec) && !ctx.dry_run {
                 let namespace = &binding.lease.namespace;
                 self.allocator
                     .report_target_success(&exit, &target, namespace);
-                if shows_acceptance(spec) {
+                if pace::shows_acceptance(spec) {
                     self.allocator
                         .report_acceptance(&binding.proxy_uid, &target, namespace);
                 }
@@ -308,7 +319,8 @@ impl LeaseStrategy {
             lease_namespace: Arc::clone(&binding.lease.namespace),
             used_until: binding.ended_at.unwrap_or(now),
             retry_after: Duration::from_secs(spec.retry_after_seconds.unwrap_or(0).into()),
-            banned_proxy: (!looks_like_rate_limit(spec)).then(|| Arc::clone(&binding.proxy_uid)),
+            banned_proxy: (!pace::looks_like_rate_limit(spec))
+                .then(|| Arc::clone(&binding.proxy_uid)),
         };
         let counted = self.store_refusal(ctx, &report).await?;
         let rest_end = self.allocator.rest_end(&report);
@@ -375,7 +387,7 @@ impl LeaseStrategy {
     ) -> Result<(ProxyLease, TxnExtras), ApiError> {
         let before = lease.clone();
         let cause = if then == AfterReport::Replace {
-            status::set_replaced(&mut lease, ctx.now);
+            status::set_replaced(&mut lease, "as the holder wanted", ctx.now);
             REASON_REPLACED
         } else {
             status::set_ended(&mut lease, EndReason::Revoked(REASON_RELEASED), ctx.now);
@@ -384,14 +396,15 @@ impl LeaseStrategy {
         if ctx.dry_run {
             return Ok((lease, TxnExtras::default()));
         }
-        self.past_bindings.add(&before);
         if let Some(binding) = Binding::of(&before, &*ctx.clock)
             && then == AfterReport::Replace
         {
             let is_gateway = self.is_gateway(&binding);
             // First, so that no waiting lease of the session gets the same exit as its new one. If the server moves the
-            // lease by itself, the exit pauses or rests already.
-            if !is_gateway && report.report.then == Some(AfterReport::Replace) {
+            // lease by itself, the exit pauses or rests already. A crawl that has fallen back gets its least used exit anyway.
+            let has_fallen_back =
+                report.report.fallback_worked == Some(true) && lease.spec.crawl.is_some();
+            if !is_gateway && !has_fallen_back && report.report.then == Some(AfterReport::Replace) {
                 let exit = self
                     .allocator
                     .counted_exit(&binding.proxy_uid, &binding.exit);
@@ -404,19 +417,23 @@ impl LeaseStrategy {
             if is_gateway || !is_rate_limit {
                 self.replace_session_exit(&binding);
             }
+            if is_gateway
+                && lease
+                    .status
+                    .as_ref()
+                    .is_some_and(|it| !it.fallback_pools.is_empty())
+            {
+                // The session gives up the gateway as well as its address there, so that it can change its pool.
+                self.replace_session_exit(&Binding {
+                    vendor_session: None,
+                    ..binding
+                });
+            }
         }
-        let key = fields::key(&lease);
-        let mut extras = self.allocator.release(&key.uid).await?;
-        extras.on_commit = Some(Box::new(PendingRelease {
-            slot: extras.on_commit.take(),
-            report,
-            ended_leases: Arc::clone(&self.ended_leases),
-            key,
-            is_kept: will_be_kept(&lease),
-            waiting: (then == AfterReport::Replace).then(|| status::stored_lease(&lease)),
-        }));
-        let ended = EndedBinding::of(&before, cause, Some(&ctx.user.name), ctx.now);
-        Ok((lease, self.past_bindings.log().log_on_commit(ended, extras)))
+        let extras = self
+            .leave_proxy(ctx, (&before, &lease), cause, TxnExtras::with_hook(report))
+            .await?;
+        Ok((lease, extras))
     }
 }
 
@@ -431,8 +448,8 @@ struct AcceptedReport {
     report: LeaseReportSpec,
 }
 
-impl AcceptedReport {
-    fn count(&self) {
+impl CommitHook for AcceptedReport {
+    fn committed(self: Box<Self>, _: Revision) {
         let is_request = !pace::is_routine(&self.report);
         if is_request {
             self.metrics.count_report(&self.report);
@@ -441,50 +458,10 @@ impl AcceptedReport {
             return;
         };
         if is_request {
-            self.log.count_report(binding, self.report.result);
+            self.log.count_report(binding, &self.report);
         }
         if pace::has_response(&self.report) {
             self.allocator.report_success(&binding.lease.uid, self.at);
-        }
-    }
-}
-
-impl CommitHook for AcceptedReport {
-    fn committed(self: Box<Self>, _: Revision) {
-        self.count();
-    }
-}
-
-/// The pending write of a lease that gives up its proxy after a report.
-struct PendingRelease {
-    slot: Option<Box<dyn CommitHook>>,
-    report: AcceptedReport,
-    ended_leases: Arc<EndedLeases>,
-    key: LeaseKey,
-    is_kept: bool,
-    /// The lease as it is stored now, if it waits for another proxy.
-    waiting: Option<StoredLease>,
-}
-
-impl CommitHook for PendingRelease {
-    fn committed(self: Box<Self>, revision: Revision) {
-        let Self {
-            slot,
-            report,
-            ended_leases,
-            key,
-            is_kept,
-            waiting,
-        } = *self;
-        report.count();
-        if let Some(slot) = slot {
-            slot.committed(revision);
-        }
-        if let Some(waiting) = waiting {
-            report.allocator.sync_lease(waiting);
-        } else {
-            ended_leases.set_kept(&key, is_kept);
-            ended_leases.add(key);
         }
     }
 }

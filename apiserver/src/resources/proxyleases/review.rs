@@ -15,6 +15,7 @@ use crawl_api::lease_review::{
 
 use super::holder::token_pod;
 use super::{LeaseStrategy, MIN_TTL, invalid};
+use crate::allocator::constraints::Candidates;
 use crate::allocator::quotas::ExceededQuota;
 use crate::allocator::{Exclusion, Verdict, describe_reason};
 use crate::resources::proxycooldowns::fields::wall_time;
@@ -45,7 +46,7 @@ impl ReviewStrategy<LeaseReview> for Review {
         if !errors.is_empty() {
             return Err(invalid(&lease, &errors));
         }
-        let constraints = strategy.constraints(ctx, &lease).await?;
+        let constraints = strategy.constraints(ctx, &mut lease).await?;
         if review.spec.only_limited_sites == Some(true) {
             let pool = review.spec.pool_ref.as_ref();
             let owner = pool.and_then(|pool| pool.namespace.as_deref());
@@ -65,7 +66,14 @@ impl ReviewStrategy<LeaseReview> for Review {
         let exceeded = strategy
             .allocator
             .exceeded_quota(&strategy.new_lease(ctx, &lease, &holder));
-        review.status = Some(status(ctx, verdicts, exceeded.as_ref()));
+        let status = review
+            .status
+            .insert(status(ctx, verdicts, exceeded.as_ref()));
+        if let Candidates::Pool(pool) = &constraints.candidates
+            && constraints.pools.first().is_some_and(|own| own != pool)
+        {
+            status.fallback_pool = Some(pool.name.to_string());
+        }
         Ok(review)
     }
 }
@@ -151,6 +159,6 @@ fn status(
         free: number(free),
         reasons,
         proxies: proxies.collect(),
-        limited_sites: None,
+        ..LeaseReviewStatus::default()
     }
 }

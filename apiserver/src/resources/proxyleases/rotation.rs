@@ -1,15 +1,11 @@
 //! `spec.rotation` of a report: the lease keeps its exit, exchanges it in the same transaction, or gives way.
 
-use std::sync::Arc;
-
 use aggregated_api::error::{ApiError, FieldError};
-use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras};
-use aggregated_api::store::Revision;
+use aggregated_api::registry::{RequestCtx, TxnExtras};
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
-use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, Traffic};
+use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult};
 use crawl_api::rotation::{Rotation, RotationOutcome, RotationRequest};
 
-use super::binding::Binding;
 use super::credentials::create_response;
 use super::{LeaseStrategy, fields, status};
 use crate::allocator::Move;
@@ -49,9 +45,10 @@ impl LeaseStrategy {
         asked: RotationRequest,
     ) -> Result<(Rotation, Option<TxnExtras>), ApiError> {
         check_proxies_listed(&self.cluster)?;
+        self.update_fallback_pools(ctx, lease).await;
         let key = fields::key(lease);
         let constraints =
-            fields::constraints(&key.namespace, &lease.spec).map_err(ApiError::bad_request)?;
+            status::constraints(&key.namespace, lease).map_err(ApiError::bad_request)?;
         let (mut rotation, mut extras) = (Rotation::default(), None);
         let free_exits = self.allocator.free_exits(&key.uid, &constraints);
         rotation.free_exits = free_exits.try_into().unwrap_or(u32::MAX);
@@ -80,19 +77,5 @@ impl LeaseStrategy {
             },
         }
         Ok((rotation, extras))
-    }
-}
-
-/// Counts the last requests through an exit, when the lease has left it.
-pub(super) struct LastTraffic(
-    pub(super) Arc<LeaseStrategy>,
-    pub(super) Binding,
-    pub(super) Traffic,
-);
-
-impl CommitHook for LastTraffic {
-    fn committed(self: Box<Self>, _: Revision) {
-        let Self(strategy, binding, traffic) = *self;
-        strategy.count_traffic(&binding, traffic);
     }
 }

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 
 use super::fields;
 use crate::allocator::Slot;
-use crate::allocator::constraints::LeaseConstraints;
+use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::disposition::LeaseDisposition;
 use crate::allocator::lease::{StoredLease, StoredState};
 use crate::allocator::proxy_info::{ProxyInfo, UNKNOWN_EXIT};
@@ -88,13 +88,40 @@ pub fn is_draining(lease: &ProxyLease) -> bool {
     status.is_some_and(|status| conditions::find(&status.conditions, DRAINING).is_some())
 }
 
+/// The pool of its proxy. Leases of earlier releases have no `status.pool`.
+pub fn pool(lease: &ProxyLease) -> Option<&str> {
+    let shown = lease
+        .status
+        .as_ref()
+        .and_then(|status| status.pool.as_deref());
+    shown
+        .filter(|name| !name.is_empty())
+        .or_else(|| Some(&lease.spec.pool_ref.as_ref()?.name))
+}
+
+/// Which proxies a lease accepts, in the pool that serves it.
+pub(super) fn constraints(namespace: &str, lease: &ProxyLease) -> Result<LeaseConstraints, String> {
+    let mut constraints = fields::constraints(namespace, &lease.spec)?;
+    if let Candidates::Pool(own) = &constraints.candidates
+        && let Some((status, serving)) = lease.status.as_ref().zip(pool(lease))
+        && (*own.name != *serving || !status.fallback_pools.is_empty())
+    {
+        constraints.pools.push(own.clone());
+        constraints
+            .pools
+            .extend(status.fallback_pools.iter().map(|name| own.sibling(name)));
+        return Ok(constraints.in_pool(&own.sibling(serving)));
+    }
+    Ok(constraints)
+}
+
 /// Converts a lease that was read from the store for the allocator.
 pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
     let namespace = lease.metadata.namespace.as_deref().unwrap_or_default();
     let status = lease.status.as_ref();
     let is_deleted = lease.metadata.deletion_timestamp.is_some();
     let proxy = status.and_then(|status| status.proxy.as_ref());
-    let mut constraints = fields::constraints(namespace, &lease.spec);
+    let mut constraints = constraints(namespace, lease);
     if let Ok(constraints) = &mut constraints
         && let Some(session) = &mut constraints.session
     {
@@ -158,12 +185,13 @@ fn max_wait(lease: &ProxyLease) -> Duration {
     }
 }
 
-/// Sets the status of a lease that has given up its proxy and waits for another one.
-pub fn set_replaced(lease: &mut ProxyLease, now: Timestamp) {
+/// Sets the status of a lease that has given up its proxy and waits for another one, for the cause in the clause `why`.
+pub fn set_replaced(lease: &mut ProxyLease, why: &str, now: Timestamp) {
     let old = lease.status.take().unwrap_or_default();
     let mut status = ProxyLeaseStatus {
         holder: old.holder,
         target: old.target,
+        fallback_pools: old.fallback_pools,
         last_token: old.last_token,
         conditions: old.conditions,
         ..ProxyLeaseStatus::default()
@@ -171,7 +199,7 @@ pub fn set_replaced(lease: &mut ProxyLease, now: Timestamp) {
     for outdated in [DRAINING, SESSION_MOVED] {
         conditions::remove(&mut status.conditions, outdated);
     }
-    let text = "waiting for another proxy, as the holder wanted";
+    let text = format!("waiting for another proxy, {why}");
     let bound = ConditionUpdate::new(BOUND, false, REASON_REPLACED, text);
     set_bound_condition(&mut status, bound, now);
     lease.status = Some(status);
@@ -181,6 +209,11 @@ pub fn set_replaced(lease: &mut ProxyLease, now: Timestamp) {
 pub fn set_pending(lease: &mut ProxyLease, holder: Holder, now: Timestamp) {
     let mut status = ProxyLeaseStatus {
         holder: Some(holder),
+        fallback_pools: lease
+            .status
+            .take()
+            .map(|it| it.fallback_pools)
+            .unwrap_or_default(),
         target: target_domain::of(&lease.spec),
         ..ProxyLeaseStatus::default()
     };
@@ -207,6 +240,13 @@ pub fn set_bound(
         name: proxy.name.to_string(),
         uid: proxy.uid.to_string(),
     });
+    status.pool = Some(
+        proxy
+            .pool
+            .as_ref()
+            .map(|pool| pool.name.to_string())
+            .unwrap_or_default(),
+    );
     status.endpoint = endpoint(proxy);
     status.proxy_url = proxy.endpoint.as_ref().map(ToString::to_string);
     status.exit_ip = proxy.exit_ip.as_ref().map(ToString::to_string);

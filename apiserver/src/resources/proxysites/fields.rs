@@ -2,12 +2,15 @@
 
 use crawl_api::conditions::api_time;
 use crawl_api::pace::{OTHER_HOSTS, Rate};
-use crawl_api::site::{self, HostStatus, LearnedFor, ProxySite, ProxySiteSpec, ProxySiteStatus};
+use crawl_api::site::{
+    self, ClosedPool, HostStatus, LearnedFor, ProxySite, ProxySiteSpec, ProxySiteStatus,
+};
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use runtime_kit::Clock;
 
+use crate::allocator::pool_info::{Closure, PoolKey};
 use crate::allocator::sites::{HostState, Learned, SiteKey, SiteLimits, SiteState};
 
 /// The server has created the objects with this label. It deletes them when it forgets the rate, unless they have a spec.
@@ -61,7 +64,26 @@ pub fn state(object: &ProxySite, clock: &dyn Clock) -> SiteState {
         (all.learned_for, all.last_refusal_time) = (status.learned_for, status.last_refusal_time);
         hosts.push(all);
     }
+    let closed_pools = status.closed_pools.into_iter().filter_map(|it| {
+        let (since, next_trial) = (
+            to_seconds(&it.since?, clock),
+            to_seconds(&it.next_trial_time?, clock),
+        );
+        let pool = PoolKey {
+            namespace: it.namespace.into(),
+            name: it.name.into(),
+        };
+        Some((
+            pool,
+            Closure {
+                cause: it.cause,
+                since,
+                next_trial,
+            },
+        ))
+    });
     SiteState {
+        closed_pools: closed_pools.collect(),
         hosts: hosts.iter().map(|host| host_state(host, clock)).collect(),
         refused_share: status.refused_percent / 100.0,
         successes: status.successes.try_into().unwrap_or_default(),
@@ -70,9 +92,19 @@ pub fn state(object: &ProxySite, clock: &dyn Clock) -> SiteState {
     }
 }
 
+/// Converts a time of the API to seconds of the monotonic clock.
+fn to_seconds(time: &Time, clock: &dyn Clock) -> f64 {
+    clock.elapsed().as_secs_f64() - clock.now().duration_since(time.0).as_secs_f64()
+}
+
+fn to_time(seconds: f64, clock: &dyn Clock) -> Option<Time> {
+    let ago = SignedDuration::try_from_secs_f64(clock.elapsed().as_secs_f64() - seconds);
+    clock.now().checked_sub(ago.ok()?).ok().map(api_time)
+}
+
 fn host_state(host: &HostStatus, clock: &dyn Clock) -> HostState {
     let now = clock.elapsed().as_secs_f64();
-    let seconds = |time: &Time| now - clock.now().duration_since(time.0).as_secs_f64();
+    let seconds = |time: &Time| to_seconds(time, clock);
     let changed_at = host.last_change_time.as_ref().map(seconds);
     HostState {
         name: host.name.as_str().into(),
@@ -90,10 +122,7 @@ fn host_state(host: &HostStatus, clock: &dyn Clock) -> HostState {
 }
 
 fn host_status(host: &HostState, clock: &dyn Clock) -> HostStatus {
-    let time = |seconds: f64| {
-        let ago = SignedDuration::try_from_secs_f64(clock.elapsed().as_secs_f64() - seconds);
-        clock.now().checked_sub(ago.ok()?).ok().map(api_time)
-    };
+    let time = |seconds| to_time(seconds, clock);
     let (mut status, learned) = (HostStatus::default(), host.learned);
     status.name = String::from(&*host.name);
     status.learning.burst = rounded(learned.burst);
@@ -122,6 +151,13 @@ pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
         .iter()
         .map(|it| host_status(it, clock))
         .collect();
+    for (pool, closure) in &state.closed_pools {
+        let mut closed = ClosedPool::default();
+        (closed.namespace, closed.name) = (pool.namespace.to_string(), pool.name.to_string());
+        (closed.cause, closed.since) = (closure.cause, to_time(closure.since, clock));
+        closed.next_trial_time = to_time(closure.next_trial, clock);
+        status.closed_pools.push(closed);
+    }
     if let Some(busiest) = status.hosts.first() {
         status.learning = Some(busiest.learning.clone());
         status.learned_requests_per_second = busiest.learned_requests_per_second;

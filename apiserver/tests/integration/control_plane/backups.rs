@@ -152,6 +152,16 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         seen.check_watches(&cluster, "later");
     }
 
+    // Only the stop writes these bytes, unless the periodic write happens to come first.
+    let file =
+        cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}, "spec": {"bytes": 700}}));
+    cluster.kubectl(&[
+        "create",
+        "--raw",
+        &format!("{LEASES}/kept/renew"),
+        "-f",
+        file.to_str().unwrap(),
+    ]);
     cluster.stop().await;
     let maintenance = cluster.spawn_with("maintenance", &["--maintenance"]);
     let (is_ready, why) = cluster.until("/readyz", || cluster.ready()).await;
@@ -172,4 +182,6 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
     cluster.restart_with(&[&embedded]).await;
     assert_kept(&cluster);
     seen.check_watches(&cluster, "later");
+    let bytes = "-o=jsonpath={.items[*].status.total.bytes}";
+    assert_eq!(cluster.kubectl(&["get", "proxyusages", "-A", bytes]), "700");
 }

@@ -233,6 +233,30 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
     assert_eq!(created["status"]["lastToken"], 9);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn every_replica_shows_the_usage_and_a_rollout_loses_none() {
+    let mut replicas = Replicas::start(&["one", "two"]).await;
+    let cluster = &replicas.cluster;
+    cluster.proxy("a", 1, "203.0.113.1", &json!({}));
+    cluster.accepting("a").await;
+    object(&replicas.create(0, LEASES, &cluster.lease_file("x", &json!({}))));
+    let body =
+        cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}, "spec": {"bytes": 700}}));
+    for replica in [0, 1] {
+        object(&replicas.create(replica, &format!("{LEASES}/x/renew"), &body));
+        replicas.terminate(replica).await;
+        replicas.members[replica].start(&replicas.cluster);
+        replicas.all_ready().await;
+    }
+    let path = LEASES.replace("proxyleases", "proxyusages");
+    for replica in [0, 1] {
+        let days = object(&replicas.kubectl(replica, &["get", "--raw", &path]));
+        let days = days["items"].as_array().unwrap().iter();
+        let bytes = days.map(|day| day["status"]["total"]["bytes"].as_u64().unwrap());
+        assert_eq!(bytes.sum::<u64>(), 1400);
+    }
+}
+
 /// Sends the headers with which replicas name the user.
 async fn refuses_forged_identities(cluster: &TestCluster, replica: &Replica) {
     let crawler = cluster

@@ -88,9 +88,9 @@ async fn a_line_says_who_used_which_exit_when_and_for_what() {
         "namespace": "crawlers", "lease": "shop", "lease_uid": created["metadata"]["uid"],
         "holder": ALICE.name, "pod": "crawler-0", "pod_uid": "uid-pod", "session": session, "site": "shop.example",
         "exit_ip": "203.0.113.7", "proxy_namespace": "crawlers", "proxy": "a", "proxy_uid": "uid-a", "proxy_host": "a",
-        "vendor_session": null, "token": created["status"]["lastToken"],
+        "pool": null, "vendor_session": null, "token": created["status"]["lastToken"],
         "start": start, "end": end, "cause": "Deleted", "ended_by": "manager",
-        "ok": 21, "rate_limited": 1, "banned": 0, "errors": 4, "bytes": 1000, "counts_incomplete": false,
+        "ok": 21, "rate_limited": 1, "banned": 0, "refusals": 1, "errors": 4, "bytes": 1000, "counts_incomplete": false,
     });
     assert_eq!(log.lines(), [expected]);
     assert!(!log.0.lock()[0].contains(char::is_control));

@@ -309,7 +309,7 @@ async fn proxy_metrics_sum_up_what_holders_report_by_site() {
     let metrics = server.read(&format!("{path}/a")).await.unwrap();
     let status = &metrics["status"];
     assert_eq!(status["exitIP"], "203.0.113.7");
-    let requests = |ok: i64, rate_limited: i64, banned: i64, errors: i64, bytes: i64| json!({"ok": ok, "rateLimited": rate_limited, "banned": banned, "errors": errors, "bytes": bytes});
+    let requests = |ok: i64, rate_limited: i64, banned: i64, errors: i64, bytes: i64| json!({"ok": ok, "rateLimited": rate_limited, "banned": banned, "errors": errors, "bytes": bytes, "refusals": rate_limited + banned});
     assert_eq!(status["total"], requests(40, 1, 1, 1, 1000));
     assert_eq!(
         status["sites"],

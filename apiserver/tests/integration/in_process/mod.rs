@@ -6,6 +6,7 @@ mod apply;
 mod binding_log;
 mod cooldowns;
 mod demand;
+mod fallback;
 mod foreign_bans;
 mod full_store;
 mod lease_api;
@@ -18,6 +19,7 @@ mod sessions;
 mod sites;
 mod stored_data;
 mod targets;
+mod usage;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -183,6 +185,7 @@ impl Server {
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let authorizer = ListAuthorizer::allow_all()
             .allow(Pattern::user("manager"))
+            .deny(Pattern::user("guest").verb("lease"), "a guest")
             .deny(Pattern::default().verb("manage"), "not a manager");
         let registry = Registry::new();
         let lookup = Arc::new(FakeLookup::default());

@@ -53,7 +53,7 @@ impl Server {
             .await
     }
 
-    async fn delete_site(&self, namespace: &str) {
+    pub(super) async fn delete_site(&self, namespace: &str) {
         let path = format!("{}/{SITE}", sites(namespace));
         let deleted = self.call(&CRAWLER, "DELETE", &path, "application/json", None);
         assert_eq!(deleted.await.0, 200);

@@ -14,6 +14,7 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from yarl import URL
 
 from ._crawling.adapter import Adapter, Library, Options
+from ._crawling.meter import Meter, content_length
 from ._leases.exit import Exit
 from ._leases.lease_set import Use
 from .errors import ConfigurationError
@@ -39,13 +40,14 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
     async def close(self, transport: _Transport) -> None:
         """The session owns the connections."""
 
-    async def send(self, transport: _Transport, request: _Request) -> ClientResponse:
+    async def send(self, transport: _Transport, request: _Request, meter: Meter) -> ClientResponse:
         (url, exit), (original, handler) = transport, request
         # aiohttp adds the login to the headers, where the next proxy must not find it.
         attempt = copy(original)
         attempt.headers = original.headers.copy()
         attempt.update_proxy(url, None, exit.aiohttp["proxy_headers"])
         response = await handler(attempt)
+        _measure(attempt, response, meter)
         if self._reads_body:
             await response.read()
         return response
@@ -56,9 +58,6 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
     async def discard(self, response: ClientResponse) -> None:
         response.close()
 
-    def length_of_body(self, response: ClientResponse) -> int:
-        return response.content.total_bytes
-
     def is_streaming(self, response: ClientResponse) -> bool:
         return not response.closed
 
@@ -66,6 +65,23 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         return isinstance(
             error, aiohttp.ClientConnectorError | aiohttp.ClientHttpProxyError | aiohttp.ConnectionTimeoutError
         )
+
+
+def _measure(request: ClientRequest, response: ClientResponse, meter: Meter) -> None:
+    def count_body() -> None:
+        # aiohttp 3.12 has only the decompressed size.
+        meter.body(getattr(content, "total_raw_bytes", min(content.total_bytes, length or content.total_bytes)))
+
+    content, length = response.content, content_length(response.headers)
+    meter.connection(request.url, getattr(response, "_protocol", None))
+    meter.request(request.url, request.headers)
+    meter.response(request.method, response.status, response.headers)
+    if request.chunked:
+        meter.add(getattr(response, "_output_size", 0))
+    if response.connection is None:
+        count_body()
+    else:
+        response.connection.add_callback(count_body)
 
 
 class LeaseMiddleware:

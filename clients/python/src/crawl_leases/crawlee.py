@@ -3,11 +3,12 @@
 crawler = lease_crawler(ParselCrawler, LeaseHttpClient("eu"))
 """
 
+import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from operator import attrgetter
-from typing import Any, TypeVar, Unpack
+from typing import Any, NamedTuple, TypeVar, Unpack
 from urllib.parse import unquote, urlsplit
 
 import impit
@@ -20,14 +21,26 @@ from yarl import URL
 
 from ._crawling.adapter import Adapter, Library, Options
 from ._crawling.crawl import IDEMPOTENT
+from ._crawling.meter import Meter, content_length
 from ._leases.exit import Secret
 from ._leases.lease_set import Use
 from .errors import ConfigurationError
 
 C = TypeVar("C", bound=AbstractHttpCrawler[Any, Any, Any])
 
-_Request = Callable[[HttpClient, ProxyInfo], Awaitable[HttpResponse]]
+#: The size of the headers with which impit imitates a browser.
+BROWSER_HEADER_BYTES = 400
+#: Web servers mostly use a level of gzip between 1 and 6.
+USUAL_COMPRESSION = 4
+
 _Transport = tuple[HttpClient, ProxyInfo]
+
+
+class _Request(NamedTuple):
+    send: Callable[[HttpClient, ProxyInfo], Awaitable[HttpResponse]]
+    method: str
+    url: str
+    payload: bytes | None
 
 
 class _Crawlee(Library[_Request, HttpResponse, _Transport]):
@@ -52,17 +65,21 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
     async def close(self, transport: _Transport) -> None:
         await transport[0].cleanup()
 
-    async def send(self, transport: _Transport, request: _Request) -> HttpResponse:
-        return await request(*transport)
+    async def send(self, transport: _Transport, request: _Request, meter: Meter) -> HttpResponse:
+        response = await request.send(*transport)
+        status, headers = self.head(response)
+        # impit hides its connections, so each exit is assumed to keep one.
+        meter.connection(request.url, None if headers.get("connection") == "close" else transport[0])
+        meter.add(BROWSER_HEADER_BYTES + len(request.url) + len(request.payload or b""))
+        meter.response(request.method, status, headers)
+        _measure_body(response, headers, meter)
+        return response
 
     def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
 
     async def discard(self, response: HttpResponse) -> None:
         """It has been read, or `stream` closes it."""
-
-    def length_of_body(self, response: Any) -> int:
-        return len(response._response.content) if response._response.is_closed else 0
 
     def is_streaming(self, response: Any) -> bool:
         return not response._response.is_closed
@@ -74,6 +91,24 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
         # Only the inner response has a URL, and impit spells it in its own way.
         parts = attrgetter("scheme", "host", "port", "path", "query")
         return parts(URL(response._response.url)) != parts(URL(url))
+
+
+def _measure_body(response: Any, headers: Mapping[str, str], meter: Meter) -> None:
+    """impit shows only the decompressed body. Without a Content-Length, compressing it again gives an estimate."""
+    packer = zlib.compressobj(USUAL_COMPRESSION) if headers.get("content-encoding", "identity") != "identity" else None
+
+    def size(chunk: bytes) -> int:
+        return len(packer.compress(chunk) + packer.flush(zlib.Z_SYNC_FLUSH) if packer else chunk)
+
+    async def read_stream(read: Callable[[], AsyncIterator[bytes]] = response.read_stream) -> AsyncIterator[bytes]:
+        async for chunk in read():
+            meter.body(size(chunk))
+            yield chunk
+
+    if not response._response.is_closed:
+        response.read_stream = read_stream
+    elif content := response._response.content:
+        meter.body(content_length(headers) or size(content))
 
 
 class LeaseHttpClient(HttpClient):
@@ -100,7 +135,8 @@ class LeaseHttpClient(HttpClient):
         def end_retries() -> None:
             request.no_retry = True
 
-        response = await self._adapter.fetch(send, request.method, request.url, on_give_up=end_retries)
+        sent = _Request(send, request.method, request.url, request.payload)
+        response = await self._adapter.fetch(sent, request.method, request.url, on_give_up=end_retries)
         if response.status_code >= 500 and request.method not in IDEMPOTENT:
             end_retries()
         return HttpCrawlingResult(response)
@@ -111,7 +147,8 @@ class LeaseHttpClient(HttpClient):
         async def send(client: HttpClient, proxy: ProxyInfo) -> HttpResponse:
             return await client.send_request(url, proxy_info=proxy, **arguments)
 
-        return await self._adapter.fetch(send, arguments.get("method", "GET"), url)
+        sent = _Request(send, arguments.get("method", "GET"), url, arguments.get("payload"))
+        return await self._adapter.fetch(sent, sent.method, url)
 
     @asynccontextmanager
     async def stream(self, url: str, **arguments: Any) -> AsyncIterator[HttpResponse]:
@@ -121,7 +158,8 @@ class LeaseHttpClient(HttpClient):
             async def send(client: HttpClient, proxy: ProxyInfo) -> HttpResponse:
                 return await streams.enter_async_context(client.stream(url, proxy_info=proxy, **arguments))
 
-            yield await self._adapter.fetch(send, arguments.get("method", "GET"), url, is_stream=True)
+            sent = _Request(send, arguments.get("method", "GET"), url, arguments.get("payload"))
+            yield await self._adapter.fetch(sent, sent.method, url, is_stream=True)
 
     async def cleanup(self) -> None:
         await self._adapter.close()

@@ -5,7 +5,7 @@ with httpx.Client(transport=LeaseTransport("eu")) as client:
 """
 
 import ssl
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import timedelta
 from time import monotonic
 from typing import Any, TypeVar, Unpack
@@ -13,9 +13,42 @@ from typing import Any, TypeVar, Unpack
 import httpx
 
 from ._crawling.adapter import Adapter, Library, Options, run_blocking
+from ._crawling.meter import Meter
 from ._leases.lease_set import Use
 
 T = TypeVar("T")
+
+
+class _MeteredStream(httpx.SyncByteStream, httpx.AsyncByteStream):
+    def __init__(self, stream: Any, meter: Meter) -> None:
+        self._stream, self._meter = stream, meter
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(self._meter.chunk, self._stream)
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        async for chunk in self._stream:
+            yield self._meter.chunk(chunk)
+
+    def close(self) -> None:
+        self._stream.close()
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()
+
+
+def _metered(request: httpx.Request, meter: Meter) -> httpx.Request:
+    if "transfer-encoding" not in request.headers:
+        return request
+    stream = _MeteredStream(request.stream, meter)
+    return httpx.Request(request.method, request.url, headers=request.headers, stream=stream, extensions=request.extensions)
+
+
+def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> None:
+    meter.connection(request.url, response.extensions.get("network_stream"))
+    meter.request(request.url, request.headers)
+    meter.response(request.method, response.status_code, response.headers)
+    response.request, response.stream = request, _MeteredStream(response.stream, meter)
 
 
 class _Httpx(Library[httpx.Request, httpx.Response, T]):
@@ -29,9 +62,6 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
 
     def head(self, response: httpx.Response) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
-
-    def length_of_body(self, response: httpx.Response) -> int:
-        return response.num_bytes_downloaded
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)
@@ -49,10 +79,10 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
     async def close(self, transport: httpx.HTTPTransport) -> None:
         transport.close()
 
-    async def send(self, transport: httpx.HTTPTransport, request: httpx.Request) -> httpx.Response:
+    async def send(self, transport: httpx.HTTPTransport, request: httpx.Request, meter: Meter) -> httpx.Response:
         started = monotonic()
-        response = transport.handle_request(request)
-        response.request = request
+        response = transport.handle_request(_metered(request, meter))
+        _measure(request, response, meter)
         if self._reads_body:
             response.read()
             response.elapsed = timedelta(seconds=monotonic() - started)
@@ -69,10 +99,10 @@ class _Async(_Httpx[httpx.AsyncHTTPTransport]):
     async def close(self, transport: httpx.AsyncHTTPTransport) -> None:
         await transport.aclose()
 
-    async def send(self, transport: httpx.AsyncHTTPTransport, request: httpx.Request) -> httpx.Response:
+    async def send(self, transport: httpx.AsyncHTTPTransport, request: httpx.Request, meter: Meter) -> httpx.Response:
         started = monotonic()
-        response = await transport.handle_async_request(request)
-        response.request = request
+        response = await transport.handle_async_request(_metered(request, meter))
+        _measure(request, response, meter)
         if self._reads_body:
             await response.aread()
             response.elapsed = timedelta(seconds=monotonic() - started)

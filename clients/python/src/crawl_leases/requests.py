@@ -4,13 +4,14 @@ with LeaseSession("eu") as session:
     response = session.get("https://shop.example.com/")
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Unpack
 
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
 from ._crawling.adapter import Adapter, Library, Options, run_blocking
+from ._crawling.meter import Meter
 from ._leases.exit import Exit
 from ._leases.lease_set import Use
 from .errors import ConfigurationError
@@ -20,6 +21,17 @@ TIMEOUT = 180
 
 _Request = tuple[PreparedRequest, dict[str, Any]]
 _Transport = tuple[HTTPAdapter, Exit]
+
+
+class _MeteredFile:
+    """The file from which a response reads its body. The count of urllib3 leaves out chunked bodies."""
+
+    def __init__(self, file: Any, meter: Meter) -> None:
+        self._file, self._meter = file, meter
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._file, name)
+        return (lambda *size: self._meter.chunk(found(*size))) if name in ("read", "read1", "readline") else found
 
 
 class _Requests(Library[_Request, Response, _Transport]):
@@ -33,9 +45,19 @@ class _Requests(Library[_Request, Response, _Transport]):
     async def close(self, transport: _Transport) -> None:
         transport[0].close()
 
-    async def send(self, transport: _Transport, request: _Request) -> Response:
+    async def send(self, transport: _Transport, request: _Request, meter: Meter) -> Response:
         (adapter, exit), (prepared, arguments) = transport, request
-        response = adapter.send(prepared, proxies=exit.requests, **arguments)
+        sent: Any = prepared
+        if "Transfer-Encoding" in sent.headers and isinstance(sent.body, Iterator):
+            sent = prepared.copy()
+            sent.body = map(meter.chunk, sent.body)
+        response = adapter.send(sent, proxies=exit.requests, **arguments)
+        response.request = prepared
+        meter.connection(sent.url, getattr(getattr(response.raw, "connection", None), "sock", None))
+        meter.request(sent.url, sent.headers)
+        meter.response(sent.method, *self.head(response))
+        if (inner := getattr(response.raw, "_fp", None)) and getattr(inner, "fp", None):
+            inner.fp = _MeteredFile(inner.fp, meter)
         if not arguments["stream"]:
             _ = response.content  # A body that breaks off is retried, too.
         return response
@@ -45,9 +67,6 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     async def discard(self, response: Response) -> None:
         response.close()
-
-    def length_of_body(self, response: Response) -> int:
-        return len(response.content) if getattr(response, "_content_consumed", False) else 0
 
     def is_streaming(self, response: Response) -> bool:
         return getattr(response.raw, "connection", None) is not None

@@ -38,6 +38,7 @@ from ._leases.lease_manager import LeaseManager
 from ._leases.lease_set import Use
 from ._leases.rotation import Policy
 from ._leases.wanted import Wanted, session_name
+from ._scrapy.advice import Advice
 from ._scrapy.browser import is_navigation_error, without_actions
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.redirects import Redirects
@@ -86,7 +87,8 @@ class LeaseMiddleware:
         self._client = Client()
         self._crawl: Crawl[Request] | None = None
         pace = _switch(crawler, "CRAWL_LEASES_PACE")
-        self._downloads = Downloads(crawler, pace=pace)
+        self._downloads = Downloads(crawler, lambda use, size: self._leases.count_soon(use, bytes=size), pace=pace)
+        self._advice = Advice(crawler)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
         self._rotation = self._rotation_policy()
         self._redirects = Redirects(crawler, self._reschedule)
@@ -126,6 +128,7 @@ class LeaseMiddleware:
             # The spider may have yielded one object twice.
             if use is not None and request not in self._downloads.active:
                 self._downloads.start(request, use, page, place)
+                self._advice.observe(request, use)
                 return None
         except BaseException as error:
             place.leave()
@@ -136,6 +139,9 @@ class LeaseMiddleware:
         place.leave()
         if use is not None:
             page.abandon(use)
+        elif page.detour.pools:
+            # The pages that need no fallback pool go first.
+            request.priority = request.meta.get(PRIORITY, request.priority) - 1
         return self._turn_back(request) if use is None and self._is_closing() else self._reschedule(request, page)
 
     def process_response(self, request: Request, response: Response) -> Request | Response:
@@ -146,7 +152,7 @@ class LeaseMiddleware:
             return response
         outcome = download.outcome
         if not isinstance(outcome, Outcome):
-            page.abandon(download.use)
+            page.abandon(download.use, was_sent=download.was_sent)
             if outcome is not None:
                 raise outcome
             return self._check_cached(request, response, page) or self._downloads.decompress(request, response)
@@ -168,7 +174,7 @@ class LeaseMiddleware:
         if (page := download.page) is None:
             return None
         if not download.was_sent or isinstance(exception, IgnoreRequest):
-            page.abandon(download.use)
+            page.abandon(download.use, was_sent=download.was_sent)
             return None
         evidence = download.evidence or self._observe_error(request, download.use, page, exception)[0]
         return self._decide(request, download, evidence, download.control)
@@ -250,7 +256,7 @@ class LeaseMiddleware:
         def gives_up() -> bool:
             if monotonic() - started > (CLOSING_PATIENCE if self._is_closing() else PATIENCE):
                 return True
-            is_held_back = page.is_held_back or self._leases.is_held_back(page.wanted)
+            is_held_back = page.is_held_back or self._leases.is_held_back(page.detour.wanted)
             return is_held_back and self._downloads.slots.crowds_out_others(place)
 
         taken = page.take(gives_up)
@@ -271,7 +277,7 @@ class LeaseMiddleware:
             download = self._downloads.active[request]
             if download.page is not None:
                 self._downloads.finish(request)
-                download.page.abandon(download.use)
+                download.page.abandon(download.use, was_sent=download.was_sent)
 
     # --- After the download --------------------------------------------------------------------
 
@@ -309,14 +315,15 @@ class LeaseMiddleware:
     def _observe_error(
         self, request: Request, use: Use, page: Page[Request], exception: Exception
     ) -> tuple[Evidence, Request | None]:
-        outcome = Outcome(Result.ERROR)
-        may_retry = self._is_network_error(exception) and self._may_retry(request, page, outcome)
-        return page.observe(use, request.method, outcome, may_retry=may_retry)
+        if self._is_network_error(exception):
+            return self._observe(request, use, page, Outcome(Result.ERROR))
+        return page.observe(use, request.method, Outcome(Result.ERROR), may_retry=False)
 
     def _observe(
         self, request: Request, use: Use, page: Page[Request], outcome: Outcome
     ) -> tuple[Evidence, Request | None]:
-        return page.observe(use, request.method, outcome, may_retry=self._may_retry(request, page, outcome))
+        may_retry, may_repeat = self._may_retry(request, page, outcome), self._may_repeat(request, outcome)
+        return page.observe(use, request.method, outcome, may_retry=may_retry, may_repeat=may_repeat)
 
     def _check_cached(self, request: Request, response: Response, page: Page[Request]) -> Request | None:
         """The response says nothing about the exit. Returns a retry for a ban page from an earlier crawl."""
@@ -333,11 +340,14 @@ class LeaseMiddleware:
         return self._reschedule(request, page)
 
     def _may_retry(self, request: Request, page: Page[Request], outcome: Outcome) -> bool:
+        return page.retries < self._retry_times and self._may_repeat(request, outcome)
+
+    def _may_repeat(self, request: Request, outcome: Outcome) -> bool:
         is_enabled = self._retries_errors or outcome.result != Result.ERROR or outcome.status == 407
         # RetryMiddleware decides whether the site may get a POST again.
         may_have_effect = outcome.result == Result.ERROR and outcome.is_from_site and request.method not in IDEMPOTENT
         is_enabled &= not may_have_effect
-        return is_enabled and page.retries < self._retry_times and not request.meta.get("dont_retry")
+        return is_enabled and self._retry_times > 0 and not request.meta.get("dont_retry")
 
     async def _send_control(self, request: Request, refused: Download) -> Outcome | None:
         """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
@@ -348,7 +358,6 @@ class LeaseMiddleware:
         with suppress(Exception):
             await self._crawler.engine.download_async(request)
         self._downloads.finish(request)
-        refused.bytes += download.bytes
         return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
 
     def _decide(
@@ -358,7 +367,7 @@ class LeaseMiddleware:
         page, outcome = download.page, evidence.outcome
         assert page is not None
         priority = request.meta.pop(PRIORITY, request.priority)
-        if page.decide(download.use, evidence, control, download.bytes):
+        if page.decide(download.use, evidence, control):
             if download.browser is not None:
                 self._downloads.contexts.close_page(download.browser, request)
             retry = self._reschedule(request, page)

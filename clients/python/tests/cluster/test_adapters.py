@@ -17,6 +17,7 @@ from crawlee.storages import RequestQueue
 from crawling.proxy_sites import apply_site, site_status, wait_for_refusal
 from crawling.run import pages
 from crawling.system import cooldowns, kubectl, objects, wait_for
+from crawling.usage import usage
 from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 
 from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
@@ -113,14 +114,13 @@ def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
 
 
 @each_library
-def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop, monkeypatch):
-    renew, counted = Api.renew, []
-    monkeypatch.setattr(Api, "renew", lambda *arguments: counted.append(arguments[2]["bytes"]) or renew(*arguments))
-    shop.policy = lambda visit: TOO_MANY if len(shop.visits) == 1 else (200, {}, "x" * 1000)
+def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
+    shop.policy = lambda visit: TOO_MANY if len(shop.visits) == 1 else (200, {}, "x" * 100_000)
     with client(library, "one") as fetch:
         assert fetch(shop.http) == 200
     assert len(shop.visits) == 2 and cooldowns(shop) == set()
-    assert sum(counted) == 1000 + len(TOO_MANY[2])
+    counted = usage(shop)
+    assert (counted["pages"], counted["refusals"]) == (1, 1) and 100_200 < counted["bytes"] < 101_500
 
 
 def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):

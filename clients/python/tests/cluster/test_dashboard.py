@@ -142,6 +142,18 @@ def test_only_the_printed_url_works_and_only_for_reading(url):
 
 
 @pytest.mark.alone
+def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup):
+    create(lease("counted", "eu", target="counted.example"))
+    report("counted", "OK", inTraffic=True, traffic={"ok": 1200, "refusals": 34, "bytes": 5_600_000})
+    with dashboard("--kubeconfig", ADMIN) as process:
+        page.goto(process.url)
+        expect(page.get_by_role("img", name=re.compile(r"Pages a day: .* [\d,]{5,} in 35 days"))).to_be_visible()
+        page.get_by_role("link", name="By site and pool").click()
+        cells = ["counted.example", f"{namespace()}/eu", namespace(), "1,200", "34", "5.6 MB", "0.00", "0.00"]
+        expect(row(page, "counted.example").get_by_role("cell")).to_have_text(cells)
+
+
+@pytest.mark.alone
 def test_a_site_bans_most_exits(page, url, cleanup):
     create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
     for n, result in enumerate(["Banned", "Banned", "OK"]):
@@ -153,7 +165,7 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     found.get_by_role("button", name="Copy").click()
     forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
     wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
-    expect(page.get_by_role("img", name="Bans and rate limits a second over time")).to_be_visible()
+    expect(page.get_by_role("img", name="Refusals a second over time")).to_be_visible()
     found.get_by_role("link", name="Exits by site").click()
     cells = [re.compile(r"banned, \d+ min left 0 ok · 1 ban")] * 2 + ["100% 1 ok"]
     expect(page.locator(".matrix td").filter(has_text=re.compile("banned|^100% 1 ok"))).to_contain_text(cells)
@@ -250,6 +262,30 @@ def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
         expect(page.get_by_text("There are no")).to_have_count(0)
         page.get_by_role("link", name="The lease API is unavailable").click()
         expect(row(page, f"{namespace()}/eu")).to_contain_text(re.compile("3 of 3.*unavailable"))
+
+
+# Gives the page the data of a fleet that has no echo target, and two AutoScalers.
+DEFAULT_INSTALLATION = """
+const json = Response.prototype.json;
+Response.prototype.json = async function () {
+  const data = await json.call(this);
+  for (const lease of data.leases ?? []) Object.assign(lease, {exitIP: null});
+  const samples = [{time: data.now, replicas: 1, recommended: 1}];
+  const scaler = (hold, n) => ({namespace: "n", name: `s${n}`, min: 1, max: 2, why: "", changes: [], samples, hold});
+  if (data.scalers) data.scalers = ["WindowIncomplete", "TooManyReplicas"].map(scaler);
+  return data;
+};
+"""
+
+
+@pytest.mark.alone
+def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, cleanup):
+    create(lease("unnamed", "eu"))
+    page.add_init_script(DEFAULT_INSTALLATION)
+    page.goto(f"{url}#leases")
+    expect(row(page, "unnamed")).to_contain_text("via 127.")
+    page.get_by_role("link", name="AutoScalers").click()
+    expect(page.locator("h3 .badge.warn")).to_have_text(["TooManyReplicas"])
 
 
 # Gives the page copies of a real proxy and a real lease.

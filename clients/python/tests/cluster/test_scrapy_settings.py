@@ -51,3 +51,14 @@ def test_a_blocked_site_causes_one_error_and_other_sites_go_on(web, shop, tmp_pa
     (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
     assert shop.host in error and "Traceback" not in run.log
     assert run.parsed == set(others) and len(run.results) == 25 and shop.visits == []
+
+
+def test_the_log_names_a_limiting_setting_and_a_crawl_delay_without_a_ceiling(web, shop, tmp_path):
+    with_ceiling = web.site()
+    apply_site(with_ceiling, maxRequestsPerSecond=100)
+    shop.page = with_ceiling.page = (200, {}, "User-agent: *\nCrawl-delay: 4\n")
+    settings = {"DOWNLOAD_DELAY": 0.05, "CONCURRENT_REQUESTS_PER_DOMAIN": 1, "ROBOTSTXT_OBEY": True}
+    run = crawl(tmp_path, pages(shop.http, 80) + pages(with_ceiling.http, 3), CRAWL_LEASES_MAX=2, **settings)
+    assert run.log.count("limited by DOWNLOAD_DELAY = 0.05 and CONCURRENT_REQUESTS_PER_DOMAIN = 1") == 1
+    (warning,) = [line for line in run.log.splitlines() if "has a Crawl-delay" in line]
+    assert f"{shop.host} " in warning and "maxRequestsPerSecond to 0.25" in warning

@@ -282,7 +282,7 @@ class Bench(Web):
 
     @contextmanager
     def _crawler(self, client: str, kind: Kind, url: str) -> Iterator[Crawler]:
-        library = client if client in ("requests", *NODE_LIBRARIES) else "scrapy"
+        library = client if client in ("requests", "crawlee-tiers", *NODE_LIBRARIES) else "scrapy"
         with pod() as kubeconfig, ExitStack() as stack:
             if client in FORWARDED:
                 options = {"forwarder": stack.enter_context(connect(kind.pool, kubeconfig=kubeconfig))}
@@ -455,7 +455,7 @@ class Report:
         yield from (row(name, value, limit, "upper limit", "<=", 1) for name, value, limit in result.extras if limit)
 
 
-def _positive(variable: str, default: float) -> float:
+def positive(variable: str, default: float) -> float:
     with suppress(ValueError):
         if (number := float(os.environ.get(variable, default))) > 0:
             return number
@@ -467,9 +467,9 @@ def main() -> None:
     if not (cases := [case for case in all_cases() if re.search(pattern, case.name)]):
         names = ", ".join(case.name for case in all_cases())
         sys.exit(f"error: RATE_LIMIT_BENCH_CASES matches none of these cases: {names}")
-    seconds = _positive("RATE_LIMIT_BENCH_SECONDS", 60)
+    seconds = positive("RATE_LIMIT_BENCH_SECONDS", 60)
     # The proxies and sites share one thread, so more cores would not help.
-    cores = _positive("RATE_LIMIT_BENCH_CORES", min(2, 0.7 * (os.cpu_count() or 1)))
+    cores = positive("RATE_LIMIT_BENCH_CORES", min(2, 0.7 * (os.cpu_count() or 1)))
     report, has_failed = Report(cases), False
     with Bench(seconds) as bench, pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in cases}):
         print(Report.HEADER, flush=True)

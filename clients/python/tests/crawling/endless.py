@@ -3,6 +3,7 @@
 They know nothing about limits. For each page that they give up, they print a line.
 """
 
+import asyncio
 import itertools
 import json
 import os
@@ -27,7 +28,7 @@ NODE_LIBRARIES = ("fetch", "fetch-no-reports", "cheerio", "crawlee-list")
 
 class Crawler:
     def __init__(self, library: str, url: str, kubeconfig: str | None = None, **options: object) -> None:
-        """`library` is `scrapy`, `requests` or in NODE_LIBRARIES. `options` are its settings or arguments."""
+        """`library` is `scrapy`, `requests`, `crawlee-tiers` or in NODE_LIBRARIES. `options` are its settings."""
         self._folder = tempfile.TemporaryDirectory()
         self._lost, self._log = Path(self._folder.name, "lost"), Path(self._folder.name, "log")
         tests = Path(__file__).resolve().parents[1]
@@ -138,6 +139,33 @@ def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
         stopped.set()
 
 
+def _crawl_with_crawlee(url: str, options: dict[str, Any]) -> None:
+    from crawlee import ConcurrencySettings
+    from crawlee.crawlers import HttpCrawler
+    from crawlee.http_clients import ImpitHttpClient
+    from crawlee.proxy_configuration import ProxyConfiguration
+    from crawlee.storage_clients import MemoryStorageClient
+
+    urls = (f"{url}/{number}" for number in itertools.count())
+
+    async def add_page(context, error=None):
+        if error:
+            print(type(error).__name__, "for url:", context.request.url)
+        await (await crawler.get_request_manager()).add_request(next(urls))
+
+    crawler = HttpCrawler(
+        request_handler=add_page,
+        http_client=ImpitHttpClient(verify=False),
+        proxy_configuration=ProxyConfiguration(**options),
+        storage_client=MemoryStorageClient(),
+        concurrency_settings=ConcurrencySettings(16, 16, desired_concurrency=16),
+        configure_logging=False,
+    )
+    crawler.failed_request_handler(add_page)
+    asyncio.run(crawler.run(list(itertools.islice(urls, BACKLOG))))
+
+
 if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, OPEN_FILES))
-    {"scrapy": _crawl_with_scrapy, "requests": _crawl_with_requests}[sys.argv[1]](sys.argv[2], json.loads(sys.argv[3]))
+    crawls = {"scrapy": _crawl_with_scrapy, "requests": _crawl_with_requests, "crawlee-tiers": _crawl_with_crawlee}
+    crawls[sys.argv[1]](sys.argv[2], json.loads(sys.argv[3]))

@@ -55,12 +55,15 @@ class Limit:
 
         def policy(visit: Visit) -> Response | None:
             now = time.time()
-            refusal = self.refusal(visit.address, now) or (FORBIDDEN if self.forbids(visit.path) else None)
+            refusal = self.refusal_of(visit, now)
             self._hits.append(Hit(now, visit.path, refusal is not None))
             return refusal
 
         site.policy = policy
         yield site.http
+
+    def refusal_of(self, visit: Visit, now: float) -> Response | None:
+        return self.refusal(visit.address, now) or (FORBIDDEN if self.forbids(visit.path) else None)
 
     def refusal(self, address: str, now: float) -> Response | None:
         return None

@@ -85,11 +85,11 @@ def cooldowns(site):
 
 
 @contextmanager
-def pools(web, wanted=None):
+def pools(web, wanted=None, specs=None):
     """Creates pools. `wanted` has the URLs of the proxies and the spec of the members, by the name of the pool.
 
     By default, `six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a
-    gateway.
+    gateway. `specs` has further fields for some pools.
     """
     session = {"usernameTemplate": "{{username}}-{{session}}"}
     wanted = wanted or {
@@ -99,7 +99,7 @@ def pools(web, wanted=None):
         "sessions": ([web.sessions], {"maxLeases": 6, "exit": {"mode": "Session", "session": session}}),
     }
     lists = {name: ({"proxies": "\n".join(urls)}, proxy) for name, (urls, proxy) in wanted.items()}
-    with listed_pools(lists, sum(len(urls) for urls, _ in wanted.values())):
+    with listed_pools(lists, sum(len(urls) for urls, _ in wanted.values()), specs):
         yield
 
 
@@ -132,12 +132,13 @@ def pod(in_namespace=None):
 
 
 @contextmanager
-def listed_pools(lists, size):
+def listed_pools(lists, size, specs=None):
     """`lists` has the keys of the Secret and the fields of the template for each pool. Waits for `size` proxies."""
     items = []
     for name, (keys, proxy) in lists.items():
         metadata, source = {"name": name}, {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
         spec = {"external": source, "template": {"spec": {"mode": "External", **proxy}}}
+        spec |= (specs or {}).get(name, {})
         items += [
             {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys},
             {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": metadata, "spec": spec},
@@ -159,7 +160,7 @@ def listed_pools(lists, size):
 
 
 @contextmanager
-def killed(server):
+def killed(server, *, gently=False):
     """Kills a server of the test system, and starts it again after the block."""
     assert not is_shared, "a test that kills a server needs @pytest.mark.alone"
     file = Path(os.environ["TEST_PIDS"], server)
@@ -170,7 +171,7 @@ def killed(server):
     folder, log = (process / "cwd").readlink(), (process / "fd/1").readlink()
     # The owner of the cluster ends it by its group, or by the file.
     group = os.getpgid(pid) if os.getsid(pid) == os.getsid(0) and os.getpgid(pid) != pid else 0
-    os.kill(pid, signal.SIGKILL)
+    os.kill(pid, signal.SIGTERM if gently else signal.SIGKILL)
     wait_for("the end of the server", lambda: not (process / "exe").exists())
     try:
         yield

@@ -52,7 +52,13 @@ class Site:
     policy: object = lambda visit: None
     #: Gets an exit, and returns None, or the status code with which its proxy responds in place of the site.
     proxy_error: object = lambda exit: None
+    #: The response for all pages that are not refused, instead of a greeting.
+    page: tuple | None = None
     delay: float = 0
+    #: The delay of a refusal, if it is another one.
+    refusal_delay: float | None = None
+    #: By exit: what has passed its tunnels to this site, in both directions.
+    bytes: Counter = field(default_factory=Counter)
     visits: list = field(default_factory=list)
     proxy_errors: int = 0
 
@@ -66,7 +72,7 @@ class Site:
         }
         refusal = self.policy(visit) or next((always[start] for start in always if visit.path.startswith(start)), None)
         visit.was_refused = refusal is not None
-        return refusal or (200, {}, f"Hello, {visit.address}.")
+        return refusal or self.page or (200, {}, f"Hello, {visit.address}.")
 
     def addresses(self):
         """In the order of their first visits."""
@@ -129,8 +135,8 @@ class Web:
                 status, fields, text = site.respond(
                     Visit(writer.get_extra_info("peername")[0], method, path, headers, body)
                 )
-                await asyncio.sleep(site.delay)
-                connection = headers.get("connection", "keep-alive")
+                await asyncio.sleep(site.delay if status < 400 or site.refusal_delay is None else site.refusal_delay)
+                connection = fields.get("Connection") or headers.get("connection", "keep-alive")
                 _respond(writer, status, {**fields, "Connection": connection}, text)
                 if connection == "close":
                     return
@@ -185,7 +191,8 @@ class Web:
                 )
                 if method == "CONNECT":
                     writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
-                    await asyncio.gather(_copy(reader, to_site), _copy(from_site, writer))
+                    counts = site.bytes if site else Counter()
+                    await asyncio.gather(_copy(reader, to_site, counts, exit), _copy(from_site, writer, counts, exit))
                     return
                 _write(to_site, f"{method} {url.path} HTTP/1.1", headers, body)
                 _, status, fields, body = await _read(from_site)
@@ -213,11 +220,20 @@ class Web:
 async def _read(reader):
     first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").strip().split("\r\n")
     headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
-    return *first.split()[:2], headers, await reader.readexactly(int(headers.pop("content-length", 0)))
+    body = await reader.readexactly(int(headers.pop("content-length", 0)))
+    has_more = headers.pop("transfer-encoding", None)
+    while has_more:
+        has_more = size = int(await reader.readline(), 16)
+        body += (await reader.readexactly(size + 2))[:size]
+    return *first.split()[:2], headers, body
 
 
 def _write(writer, first, headers, body):
-    lines = [f"{name}: {value}" for name, value in {**headers, "Content-Length": len(body)}.items()]
+    if "Transfer-Encoding" in headers:
+        body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
+    else:
+        headers = {**headers, "Content-Length": len(body)}
+    lines = [f"{name}: {value}" for name, value in headers.items()]
     writer.write("\r\n".join([first, *lines, "", ""]).encode("latin-1") + body)
 
 
@@ -226,9 +242,10 @@ def _respond(writer, status, headers, text):
     _write(writer, f"HTTP/1.1 {status} Status", {"Content-Type": "text/html", **headers}, body)
 
 
-async def _copy(reader, writer):
+async def _copy(reader, writer, counts, exit):
     with suppress(OSError):
         while data := await reader.read(65536):
+            counts[exit] += len(data)
             writer.write(data)
     writer.close()
 

@@ -96,6 +96,9 @@ class Simulation:
             use.member.keeper.succeed(use.started, self.now)
             use.member.began, use.member.witnessed = None, False
 
+    def count_soon(self, use, **counts):
+        pass
+
     def pause_soon(self, use, refusal):
         """The server bans an exit whose pauses run out, if another one has worked since its refusals began."""
         member = use.member

@@ -10,6 +10,7 @@ use crawl_api::lease_review::LeaseReview;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
 use crawl_api::site::ProxySite;
+use crawl_api::usage::{PoolUsage, ProxyUsage};
 use kube::CustomResourceExt;
 use kube::core::schema::StructuralSchemaRewriter;
 use schemars::generate::SchemaSettings;
@@ -33,6 +34,8 @@ fn main() -> Result<(), serde_json::Error> {
         ProxySite::crd(),
         ProxyEndpoint::crd(),
         ProxyMetrics::crd(),
+        ProxyUsage::crd(),
+        PoolUsage::crd(),
         LeaseDemand::crd(),
         LeaseReview::crd(),
         LeaseAdmission::crd(),

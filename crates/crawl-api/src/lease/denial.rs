@@ -131,8 +131,11 @@ reasons! {
     TargetNotAllowed, TARGET_NOT_ALLOWED: Nothing, Mismatch,
         "not allowed for this target",
         "Change allowedTargets or deniedTargets, or use another pool";
+    BudgetSpent, BUDGET_SPENT: Time, Mismatch,
+        "your namespace has spent the pool's budgetPerDay",
+        "Wait until midnight UTC, or raise budgetPerDay. kubectl px top --since 1d --by site,pool shows where the money went";
     InCooldown, IN_COOLDOWN: Time, Cooldown,
-        "the exit IP rests for this target, because of a ban or by request",
+        "the exit IP is in cooldown for this site, because of a ban or by request",
         "Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive";
     AtCapacity, AT_CAPACITY: ReleaseInPool, InUse,
         "every slot is taken",
@@ -243,9 +246,10 @@ impl LeaseDenial {
 
     /// Whether a lease that waits for this long has a chance to get a proxy.
     pub fn may_end_within(&self, wait: Duration) -> bool {
-        // The reason `Paced` can end earlier than announced, as soon as another lease reports a success.
+        // Two reasons can end earlier than announced: with the success of another lease, and with a higher budget.
         let cannot_end_early = |reason: Reason| {
-            matches!(reason.ended_by(), EndedBy::Time | EndedBy::Nothing) && reason != Reason::Paced
+            matches!(reason.ended_by(), EndedBy::Time | EndedBy::Nothing)
+                && !matches!(reason, Reason::Paced | Reason::BudgetSpent)
         };
         let ends_late = self.retry_after.is_some_and(|time| time > wait);
         !(self.is_permanent() || (ends_late && self.has_only(cannot_end_early)))

@@ -1,6 +1,7 @@
 //! The proxy that a lease has, as the connections that use it see it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::target;
@@ -61,6 +62,8 @@ pub(crate) struct Exit {
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) pacer: Option<Arc<Pacer>>,
     pub(super) turns: Mutex<TurnRecord>,
+    /// Whether the forwarder has seen refusals itself, so that those which a client reports are counted already.
+    pub(super) sees_refusals: AtomicBool,
     view: watch::Sender<View>,
 }
 
@@ -89,12 +92,18 @@ impl Exit {
             headers,
             pacer,
             turns: Mutex::default(),
+            sees_refusals: AtomicBool::new(false),
             view: watch::Sender::new(view),
         }
     }
 
     pub(crate) fn grant(&self) -> Arc<Grant> {
         Arc::clone(&self.view.borrow().grant)
+    }
+
+    pub(super) fn count_refusal(&self) {
+        self.sees_refusals.store(true, Ordering::Relaxed);
+        self.lease.count_refusal();
     }
 
     /// The pacer of the lease, if this registrable domain is its site.

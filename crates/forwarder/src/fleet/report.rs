@@ -1,6 +1,7 @@
 //! A client reports a ban or a refusal for rate, or wants another exit.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crawl_api::pace::{MAX_PAUSE, PaceReport};
 use crawl_api::target;
@@ -86,6 +87,12 @@ pub(crate) async fn report(
         ..report.spec
     };
     let status = if let Some((id, exit)) = &present {
+        if matches!(result, ReportResult::Banned | ReportResult::RateLimited) {
+            spec.in_traffic = Some(true);
+            if !exit.sees_refusals.load(Ordering::Relaxed) {
+                exit.lease.count_refusal();
+            }
+        }
         let pacer = domain.as_deref().and_then(|domain| exit.pacer_for(domain));
         match pacer.filter(|pacer| result == ReportResult::RateLimited && pacer.can_pause()) {
             Some(pacer) => {

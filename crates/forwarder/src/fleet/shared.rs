@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lease_client::{LeaseClient, Notice, Pacer};
 use parking_lot::Mutex;
+use proxy_dial::Target;
 use runtime_kit::Clock;
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
@@ -51,6 +52,8 @@ pub(super) struct Table {
     pub(super) replies: HashMap<ConnectionId, oneshot::Sender<Reply>>,
     /// Where the report of each open turn goes, by its ID.
     pub(super) turns: HashMap<String, oneshot::Sender<(Response, TurnReply)>>,
+    /// When a page of each host last came through each pool. Only turns with fallback pools are recorded.
+    pub(super) last_pages: HashMap<(String, Target), Duration>,
     /// The task that creates the lease of each request. If it is dropped, the lease is deleted.
     pub(super) requests: HashMap<RequestId, AbortOnDropHandle<()>>,
 }
@@ -92,6 +95,7 @@ impl Fleet {
             exits: HashMap::new(),
             replies: HashMap::new(),
             turns: HashMap::new(),
+            last_pages: HashMap::new(),
             requests: HashMap::new(),
         };
         Self {

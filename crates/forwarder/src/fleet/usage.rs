@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lease_client::{Traffic, Turn};
+use lease_client::{ReportResult, Traffic, Turn};
 use tokio::sync::oneshot;
 
 use super::exit::{Exit, MOVED_HEADER, is_header_value};
 use super::shared::{Fleet, Reply};
 use crate::destination::Destination;
 use crate::monitor::ConnectionRecord;
+use crate::page::result_of;
 use crate::plan::{
     Admission, Arrival, Connection, ConnectionId, ExitIdentity, RouteId, RouteKey, Visit,
 };
@@ -198,8 +199,12 @@ impl Usage {
             .begin_connection(to, client_port, self.admitted_at);
     }
 
-    /// Notes the status of a response of plain HTTP for the log.
+    /// Notes the status of a response of plain HTTP for the log, and counts it if it is a refusal.
     pub(crate) fn set_status(&mut self, status: u16) {
+        if result_of(status) != ReportResult::Ok && !self.is_reported() {
+            *self.has_response.get_mut() = true;
+            self.exit.count_refusal();
+        }
         if let Some(record) = &mut self.record {
             record.status = Some(status);
         }
@@ -229,7 +234,7 @@ impl Usage {
             self.exit.turns.lock().is_receiving = true;
         }
         self.exit.lease.count(Traffic {
-            ok: (is_first && !self.is_pinned).into(),
+            ok: (is_first && !self.is_reported()).into(),
             errors: 0,
             bytes: (sent + received).try_into().unwrap_or_default(),
         });
@@ -238,9 +243,14 @@ impl Usage {
         }
     }
 
+    /// Whether the connection belongs to a turn, whose report counts the request.
+    fn is_reported(&self) -> bool {
+        self.is_pinned || (self.turn.is_none() && self.exit.turns.lock().open > 0)
+    }
+
     pub(super) fn count_error(&self) {
         self.exit.lease.count(Traffic {
-            errors: 1,
+            errors: (!self.is_reported()).into(),
             ..Traffic::default()
         });
     }

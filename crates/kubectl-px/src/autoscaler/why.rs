@@ -50,6 +50,10 @@ pub(crate) fn render(scaler: &AutoScaler, now: Timestamp) -> String {
         .conditions
         .iter()
         .filter_map(describe_problem)
+        .map(|(cause, remedy)| match remedy {
+            Some(remedy) => format!("{cause}\n-> {remedy}"),
+            None => cause,
+        })
         .collect();
     if !problems.is_empty() {
         lines.push("\nATTENTION".to_owned());
@@ -108,14 +112,16 @@ fn describe_metric(metric: &MetricResult) -> String {
     let failure = failure.as_deref();
     let (Some(value), Some(recommended)) = (value, recommended_replicas) else {
         let failure = failure.unwrap_or("the operator does not say why");
-        return format!("{name} has no value: {failure}.");
+        return format!("The metric {name} has no value: {failure}.");
     };
     let value = (value * 100.0).round() / 100.0;
     let recommended = count(recommended, "replica");
     match failure {
-        None => format!("{name} is {value}. That needs {recommended}."),
+        None => format!("The metric {name} is {value}. That needs {recommended}."),
         Some(problem) => {
-            format!("{name} is {value}. That needs {recommended} or more, because {problem}.")
+            format!(
+                "The metric {name} is {value}. That needs {recommended} or more, because {problem}."
+            )
         },
     }
 }
@@ -142,8 +148,8 @@ fn describe_stages(decision: &LastDecision) -> Vec<String> {
     lines
 }
 
-/// Returns `None` if the user need not do anything.
-pub(crate) fn describe_problem(condition: &Condition) -> Option<String> {
+/// Returns the cause and its remedy, or `None` if the user need not do anything.
+pub(crate) fn describe_problem(condition: &Condition) -> Option<(String, Option<&'static str>)> {
     let Condition {
         type_,
         status,
@@ -164,9 +170,8 @@ pub(crate) fn describe_problem(condition: &Condition) -> Option<String> {
         c::SCALING_LIMITED => reason == c::REASON_TARGET_CAPACITY,
         _ => false,
     };
-    let remedy = remedy(reason).map(|remedy| format!("\n-> {remedy}"));
-    let message = single_line(message);
-    is_problem.then(|| format!("{reason}: {message}{}", remedy.unwrap_or_default()))
+    let cause = format!("{reason}: {}", single_line(message));
+    is_problem.then(|| (cause, remedy(reason)))
 }
 
 /// What the user can do, unless the message of the condition says it.
@@ -294,8 +299,8 @@ mod tests {
             "Deployment shop has 6 replicas; 4 are ready. It should have 10.\n\
              \n\
              DECISION since 2026-12-24T10:00:00Z\n\
-             request-rate is 1180.4. That needs 12 replicas.\n\
-             jobs has no value: the source did not answer in time.\n\
+             The metric request-rate is 1180.4. That needs 12 replicas.\n\
+             The metric jobs has no value: the source did not answer in time.\n\
              12: metrics are missing, so no replicas are removed.\n\
              10 instead of 12: scaleUpMaxStep limits how many replicas are added at once.\n\
              \n\
@@ -344,7 +349,7 @@ mod tests {
             "Deployment shop has 6 replicas. The AutoScaler keeps this number for now, for the reasons below.\n\
              \n\
              DECISION since 2026-12-24T10:00:00Z\n\
-             request-rate is 100. That needs 1 replica or more, because the last scrape is older than 45 s.\n\
+             The metric request-rate is 100. That needs 1 replica or more, because the last scrape is older than 45 s.\n\
              2 instead of 1: the load needs fewer replicas than minReplicas.\n\
              6 instead of 2: the load was not observed for a full window yet.\n\
              This lasts until 2026-12-24T10:04:10Z, for another 4m 5s at least.\n"

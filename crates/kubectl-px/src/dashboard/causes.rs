@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::problems::Problem;
-use crate::doctor::{Finding, Scope, Topic};
+use crate::doctor::{Finding, Remedy, Scope, Topic};
 
 /// A problem can follow only from another of its family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +11,9 @@ pub(super) enum Family {
     /// Proxies are missing or cannot be used.
     Proxies,
     Cooldowns,
+    Budget,
+    /// The settings for falling back are incomplete.
+    Fallback,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +64,8 @@ impl Link {
                 (Family::Proxies, Role::Effect)
             },
             Topic::MissingMembers | Topic::Readiness => (Family::Proxies, Role::Summary),
+            Topic::MissingFallback | Topic::UnlimitedFallback => (Family::Fallback, Role::Cause),
+            Topic::BudgetSpent => (Family::Budget, Role::Cause),
             Topic::BanReplacement => (Family::Cooldowns, Role::Cause),
             Topic::Cooldown => (Family::Cooldowns, Role::Summary),
         };
@@ -119,7 +124,7 @@ fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
 
 /// One command mends both, or they are the same problem in two places.
 fn has_same_remedy(card: &Problem, problem: &Problem) -> bool {
-    let has_command = |remedy: &String| remedy.contains(": kubectl ");
+    let has_command = |remedy: &Remedy| remedy.command.is_some();
     card.link.is_some()
         && problem.link.is_some()
         && card.remedy == problem.remedy

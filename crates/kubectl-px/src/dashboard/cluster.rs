@@ -29,7 +29,10 @@ use super::overview;
 use super::rates::RateHistory;
 use super::source::{Access, Cached, Part, Reader, Source};
 use super::trend::Trend;
-use crate::doctor::{Finding, Scope, denial_remedy, lease_groups, read_api_service, read_leader};
+use super::usage::Usage;
+use crate::doctor::{
+    Finding, Remedy, Scope, denial_remedy, lease_groups, read_api_service, read_leader,
+};
 use crate::error::Error;
 use crate::session::Session;
 use crate::site_limits::SiteLimits;
@@ -92,6 +95,7 @@ pub(super) struct Cluster {
     rate_history: RefCell<RateHistory>,
     trend: RefCell<Trend>,
     dry_runs: DryRuns,
+    usage: Usage,
     pools: Source<ProxyPool>,
     proxies: Source<Proxy>,
     scalers: Source<AutoScaler>,
@@ -126,6 +130,7 @@ impl Cluster {
             rate_history: RefCell::default(),
             trend: RefCell::default(),
             dry_runs: DryRuns::default(),
+            usage: Usage::new(),
             pools: Source::all(),
             proxies: Source::all(),
             scalers: Source::all(),
@@ -162,6 +167,10 @@ impl Cluster {
         json!({"access": part.access, "leases": rows, "unreadable": part.unreadable})
     }
 
+    pub(super) async fn usage(&self, days: u8) -> Value {
+        self.usage.read(&self.reader, days).await
+    }
+
     /// The traffic over time of the sites with these UIDs.
     pub(super) fn rates<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Value {
         let history = self.rate_history.borrow();
@@ -174,7 +183,7 @@ impl Cluster {
         session.namespace.clone_from(&question.namespace);
         match why::review(&session, question.spec.clone()).await {
             Ok(review) => {
-                let limits = SiteLimits::read(&session, &question.spec, review.free).await;
+                let limits = SiteLimits::read(&session, &question.spec, &review).await;
                 let remedies = remedies(&question, &review, &limits);
                 json!({"review": review, "limits": limits.explain(), "remedies": remedies})
             },
@@ -277,8 +286,9 @@ fn remedies(
     question: &Question,
     review: &LeaseReviewStatus,
     limits: &SiteLimits,
-) -> BTreeMap<&'static str, String> {
+) -> BTreeMap<&'static str, Remedy> {
     let (namespace, pool) = question.pool().unzip();
+    let pool = review.fallback_pool.as_deref().or(pool);
     let group = Scope::group_of(namespace.unwrap_or(&question.namespace), pool);
     let reasons = review.reasons.iter();
     let reasons = reasons.filter_map(|found| Reason::named(&found.reason));
@@ -291,10 +301,10 @@ fn remedies(
             ..group.clone()
         };
         let remedy = match limits.remedy(reason) {
-            Some(remedy) => remedy.to_owned(),
+            Some(remedy) => Remedy::from(remedy),
             None => denial_remedy(reason, &scope, question.spec.target.as_deref()),
         };
-        (remedy != reason.remedy()).then(|| (reason.name(), remedy))
+        (remedy.advice != reason.remedy()).then(|| (reason.name(), remedy))
     });
     remedies.collect()
 }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
+use crawl_api::names::{ANNOTATION_SCALED_FROM, ANNOTATION_SCALED_TO, ANNOTATION_SCALING_CAUSE};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use kube::ResourceExt;
@@ -88,22 +89,19 @@ pub(super) fn changes(scaler: &AutoScaler, events: &[Event]) -> Vec<Change> {
         }
         let series = event.series.as_ref();
         let last = series.and_then(|series| series.last_observed_time.as_ref());
-        let message = event.message.as_deref().unwrap_or_default();
         let times = event.event_time.iter().chain(last);
-        changes.extend(times.filter_map(|time| parse(message, time.0)));
+        changes.extend(times.filter_map(|time| change_of(event, time.0)));
     }
     changes.sort_by_key(|change| change.time);
     changes
 }
 
-/// Reads `changed the replicas of KIND NAME from 2 to 5: CAUSE`.
-fn parse(message: &str, time: Timestamp) -> Option<Change> {
-    let (what, cause) = message.split_once(": ")?;
-    let (from, to) = what.rsplit_once(" from ")?.1.split_once(" to ")?;
+fn change_of(event: &Event, time: Timestamp) -> Option<Change> {
+    let annotations = event.annotations();
     Some(Change {
         time,
-        from: from.parse().ok()?,
-        to: to.parse().ok()?,
-        cause: cause.to_owned(),
+        from: annotations.get(ANNOTATION_SCALED_FROM)?.parse().ok()?,
+        to: annotations.get(ANNOTATION_SCALED_TO)?.parse().ok()?,
+        cause: annotations.get(ANNOTATION_SCALING_CAUSE)?.clone(),
     })
 }

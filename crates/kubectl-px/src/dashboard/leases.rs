@@ -131,6 +131,7 @@ pub(super) fn row(lease: &ProxyLease) -> Value {
         "session": lease.spec.session,
         "proxy": status.proxy.map(|proxy| format!("{}/{}", proxy.namespace, proxy.name)),
         "exitIP": status.exit_ip,
+        "address": status.endpoint.map(|endpoint| endpoint.host),
         "holder": holder.pod_name.unwrap_or(holder.username),
         "created": lease.metadata.creation_timestamp,
         "expires": status.expires_at,

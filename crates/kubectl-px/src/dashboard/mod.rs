@@ -5,6 +5,7 @@
 //! problem for each cause.
 
 mod causes;
+mod closed_pools;
 mod cluster;
 mod dry_runs;
 mod history;
@@ -21,6 +22,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod trend;
+mod usage;
 
 use runtime_kit::plural::count;
 use std::net::Ipv4Addr;

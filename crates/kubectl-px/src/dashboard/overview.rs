@@ -48,7 +48,7 @@ fn scaler_row(scaler: &AutoScaler, snapshot: &Snapshot, history: &History) -> Va
         "dryRun": spec.dry_run,
         "paused": spec.paused,
         "hold": status.and_then(|status| status.hold.as_ref()).map(|hold| &hold.reason),
-        "why": problems::name_pool(&why::render(scaler, snapshot.now), scaler),
+        "why": why::render(scaler, snapshot.now),
         "samples": history.samples(scaler, &changes),
         "changes": changes,
     })

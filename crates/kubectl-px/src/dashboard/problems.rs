@@ -4,8 +4,6 @@ use std::cmp::Reverse;
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions::{LEASES_SERVED, METRICS_CHECKED};
-use crawl_api::pool::ProxyPool;
-use kube::Resource;
 use serde::Serialize;
 
 use super::causes::{self, Link};
@@ -15,9 +13,11 @@ use super::pools::PoolRow;
 use super::rates::{self, RateRow};
 use super::sites::{self, SiteRow};
 use super::source::Access;
-use super::{count, key, shortage};
+use super::{closed_pools, count, key, shortage};
 use crate::autoscaler::why::describe_problem;
-use crate::doctor::{Finding, Level, Scope, Topic, check_fleet, check_leasing, unreadable_object};
+use crate::doctor::{
+    Finding, Level, Remedy, Scope, Topic, check_fleet, check_leasing, unreadable_object,
+};
 
 /// There is a group for each site. The view Leases has all.
 const MAX_WAITING_GROUPS: usize = 3;
@@ -29,8 +29,7 @@ pub(super) struct Problem {
     pub(super) cause: String,
     /// The other problems that follow from this one.
     pub(super) effects: Vec<String>,
-    /// A command stands at its end, after a colon. The page offers to copy it.
-    pub(super) remedy: Option<String>,
+    pub(super) remedy: Option<Remedy>,
     #[serde(skip)]
     pub(super) link: Option<Link>,
     /// The view with the details, and the text for its filter.
@@ -59,7 +58,7 @@ impl Problem {
         }
     }
 
-    pub(super) fn remedy(mut self, remedy: impl Into<String>) -> Self {
+    pub(super) fn remedy(mut self, remedy: impl Into<Remedy>) -> Self {
         self.remedy = Some(remedy.into());
         self
     }
@@ -95,6 +94,10 @@ pub(super) fn find(
         problems.extend(shortage::problems(pool, sites, &snapshot.scalers.access));
         problems.extend(shortage::at_site_limit(pool, rates));
     }
+    problems.extend(closed_pools::problems(
+        &snapshot.sites.objects,
+        snapshot.now,
+    ));
     problems.extend(rates::problems(&snapshot.sites.objects));
     let groups = waiters.iter().filter_map(|group| uncounted(group, pools));
     problems.extend(groups.take(MAX_WAITING_GROUPS));
@@ -125,9 +128,10 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
     };
     if let Some(cause) = outage(&own) {
         let problem = Problem::new(Level::Fail, "The cluster cannot be read", cause);
-        return vec![
-            problem.remedy("Check your connection and your login: kubectl get proxypools"),
-        ];
+        return vec![problem.remedy(Remedy::run(
+            "Check your connection and your login",
+            "kubectl get proxypools",
+        ))];
     }
     let mut problems = Vec::new();
     let mut single = own.to_vec();
@@ -148,8 +152,9 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
     problems.extend(single.into_iter().filter_map(|(resource, access)| {
         let title = format!("The {resource} cannot be read");
         let problem = Problem::new(Level::Warn, title, message(access)?);
-        Some(problem.remedy(format!(
-            "If this lasts, try it yourself: kubectl get {resource} -A"
+        Some(problem.remedy(Remedy::run(
+            "If this lasts, try it yourself",
+            format!("kubectl get {resource} -A"),
         )))
     }));
     problems
@@ -222,6 +227,9 @@ fn headline(finding: &Finding) -> String {
         Topic::Rollout => return format!("The rollout of {who} has stopped"),
         Topic::BanReplacement => return format!("New addresses do not help {who} against a ban"),
         Topic::List => return format!("The list of {who} is not fully used"),
+        Topic::MissingFallback => return format!("A fallback of {who} does not exist"),
+        Topic::UnlimitedFallback => return format!("The fallback {who} has no budget"),
+        Topic::BudgetSpent => return format!("The daily budget of {who} is spent"),
         Topic::AllowedNamespaces => return format!("The allowedNamespaces of {who} are invalid"),
         Topic::Unleasable | Topic::NoLease | Topic::Cooldown => "Proxies cannot be leased",
         Topic::NotProvisioned => "Proxies have no instance or address",
@@ -234,20 +242,6 @@ fn headline(finding: &Finding) -> String {
         Topic::Unchecked | Topic::Other => subject,
     };
     title.to_owned()
-}
-
-/// The operator's messages and `kubectl px autoscaler why` have a placeholder for the pool.
-pub(super) fn with_pool(text: &str, pool: &Scope) -> String {
-    text.replace("kubectl px doctor POOL", &pool.doctor_command())
-}
-
-/// The same for a text about an AutoScaler, if it scales a pool.
-pub(super) fn name_pool(text: &str, scaler: &AutoScaler) -> String {
-    let target = &scaler.spec.target_ref;
-    if target.kind != ProxyPool::kind(&()) {
-        return text.to_owned();
-    }
-    with_pool(text, &Scope::group_of(&key(scaler).0, Some(&target.name)))
 }
 
 /// Leases that wait and are in no demand: they name no pool, or one that the user cannot see.
@@ -286,16 +280,15 @@ fn of_scaler(scaler: &AutoScaler, pools: &[PoolRow]) -> Vec<Problem> {
     let conditions = conditions.filter(|condition| {
         condition.type_ != METRICS_CHECKED && !(has_demand && condition.type_ == LEASES_SERVED)
     });
-    let problems = conditions.filter_map(describe_problem).map(|text| {
-        let title = format!("AutoScaler {namespace}/{name} cannot follow the load");
-        let text = name_pool(&text, scaler);
-        let problem = match text.rsplit_once("\n-> ") {
-            Some((cause, remedy)) => Problem::new(Level::Warn, title, cause).remedy(remedy),
-            None => Problem::new(Level::Warn, title, text.as_str()).remedy(format!(
-                "See how it decides: kubectl px autoscaler why {name} -n {namespace}"
-            )),
-        };
-        problem.view("scalers", format!("{namespace}/{name}"))
-    });
+    let problems = conditions
+        .filter_map(describe_problem)
+        .map(|(cause, remedy)| {
+            let title = format!("AutoScaler {namespace}/{name} cannot follow the load");
+            let why = format!("kubectl px autoscaler why {name} -n {namespace}");
+            let remedy =
+                remedy.map_or_else(|| Remedy::run("See how it decides", why), Remedy::from);
+            let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
+            problem.view("scalers", format!("{namespace}/{name}"))
+        });
     problems.collect()
 }

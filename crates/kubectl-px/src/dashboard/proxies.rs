@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use super::cluster::Snapshot;
 use super::key;
-use crate::doctor::next_proxy_step;
+use crate::doctor::{Remedy, next_proxy_step};
 use crate::top::{OTHER_SITES, success_percent};
 
 /// Stands for the site of a cooldown without a target. No host has this name.
@@ -51,7 +51,7 @@ struct Health {
     /// The condition that explains the phase.
     condition: Option<Condition>,
     /// What happens next, unless the proxy simply works.
-    next: Option<String>,
+    next: Option<Remedy>,
     next_time: Option<Timestamp>,
     zone: Option<String>,
     country: Option<String>,
@@ -77,6 +77,7 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn add(&mut self, more: RequestTotals) {
         self.totals.add(more);
+        self.totals.refusals = self.totals.refused();
         self.success = success_percent(self.totals);
     }
 }

@@ -25,7 +25,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &str); 15] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("", HTML, include_str!("page/index.html")),
     ("icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("style.css", "text/css", include_str!("page/style.css")),
@@ -39,6 +39,7 @@ const FILES: [(&str, &str, &str); 15] = [
     ("reasons.js", SCRIPT, include_str!("page/reasons.js")),
     ("scalers.js", SCRIPT, include_str!("page/scalers.js")),
     ("sites.js", SCRIPT, include_str!("page/sites.js")),
+    ("usage.js", SCRIPT, include_str!("page/usage.js")),
     ("widgets.js", SCRIPT, include_str!("page/widgets.js")),
     ("why.js", SCRIPT, include_str!("page/why.js")),
 ];
@@ -123,6 +124,7 @@ impl Server {
             "api/overview" => json(&self.cluster.overview().await),
             "api/leases" => json(&self.cluster.leases().await),
             "api/rates" => json(&self.cluster.rates(query.split('&'))),
+            "api/usage" => json(&self.cluster.usage(query.parse().unwrap_or(0)).await),
             "api/why" => match Question::of_query(query) {
                 Ok(question) => json(&self.cluster.why(question).await),
                 Err(problem) => refuse(StatusCode::BAD_REQUEST, &problem),

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use crawl_api::lease::denial::{ABOVE_FAIR_SHARE, Reason};
+use crawl_api::lease::denial::{ABOVE_FAIR_SHARE, BUDGET_SPENT, Reason};
 use crawl_api::lease_demand::LeaseDemandStatus;
 use runtime_kit::plural::count_with;
 
 use super::causes::{Family, Link, Role};
 use super::count;
 use super::pools::{Members, PoolRow};
-use super::problems::{Problem, with_pool};
+use super::problems::Problem;
 use super::rates::RateRow;
 use super::sites::SiteRow;
 use super::source::Access;
-use crate::doctor::{Level, denial_remedy};
+use crate::doctor::{Level, Remedy, denial_remedy};
 
 /// The view Rates has all of them.
 const MAX_NAMED_SITES: usize = 3;
@@ -50,12 +50,7 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
     let found = [
         shortage,
         waiting_for_cooldowns(pool, held_by_cooldowns, sites),
-        unfit(
-            pool,
-            demand.fit_no_proxy,
-            "No proxy allows the site, has one of the schemes, or can keep the exit of a session. A blocked site has this effect, too.",
-            "Correct the lease, allowedTargets and deniedTargets of the pool, or the ProxySite. More proxies would not help",
-        ),
+        fit_no_proxy(pool, demand),
         unfit(
             pool,
             demand.need_own_exit,
@@ -129,7 +124,10 @@ fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Pr
     let problem = Problem::new(Level::Fail, title, cause);
     let remedy = blocked_growth(pool).unwrap_or_else(|| {
         let doctor = pool.scope().doctor_command();
-        format!("See which of them only need time, and why others accept no leases: {doctor}")
+        Remedy::run(
+            "See which of them only need time, and why others accept no leases",
+            doctor,
+        )
     });
     let problem = problem.link(Link::new(
         Family::Proxies,
@@ -140,12 +138,12 @@ fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Pr
 }
 
 /// The remedy that replaces all others while the pool cannot get new instances.
-fn blocked_growth(pool: &PoolRow) -> Option<String> {
+fn blocked_growth(pool: &PoolRow) -> Option<Remedy> {
     let reason = pool.account_failure.as_ref()?;
     Some(format!(
         "Mend {reason} of the pool's provider first: until then no new proxy starts. Meanwhile, a higher maxLeases gives \
          the running ones more slots"
-    ))
+    ).into())
 }
 
 fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
@@ -183,37 +181,42 @@ fn too_small(
     if !demand.not_leasable.is_empty() {
         cause.extend([format!(" Not usable: {}.", list(&demand.not_leasable))]);
     }
-    let remedy = match (&pool.scaler, &pool.members) {
+    let remedy: Remedy = match (&pool.scaler, &pool.members) {
         (Some(scaler), _) => {
             if let Some(unserved) = &scaler.unserved {
-                let (scaler, message) = (&scaler.name, with_pool(&unserved.message, &pool.scope()));
+                let (scaler, message) = (&scaler.name, &unserved.message);
                 cause.extend([format!(" AutoScaler {scaler}: {message}.")]);
             }
             match &pool.members {
-                Some(members) if i64::from(members.desired) >= i64::from(scaler.max) => {
+                Some(members) if i64::from(members.desired) >= i64::from(scaler.max) => format!(
+                    "Raise maxReplicas of AutoScaler {}, which is {}",
+                    scaler.name, scaler.max
+                )
+                .into(),
+                Some(_) | None => Remedy::run(
+                    "See what the AutoScaler waits for",
                     format!(
-                        "Raise maxReplicas of AutoScaler {}, which is {}",
-                        scaler.name, scaler.max
-                    )
-                },
-                Some(_) | None => format!(
-                    "See what the AutoScaler waits for: kubectl px autoscaler why {} -n {}",
-                    scaler.name, pool.namespace
+                        "kubectl px autoscaler why {} -n {}",
+                        scaler.name, pool.namespace
+                    ),
                 ),
             }
         },
-        (None, Some(members)) if members.listed => "Add proxies to the list of the pool".to_owned(),
+        (None, Some(members)) if members.listed => "Add proxies to the list of the pool".into(),
         (None, members) => {
             if scalers.covers(&pool.namespace) {
                 cause.push_str(" No AutoScaler scales this pool.");
             }
             let (namespace, name) = (&pool.namespace, &pool.name);
             match members {
-                Some(members) => format!(
-                    "Add proxies: kubectl scale proxypool {name} -n {namespace} --replicas {}",
-                    needed_replicas(members, demand)
+                Some(members) => Remedy::run(
+                    "Add proxies",
+                    format!(
+                        "kubectl scale proxypool {name} -n {namespace} --replicas {}",
+                        needed_replicas(members, demand)
+                    ),
                 ),
-                None => "Ask the owner of the pool for more proxies".to_owned(),
+                None => "Ask the owner of the pool for more proxies".into(),
             }
         },
     };
@@ -326,6 +329,32 @@ fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Opti
         vec![pool.scope()],
     ));
     Some(problem.view("sites", name))
+}
+
+/// The demand counts the leases that wait for a budget here too, but it has the reasons only of those that were denied.
+fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
+    let problem = match demand.denial_reasons.get(BUDGET_SPENT) {
+        Some(leases) => {
+            let title = format!(
+                "The daily budget of pool {} holds back {}",
+                name(pool),
+                count(leases, "lease")
+            );
+            let cause = "Their namespace has spent the pool's budgetPerDay.";
+            Problem::new(Level::Warn, title, cause).remedy(denial_remedy(
+                Reason::BudgetSpent,
+                &pool.scope(),
+                None,
+            ))
+        },
+        None => unfit(
+            pool,
+            demand.fit_no_proxy,
+            "No proxy allows the site, has one of the schemes, or can keep the exit of a session. A blocked site and a spent budget have this effect, too.",
+            "Correct the lease, the ProxySite, or allowedTargets, deniedTargets and budgetPerDay of the pool. More proxies would not help",
+        )?,
+    };
+    Some(problem.link(Link::new(Family::Budget, Role::Summary, vec![pool.scope()])))
 }
 
 fn unfit(pool: &PoolRow, leases: Option<i32>, cause: &str, remedy: &str) -> Option<Problem> {

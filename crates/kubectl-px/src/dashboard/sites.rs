@@ -12,7 +12,7 @@ use super::count;
 use super::leases::Question;
 use super::problems::Problem;
 use super::proxies::{ALL_SITES, ProxyRow, Requests, time_left};
-use crate::doctor::{Level, Scope};
+use crate::doctor::{Level, Remedy, Scope};
 use crate::top::OTHER_SITES;
 
 /// A broad crawl can be banned by hundreds of sites, which must not hide other problems.
@@ -131,11 +131,13 @@ impl SiteRow {
         let forgive = group.forgive_command(self.host());
         let (level, remedy) = if self.banned_exits + self.rate_limited_exits > 0 {
             let advice = "Crawl the site more slowly: it would probably ban new proxies, too";
-            let remedy =
-                format!("{advice}. If the reports were wrong, end the cooldowns: {forgive}");
+            let remedy = Remedy::run(
+                format!("{advice}. If the reports were wrong, end the cooldowns"),
+                forgive,
+            );
             (Level::Fail, remedy)
         } else {
-            let remedy = format!("Wait, or end the cooldowns: {forgive}");
+            let remedy = Remedy::run("Wait, or end the cooldowns", forgive);
             (Level::Warn, remedy)
         };
         let problem = Problem::new(level, title, self.cause(now)).remedy(remedy);

@@ -348,9 +348,10 @@ fn events_tell_the_replicas_before_the_dashboard_started() {
         let spec = json!({"targetRef": {"name": "shop"}, "minReplicas": 1, "maxReplicas": 9, "metrics": []});
         object("shop", &spec, &json!({"targetReplicas": replicas}))
     };
-    let event = |uid: &str, minute: u32, change: &str| {
-        json!({"metadata": {}, "involvedObject": {"uid": uid}, "eventTime": at(minute),
-            "message": format!("changed the replicas of Deployment shop {change}: load: from 1 to 2")})
+    let event = |uid: &str, minute: u32, from: &str, to: &str| {
+        let annotations = json!({"autoscale.example.com/from-replicas": from, "autoscale.example.com/to-replicas": to,
+            "autoscale.example.com/cause": "load: from 1 to 2"});
+        json!({"metadata": {"annotations": annotations}, "involvedObject": {"uid": uid}, "eventTime": at(minute)})
     };
     let (mut snapshot, mut history) = (fleet(), History::default());
     for (minute, replicas) in [(5, 4), (6, 4), (8, 7)] {
@@ -358,9 +359,9 @@ fn events_tell_the_replicas_before_the_dashboard_started() {
         history.record(&snapshot.scalers.objects, at(minute));
     }
     snapshot.rescales = part([
-        event("shop", 7, "from 4 to 7"),
-        event("shop", 1, "from 2 to 4"),
-        event("other", 2, "from 8 to 9"),
+        event("shop", 7, "4", "7"),
+        event("shop", 1, "2", "4"),
+        event("other", 2, "8", "9"),
     ]);
     let row = &overview::render(&snapshot, &history)["scalers"][0];
     let samples = [(1, 2), (1, 4), (5, 4), (8, 7)].map(
@@ -402,10 +403,11 @@ fn member(name: &str, spec: &Value, status: &Value) -> Value {
     proxy
 }
 
-fn denied(pool: &str, reason: Reason, message: &str) -> (Scope, Outcome) {
+fn denied(pool: &str, reason: Reason, bind_command: Option<&str>) -> (Scope, Outcome) {
     let outcome = Outcome::Denied {
         denial: LeaseDenial::new([reason], None),
-        message: message.to_owned(),
+        message: String::new(),
+        bind_command: bind_command.map(str::to_owned),
     };
     (Scope::group_of("fleet", Some(pool)), outcome)
 }
@@ -431,7 +433,7 @@ fn a_cloud_that_is_down_is_one_problem_with_its_effects() {
     snapshot.demands = part([demand(
         &json!({"active": 4, "waiting": 1, "leasable": 0, "capacity": 0, "notLeasable": {"Unhealthy": 2}}),
     )]);
-    snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, "")];
+    snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, None)];
     assert_eq!(
         problems(&snapshot),
         [
@@ -472,19 +474,19 @@ fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address_and_hides_behind_no_ot
     assert_eq!(page["proxies"][0]["address"], "http://gate.example:8000");
     let problems = page["problems"].as_array().unwrap();
     assert_eq!(problems.len(), 2, "{problems:?}");
-    let remedy = problems[0]["remedy"].as_str().unwrap();
+    let remedy = &problems[0]["remedy"];
     assert!(
-        remedy.contains("gate.example:8000")
-            && remedy.ends_with(": kubectl px doctor eu-1 -n fleet"),
+        remedy["advice"].to_string().contains("gate.example:8000")
+            && remedy["command"] == "kubectl px doctor eu-1 -n fleet",
         "{problems:?}"
     );
 }
 
 #[test]
 fn pools_that_one_command_mends_are_one_problem() {
-    let message = "no proxy. Secret s is forbidden. Allow it: kubectl create x";
+    let command = Some("kubectl create x");
     let mut snapshot = fleet();
-    let outcomes = ["eu", "us"].map(|pool| denied(pool, Reason::CredentialsUnavailable, message));
+    let outcomes = ["eu", "us"].map(|pool| denied(pool, Reason::CredentialsUnavailable, command));
     snapshot.dry_runs.outcomes = outcomes.into();
     assert_eq!(problems(&snapshot).len(), 1);
     let page = page(&snapshot);
@@ -494,6 +496,58 @@ fn pools_that_one_command_mends_are_one_problem() {
         json!(["Crawlers get no lease from pool fleet/us"])
     );
     assert_eq!(page["pools"][0]["grants"], false);
+}
+
+#[test]
+fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
+    let closed =
+        json!({"namespace": "shared", "name": "eu", "cause": "Banned", "nextTrialTime": at(15)});
+    let site = |leases: i32| {
+        object(
+            "a.example",
+            &json!({}),
+            &json!({"leases": leases, "closedPools": [closed]}),
+        )
+    };
+    let mut snapshot = fleet();
+    snapshot.sites = part([site(0)]);
+    assert_eq!(
+        problems(&snapshot),
+        [
+            "a.example refuses pool shared/eu, so its crawlers use a fallback pool | \
+             Pool shared/eu is closed for the crawlers of namespace fleet, because the site banned one exit after another. \
+             From 2030-01-01T00:15:00Z on, leases try the pool again."
+        ]
+    );
+    snapshot.now = at(16);
+    assert_eq!(problems(&snapshot), [""; 0]);
+    snapshot.sites = part((1..=10).map(site));
+    assert!(problems(&snapshot)[3].contains("7 more cases"));
+}
+
+#[test]
+fn a_spent_budget_is_one_problem_that_asks_for_no_proxies() {
+    let dry_run = vec![denied("eu", Reason::BudgetSpent, None)];
+    let denials = json!({"BudgetSpent": 2});
+    for (outcomes, reasons) in [
+        (dry_run.clone(), json!({})),
+        (dry_run, denials.clone()),
+        (Vec::new(), denials),
+    ] {
+        let mut snapshot = fleet();
+        snapshot.dry_runs.outcomes = outcomes;
+        snapshot.demands = part([demand(&json!({"fitNoProxy": 2, "denialReasons": reasons}))]);
+        let found = problems(&snapshot);
+        assert!(
+            found.len() == 1 && found[0].starts_with("The daily budget of pool fleet/eu"),
+            "{found:?}"
+        );
+        let remedy = page(&snapshot)["problems"][0]["remedy"].to_string();
+        assert!(
+            remedy.contains("raise budgetPerDay") && !remedy.contains("proxies"),
+            "{remedy}"
+        );
+    }
 }
 
 #[test]
@@ -520,7 +574,7 @@ fn the_reserve_of_a_shared_pool_is_named_and_the_remedy_allows_for_it() {
         assert_eq!(page["pools"][0]["reserved"], 1);
         assert_eq!(
             page["problems"][0]["remedy"],
-            format!("Add proxies: kubectl scale proxypool eu -n fleet --replicas {replicas}")
+            json!({"advice": "Add proxies", "command": format!("kubectl scale proxypool eu -n fleet --replicas {replicas}")})
         );
     }
 }

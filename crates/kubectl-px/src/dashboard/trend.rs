@@ -21,8 +21,7 @@ impl Trend {
     pub(super) fn record(&mut self, metrics: &[ProxyMetrics], time: Timestamp) {
         let counts = metrics.iter().filter_map(|proxy| {
             let total = proxy.status.as_ref()?.total;
-            let refusals = total.banned.saturating_add(total.rate_limited);
-            Some((proxy.spec.proxy_uid.clone(), (total.ok, refusals)))
+            Some((proxy.spec.proxy_uid.clone(), (total.ok, total.refused())))
         });
         let counts: HashMap<_, _> = counts.collect();
         if let Some(last) = &self.last {

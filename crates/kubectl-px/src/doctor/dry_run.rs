@@ -17,7 +17,7 @@ use kube::api::PostParams;
 use super::scope::Scope;
 use crate::error::Error;
 use crate::session::Session;
-use crate::why;
+use crate::{secret_bindings, why};
 
 const PLURAL: &str = "proxyleases";
 const LEASE_NAME: &str = "px-doctor-dry-run";
@@ -34,6 +34,8 @@ pub(crate) enum Outcome {
     Denied {
         denial: LeaseDenial,
         message: String,
+        /// The command that lets lease-apiserver read the passwords, if its binding is known to be missing.
+        bind_command: Option<String>,
     },
     /// The user may not create leases in this namespace.
     Forbidden {
@@ -88,7 +90,19 @@ pub(super) async fn try_lease(session: &Session, group: &Scope) -> Outcome {
         Some(denial) if denial.has(Reason::QuotaExceeded) => {
             Outcome::Inconclusive(format!("the quota allows no further lease: {message}"))
         },
-        Some(denial) => Outcome::Denied { denial, message },
+        Some(denial) => {
+            let bind_command = if denial.has(Reason::CredentialsUnavailable) {
+                let owner = session.in_namespace(&group.namespace);
+                Box::pin(secret_bindings::command_for_lease_apiserver(&owner)).await
+            } else {
+                None
+            };
+            Outcome::Denied {
+                denial,
+                message,
+                bind_command,
+            }
+        },
         None if error.is_forbidden() && !may_create_leases(session).await => Outcome::Forbidden {
             namespace: session.namespace.clone(),
         },

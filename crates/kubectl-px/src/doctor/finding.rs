@@ -1,5 +1,7 @@
 //! A result of `kubectl px doctor`, as text and as JSON.
 
+use std::fmt;
+
 use crawl_api::text::single_line;
 use serde_json::{Value, json};
 
@@ -41,6 +43,10 @@ pub(crate) enum Topic {
     BanReplacement,
     List,
     AllowedNamespaces,
+    MissingFallback,
+    /// A fallback pool has no budget.
+    UnlimitedFallback,
+    BudgetSpent,
     PausedPool,
     /// lease-apiserver refuses proxies that the operator may call ready.
     Unleasable,
@@ -58,13 +64,47 @@ pub(crate) enum Topic {
     Other,
 }
 
+/// What the user can do about a problem.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+pub(crate) struct Remedy {
+    pub(crate) advice: String,
+    /// It is printed after the advice and a colon, and the dashboard offers to copy it.
+    pub(crate) command: Option<String>,
+}
+
+impl Remedy {
+    pub(crate) fn run(advice: impl Into<String>, command: impl Into<String>) -> Self {
+        Self {
+            advice: advice.into(),
+            command: Some(command.into()),
+        }
+    }
+}
+
+impl<T: Into<String>> From<T> for Remedy {
+    fn from(advice: T) -> Self {
+        Self {
+            advice: advice.into(),
+            command: None,
+        }
+    }
+}
+
+impl fmt::Display for Remedy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.command {
+            Some(command) => write!(f, "{}: {command}", self.advice),
+            None => f.write_str(&self.advice),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) level: Level,
     pub(crate) subject: String,
     pub(crate) message: String,
-    /// If it has a command, that stands at its end, after a colon. The dashboard offers to copy it.
-    pub(crate) remedy: Option<String>,
+    pub(crate) remedy: Option<Remedy>,
     pub(crate) topic: Topic,
     pub(crate) affected: Vec<Scope>,
 }
@@ -98,7 +138,7 @@ impl Finding {
         }
     }
 
-    pub(crate) fn remedy(self, remedy: impl Into<String>) -> Self {
+    pub(crate) fn remedy(self, remedy: impl Into<Remedy>) -> Self {
         Self {
             remedy: Some(remedy.into()),
             ..self
@@ -129,7 +169,8 @@ pub(crate) fn render(findings: &[Finding]) -> String {
             "{:<4}  {subject:<width$}  {message}\n",
             level.as_str()
         )]);
-        if let Some(remedy) = remedy.as_deref().map(single_line) {
+        if let Some(remedy) = remedy {
+            let remedy = single_line(&remedy.to_string());
             text.extend([format!("{:<4}  {:<width$}  -> {remedy}\n", "", "")]);
         }
     }
@@ -144,7 +185,7 @@ pub(crate) fn to_json(findings: &[Finding]) -> Value {
                 "level": finding.level.as_str().to_lowercase(),
                 "subject": finding.subject,
                 "message": finding.message,
-                "remedy": finding.remedy,
+                "remedy": finding.remedy.as_ref().map(Remedy::to_string),
             })
         })
         .collect();

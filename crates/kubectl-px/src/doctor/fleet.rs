@@ -6,12 +6,13 @@ use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt;
 use runtime_kit::plural::count;
 
-use super::finding::{Finding, Level, Topic};
+use super::finding::{Finding, Level, Remedy, Topic};
 use super::next_step::next_proxy_step;
 use super::remedies::{
-    ROLLOUT_REMEDY, ban_remedy, list_remedy, provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -19,6 +20,7 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
     let mut findings = check_providers(proxies);
     findings.extend(check_proxies(proxies));
     findings.extend(check_pools(pools));
+    findings.extend(check_fallback_budgets(pools, |_| true));
     findings.extend(check_withheld(proxies, pools));
     findings
 }
@@ -163,7 +165,7 @@ fn check_readiness(proxies: &[Proxy]) -> Finding {
     let Some(first) = affected.first() else {
         return finding;
     };
-    let remedy = format!("see why {first} is not: {}", first.doctor_command());
+    let remedy = Remedy::run(format!("see why {first} is not"), first.doctor_command());
     finding.remedy(remedy).about(Topic::Readiness, affected)
 }
 
@@ -186,7 +188,12 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         c::REASON_DELETING,
     ];
     for cases in failing(c::PROVISIONED, &temporary) {
-        findings.push(not_provisioned(cases));
+        let level = match cases.reason {
+            c::REASON_SECRET_FORBIDDEN => Level::Fail,
+            _ => Level::Warn,
+        };
+        let finding = cases.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
+        findings.push(finding.remedy(provisioning_remedy(cases.reason)));
     }
     for cases in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
         let first = proxies
@@ -195,34 +202,48 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         let next = first.map(|proxy| next_proxy_step(proxy).action);
         let next = next.unwrap_or_default();
         let finding = cases.finding(Level::Warn, "proxies", "unhealthy, ", Topic::Unhealthy);
-        findings.push(finding.remedy(if next.contains(": kubectl ") {
+        findings.push(finding.remedy(if next.command.is_some() {
             next
         } else {
-            format!("{next}. See the details: {}", cases.first.doctor_command())
+            Remedy::run(
+                format!("{next}. See the details"),
+                cases.first.doctor_command(),
+            )
         }));
     }
     findings
 }
 
-fn not_provisioned(mut cases: Cases<'_>) -> Finding {
-    let (level, remedy) = match cases.message.split_once("; allow it with: ") {
-        Some((problem, commands)) => {
-            cases.message = problem;
-            let remedy = format!(
-                "let both servers use the Secrets of the namespace. The operator then tries again by itself: {commands}"
-            );
-            (Level::Fail, remedy)
-        },
-        None => (Level::Warn, provisioning_remedy(cases.reason).to_owned()),
-    };
-    let finding = cases.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
-    finding.remedy(remedy)
+/// Warns of the fallback pools that have no budget, among those with a wanted name.
+pub(super) fn check_fallback_budgets(
+    pools: &[ProxyPool],
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<Finding> {
+    let unlimited = pools
+        .iter()
+        .filter(|pool| pool.spec.budget_per_day.is_none() && is_wanted(&pool.name_any()));
+    let findings = unlimited.filter_map(|fallback| {
+        let (name, scope) = (fallback.name_any(), Scope::of_pool(fallback));
+        let cheaper = pools.iter().find(|pool| pool.spec.fallback_pools.contains(&name) && pool.namespace() == fallback.namespace())?;
+        let message = format!(
+            "{scope} is a fallback of pool {} and has no budget, so nothing limits what a site's refusals can cost",
+            cheaper.name_any()
+        );
+        let edit = format!("kubectl edit proxypool {name} -n {}", scope.namespace);
+        let remedy = Remedy::run("set its pricePerGB and budgetPerDay", edit);
+        let finding = Finding::new(Level::Warn, "pools", message).remedy(remedy);
+        Some(finding.about(Topic::UnlimitedFallback, [scope]))
+    });
+    findings.collect()
 }
 
 /// Each pool has findings of its own, so that their commands can name it.
 fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
-    let failing = |type_| {
-        let scaled_up = pools.iter().filter(|pool| pool.spec.replicas > 0);
+    let failing = |type_: &str| {
+        let at_any_size = type_ == c::FALLBACK_POOLS_FOUND;
+        let scaled_up = pools
+            .iter()
+            .filter(|pool| at_any_size || pool.spec.replicas > 0);
         group(scaled_up.filter_map(|pool| {
             let (scope, condition) = (Scope::of_pool(pool), pool.condition(type_)?);
             (condition.status == "False").then(|| (scope.clone(), scope, condition))
@@ -232,8 +253,9 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for cases in failing(c::READY) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::MissingMembers);
         let doctor = cases.first.doctor_command();
-        findings.push(finding.remedy(format!(
-            "see which members are not ready, and why: {doctor}"
+        findings.push(finding.remedy(Remedy::run(
+            "see which members are not ready, and why",
+            doctor,
         )));
     }
     for cases in failing(c::PROGRESSING) {
@@ -257,6 +279,10 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for cases in failing(c::ALLOWED_NAMESPACES_VALID) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);
         findings.push(finding.remedy("correct spec.allowedNamespaces of the pool"));
+    }
+    for cases in failing(c::FALLBACK_POOLS_FOUND) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::MissingFallback);
+        findings.push(finding.remedy(FALLBACK_REMEDY));
     }
     for cases in failing(c::SIZE_SUPPORTED) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
@@ -323,7 +349,7 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
 
 /// Notes the proxies that somebody has paused, cordoned or drained.
 fn check_switches(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
-    let note = |is_set: fn(&Proxy) -> bool, subject, field, remedy: fn(&Scope) -> String| {
+    let note = |is_set: fn(&Proxy) -> bool, subject, field, remedy: fn(&Scope) -> Remedy| {
         let all = proxies.iter().filter(|proxy| is_set(proxy));
         let all: Vec<_> = all.map(Scope::of_proxy).collect();
         let cases = Cases {
@@ -334,10 +360,10 @@ fn check_switches(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
         };
         Some(Finding::new(Level::Note, subject, cases.summary()).remedy(remedy(&cases.first)))
     };
-    let resume = |_: &Scope| "unset spec.paused to let the operator continue".to_owned();
+    let resume = |_: &Scope| Remedy::from("unset spec.paused to let the operator continue");
     let uncordon = |proxy: &Scope| {
         let command = proxy.command("uncordon").unwrap_or_default();
-        format!("to lease it again: {command}")
+        Remedy::run("to lease it again", command)
     };
     let is_drained = |proxy: &Proxy| proxy.spec.drain && !proxy.is_unlisted();
     let notes = [

@@ -62,10 +62,11 @@ fn withheld_actions_and_pauses_are_listed_with_a_remedy() {
     paused.spec.paused = true;
     let findings = check_withheld(&[proxy("a", Phase::Pending, &withheld), paused], &[]);
     let held = find(&findings, "MassExternalDeletion");
-    assert!(
-        held.remedy
-            .is_some_and(|remedy| remedy.ends_with(": kubectl px resume --proxy a -n crawlers"))
-    );
+    assert!(held.remedy.is_some_and(|remedy| {
+        remedy
+            .to_string()
+            .ends_with(": kubectl px resume --proxy a -n crawlers")
+    }));
     find(&findings, "crawlers/b: spec.paused");
     assert_eq!(check_withheld(&[], &[])[0].level, Level::Ok);
 }
@@ -86,7 +87,7 @@ fn a_pool_that_has_stopped_replacing_banned_members_is_listed() {
         &[(c::BAN_REPLACEMENT, false, c::REASON_NEW_ADDRESSES_REFUSED)],
     );
     let remedy = find(&check_pools(&[eu]), "NewAddressesRefused").remedy;
-    assert!(remedy.is_some_and(|remedy| remedy.contains("kubectl px resume")));
+    assert!(remedy.is_some_and(|remedy| remedy.to_string().contains("kubectl px resume")));
 }
 
 #[test]
@@ -96,7 +97,7 @@ fn withheld_pools_and_cordoned_or_drained_proxies_are_listed() {
     let withheld = find(&withheld, "ReplicaLimit: crawlers/eu: details");
     assert_eq!(withheld.level, Level::Warn);
     let remedy = withheld.remedy.expect("a remedy");
-    assert!(remedy.contains("limits.replicas"), "{remedy}");
+    assert!(remedy.to_string().contains("limits.replicas"), "{remedy}");
 
     let mut cordoned = proxy("a", Phase::Cordoned, &[]);
     cordoned.spec.cordoned = true;
@@ -131,7 +132,7 @@ fn a_ready_pool_whose_list_has_a_problem_is_listed() {
     assert!(
         remedy
             .as_ref()
-            .is_some_and(|text| text.contains("owner of the Secret"))
+            .is_some_and(|text| text.advice.contains("owner of the Secret"))
     );
 }
 
@@ -143,7 +144,7 @@ fn pools_and_lists_above_the_limit_are_listed_with_a_remedy() {
     );
     let long = pool("vendor", &[(c::LIST_VALID, false, c::REASON_LIST_TOO_LONG)]);
     let findings = check_pools(&[large, long]);
-    let remedy = |text| find(&findings, text).remedy.clone().unwrap();
+    let remedy = |text| find(&findings, text).remedy.unwrap().advice;
     assert!(remedy("PoolTooLarge: crawlers/eu: details").contains("split the pool"));
     assert!(remedy("ListTooLong: crawlers/vendor: details").contains("in parts"));
 }
@@ -182,4 +183,32 @@ fn a_pool_that_shrinks_is_no_problem() {
     let findings = check_fleet(&[proxy("a", Phase::Ready, &[]), surplus], &[eu]);
     assert_eq!(find(&findings, "1 of 1 are ready").level, Level::Ok);
     assert_eq!(find(&findings, "crawlers/eu shrinks").level, Level::Note);
+}
+
+#[test]
+fn a_forbidden_secret_is_a_failure_whatever_the_message_says() {
+    let forbidden = [(c::PROVISIONED, false, c::REASON_SECRET_FORBIDDEN)];
+    let findings = check_proxies(&[proxy("a", Phase::Pending, &forbidden)]);
+    assert_eq!(find(&findings, "SecretForbidden").level, Level::Fail);
+}
+
+#[test]
+fn fallback_pools_have_to_exist_and_to_have_a_budget() {
+    let mut eu = pool(
+        "eu",
+        &[(c::FALLBACK_POOLS_FOUND, false, c::REASON_POOL_NOT_FOUND)],
+    );
+    eu.spec.replicas = 0;
+    eu.spec.fallback_pools = ["gone", "limited", "unlimited"].map(String::from).into();
+    let (mut limited, mut foreign) = (pool("limited", &[]), pool("gone", &[]));
+    limited.spec.budget_per_day = Some("20".into());
+    foreign.metadata.namespace = Some("other".into());
+    let mut findings = check_fleet(&[], &[eu, limited, foreign, pool("unlimited", &[])]);
+    findings.retain(|finding| finding.level == Level::Warn);
+    find(&findings, "PoolNotFound: crawlers/eu: details");
+    find(
+        &findings,
+        "crawlers/unlimited is a fallback of pool eu and has no budget",
+    );
+    assert_eq!(findings.len(), 2, "{findings:?}");
 }

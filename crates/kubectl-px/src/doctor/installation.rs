@@ -14,7 +14,7 @@ use runtime_kit::decode::RawObject;
 use runtime_kit::{Clock, SystemClock, chain};
 
 use super::admin_api::{self, AdminApi};
-use super::finding::{Finding, Level, worst_level};
+use super::finding::{Finding, Level, Remedy, worst_level};
 use super::fleet::check_fleet;
 use super::{admission, dry_run, leasing};
 use crate::error::Error;
@@ -203,7 +203,10 @@ fn check_api_service(service: Option<&APIService>) -> Finding {
             "APIService",
             format!("{name} does not exist, so nobody can lease proxies"),
         )
-        .remedy("install it, see docs/install.md: kubectl apply -f manifests/install.yaml");
+        .remedy(Remedy::run(
+            "install it, see docs/install.md",
+            "kubectl apply -f manifests/install.yaml",
+        ));
     };
     let conditions = service
         .status
@@ -264,8 +267,9 @@ fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Findi
             subject,
             format!("the leader {holder} has not renewed its Lease since {renewed}, so nothing is reconciled"),
         )
-        .remedy(format!(
-            "check that the operator runs, and look at its log: kubectl get pods -n {namespace}"
+        .remedy(Remedy::run(
+            "check that the operator runs, and look at its log",
+            format!("kubectl get pods -n {namespace}"),
         )),
         None => Finding::new(
             Level::Warn,

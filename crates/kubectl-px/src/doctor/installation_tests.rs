@@ -22,7 +22,7 @@ fn an_unavailable_api_service_shows_the_reason_of_kube_apiserver() {
     assert!(
         failing
             .remedy
-            .is_some_and(|remedy| remedy.contains("firewall"))
+            .is_some_and(|remedy| remedy.advice.contains("firewall"))
     );
     assert_eq!(check_api_service(None).level, Level::Fail);
 }

@@ -9,7 +9,7 @@ use crawl_api::proxy_endpoint::ProxyEndpoint;
 use runtime_kit::plural::count;
 
 use super::dry_run::Outcome;
-use super::finding::{Finding, Level, Topic};
+use super::finding::{Finding, Level, Remedy, Topic};
 use super::remedies::denial_remedy;
 use super::scope::Scope;
 use crate::existing::enumerate;
@@ -54,9 +54,19 @@ pub(crate) fn check(outcomes: &[(Scope, Outcome)], endpoints: &[ProxyEndpoint]) 
         let who = group.describe();
         findings.push(match outcome {
             Outcome::Granted => Finding::new(Level::Ok, SUBJECT, format!("{who} grants leases")),
-            Outcome::Denied { denial, message } => {
+            Outcome::Denied {
+                denial,
+                message,
+                bind_command,
+            } => {
                 let refused = refused.get(group).map_or(&[][..], Vec::as_slice);
-                check_denial(group, denial, message, refused)
+                let finding = check_denial(group, denial, message, refused);
+                match bind_command {
+                    Some(command) if finding.topic == Topic::Unleasable => {
+                        finding.remedy(Remedy::run("Allow it", command))
+                    },
+                    Some(_) | None => finding,
+                }
             },
             Outcome::Forbidden { namespace } => {
                 forbidden.insert(namespace.clone());
@@ -132,6 +142,12 @@ fn check_denial(
         }
         return Finding::new(Level::Ok, SUBJECT, message);
     }
+    if denial.has(Reason::BudgetSpent) {
+        let message = format!("{who} grants no lease: {}", explain(Reason::BudgetSpent));
+        let finding =
+            Finding::new(Level::Warn, SUBJECT, message).about(Topic::BudgetSpent, [group.clone()]);
+        return finding.remedy(denial_remedy(Reason::BudgetSpent, group, None));
+    }
     // The server checks the site only for proxies that accept leases.
     if has(Shortage::Mismatch) {
         let message = format!("{who} grants leases, but not for all sites");
@@ -156,18 +172,12 @@ fn check_denial(
     };
     let example = refused.iter().find(|(_, refusal)| *refusal == reason);
     let example = example.filter(|_| group.pool.is_none() || reason == Reason::Unhealthy);
-    let mut remedy = denial_remedy(reason, example.map_or(group, |(proxy, _)| proxy), None);
+    let remedy = denial_remedy(reason, example.map_or(group, |(proxy, _)| proxy), None);
     let explained: Vec<_> = reasons().map(explain).collect();
     let mut text = format!("{who} grants no lease: {}", explained.join(", "));
-    // After its first sentence, the server says what is wrong with the Secret. It may end with the command that mends it.
-    if let Some((_, problem)) = message.split_once(". ") {
-        match problem.rsplit_once(". ") {
-            Some((problem, command)) if command.contains(": kubectl ") => {
-                text.extend([". ", problem]);
-                command.clone_into(&mut remedy);
-            },
-            Some(_) | None => text.extend([". ", problem]),
-        }
+    // Only the server knows what is wrong with the Secret.
+    if denial.has(Reason::CredentialsUnavailable) {
+        text.extend([". The server says: ", message]);
     }
     let finding = Finding::new(level, SUBJECT, text);
     finding.remedy(remedy).about(topic, [group.clone()])
@@ -202,6 +212,7 @@ mod tests {
         Outcome::Denied {
             denial: LeaseDenial::new(reasons.iter().copied(), None),
             message: message.to_owned(),
+            bind_command: None,
         }
     }
 
@@ -227,6 +238,7 @@ mod tests {
             (&[], Level::Note),
             (&[Reason::Surplus], Level::Note),
             (&[Reason::Cordoned], Level::Warn),
+            (&[Reason::BudgetSpent], Level::Warn),
             (&[Reason::InCooldown], Level::Warn),
             (&[Reason::Cordoned, Reason::Unhealthy], Level::Fail),
             (&[Reason::Unleasable], Level::Fail),
@@ -236,21 +248,22 @@ mod tests {
     }
 
     #[test]
-    fn the_command_of_the_server_becomes_the_remedy() {
+    fn the_command_for_a_missing_binding_becomes_the_remedy() {
         let reason = Reason::CredentialsUnavailable;
-        let outcome = denied(
-            &[reason],
-            "no proxy; try again in 5 s. Secret s is forbidden. Allow it: kubectl create x",
-        );
+        let outcome = Outcome::Denied {
+            denial: LeaseDenial::new([reason], None),
+            message: "Secret s is forbidden".to_owned(),
+            bind_command: Some("kubectl create x".to_owned()),
+        };
         let findings = check(&[(pool(), outcome)], &[endpoint(reason)]);
         assert_eq!(findings.len(), 1, "{findings:?}");
         assert!(
             findings[0]
                 .message
-                .ends_with("used). Secret s is forbidden")
+                .ends_with("used). The server says: Secret s is forbidden")
         );
-        let remedy = findings[0].remedy.as_deref();
-        assert_eq!(remedy, Some("Allow it: kubectl create x"));
+        let remedy = findings[0].remedy.clone();
+        assert_eq!(remedy, Some(Remedy::run("Allow it", "kubectl create x")));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use serde_json::Value;
 
 pub(crate) use self::admission::read as read_admission;
 pub(crate) use self::dry_run::{Outcome, try_all};
-pub(crate) use self::finding::{Finding, Level, Topic};
+pub(crate) use self::finding::{Finding, Level, Remedy, Topic};
 pub(crate) use self::fleet::{account_failure, check_fleet};
 use self::installation::not_allowed;
 pub(crate) use self::installation::{read_api_service, read_leader, unreadable_object};

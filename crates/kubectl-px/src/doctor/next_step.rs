@@ -8,20 +8,21 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::finding::{Finding, Level};
+use super::finding::{Finding, Level, Remedy};
 use super::remedies::{
-    ROLLOUT_REMEDY, ban_remedy, denial_remedy, list_remedy, provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, denial_remedy, list_remedy, provisioning_remedy,
+    withheld_remedy,
 };
 use super::scope::Scope;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NextStep {
-    pub(crate) action: String,
+    pub(crate) action: Remedy,
     /// If this time has passed, the step is due now.
     pub(crate) at: Option<Timestamp>,
 }
 
-fn next(action: impl Into<String>, at: Option<Timestamp>) -> NextStep {
+fn next(action: impl Into<Remedy>, at: Option<Timestamp>) -> NextStep {
     NextStep {
         action: action.into(),
         at,
@@ -64,8 +65,10 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         }
         if spec.drain && !deleting {
             let uncordon = scope.command("uncordon").unwrap_or_default();
-            let action =
-                format!("nothing, because the proxy is drained. To lease it again: {uncordon}");
+            let action = Remedy::run(
+                "nothing, because the proxy is drained. To lease it again",
+                uncordon,
+            );
             return next(action, None);
         }
     }
@@ -100,9 +103,11 @@ impl NextStep {
         match refused {
             Some(reason) if self.is_nothing() => {
                 let (meaning, remedy) = (reason.meaning(), denial_remedy(reason, scope, None));
-                let action =
-                    format!("the proxy works, but gets no new leases ({meaning}); {remedy}");
-                next(action, None)
+                let advice = format!(
+                    "the proxy works, but gets no new leases ({meaning}); {}",
+                    remedy.advice
+                );
+                next(Remedy { advice, ..remedy }, None)
             },
             Some(_) | None => self,
         }
@@ -111,7 +116,7 @@ impl NextStep {
     /// If the operator has nothing to do, the next step is the remedy of the first problem.
     pub(crate) fn or_remedy_of(self, findings: &[Finding]) -> Self {
         let mut problems = findings.iter().filter(|found| found.level >= Level::Warn);
-        match problems.find_map(|problem| problem.remedy.as_ref()) {
+        match problems.find_map(|problem| problem.remedy.clone()) {
             Some(remedy) if self.is_nothing() => next(remedy, None),
             Some(_) | None => self,
         }
@@ -119,9 +124,9 @@ impl NextStep {
 
     /// Waiting for the members of a pool does not help if they cannot be provisioned. The next step is then the remedy for that.
     pub(crate) fn unless_stuck_on(self, causes: &[Finding]) -> Self {
-        match causes.iter().find_map(|cause| cause.remedy.as_ref()) {
+        match causes.iter().find_map(|cause| cause.remedy.clone()) {
             Some(remedy)
-                if [POOL_GROWS, POOL_IS_STALLED].contains(&self.action.as_str())
+                if [POOL_GROWS, POOL_IS_STALLED].contains(&self.action.advice.as_str())
                     || self.is_nothing() =>
             {
                 next(remedy, None)
@@ -131,7 +136,7 @@ impl NextStep {
     }
 
     fn is_nothing(&self) -> bool {
-        [PROXY_WORKS, POOL_WORKS, POOL_SHRINKS].contains(&self.action.as_str())
+        [PROXY_WORKS, POOL_WORKS, POOL_SHRINKS].contains(&self.action.advice.as_str())
     }
 }
 
@@ -222,6 +227,9 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     if let Some(stop) = bans.filter(|bans| bans.status == "False") {
         return next(ban_remedy(&stop.reason, &Scope::of_pool(pool)), None);
     }
+    if is_false(c::FALLBACK_POOLS_FOUND) {
+        return next(FALLBACK_REMEDY, None);
+    }
     if pool.condition(c::SHRINKING).is_some() {
         return next(POOL_SHRINKS, None);
     }
@@ -272,10 +280,14 @@ mod tests {
         assert!(
             next_proxy_step(&draining)
                 .action
+                .to_string()
                 .contains("deletes the instance")
         );
         draining.spec.drain = true;
-        assert_eq!(next_proxy_step(&draining).action, "remaining leases end");
+        assert_eq!(
+            next_proxy_step(&draining).action.to_string(),
+            "remaining leases end"
+        );
     }
 
     #[test]
@@ -285,15 +297,24 @@ mod tests {
         assert!(
             next_proxy_step(&proxy(&[CREATED, unhealthy, withheld]))
                 .action
+                .to_string()
                 .contains("px resume")
         );
         let correlated = (c::CORRELATED, true, c::REASON_VENDOR_FAILING);
         let step = next_proxy_step(&proxy(&[CREATED, unhealthy, correlated]));
         assert_eq!(step.at, None);
-        assert!(step.action.contains("VendorFailing"), "{step:?}");
+        assert!(
+            step.action.to_string().contains("VendorFailing"),
+            "{step:?}"
+        );
         let mut paused = proxy(&[CREATED, unhealthy]);
         paused.spec.paused = true;
-        assert!(next_proxy_step(&paused).action.contains("paused"));
+        assert!(
+            next_proxy_step(&paused)
+                .action
+                .to_string()
+                .contains("paused")
+        );
     }
 
     #[test]
@@ -301,7 +322,9 @@ mod tests {
         let scope = Scope::of_proxy(&proxy(&[]));
         let action = |healthy, reason| {
             let step = next_proxy_step(&proxy(&[CREATED, (c::HEALTHY, healthy, reason)]));
-            step.or_remedy_for(Some(Reason::Cordoned), &scope).action
+            step.or_remedy_for(Some(Reason::Cordoned), &scope)
+                .action
+                .to_string()
         };
         assert!(action(true, c::REASON_PROBE_SUCCEEDED).contains("kubectl px uncordon eu-1"));
         assert!(action(false, c::REASON_CONNECT_TIMEOUT).contains("replaces the instance"));
@@ -311,19 +334,26 @@ mod tests {
     fn refused_credentials_replace_nothing() {
         let refused = proxy(&[CREATED, (c::HEALTHY, false, c::REASON_PROXY_AUTH_FAILED)]);
         let next = next_proxy_step(&refused);
-        assert!(next.action.contains("correct the Secret"), "{next:?}");
+        assert!(
+            next.action.to_string().contains("correct the Secret"),
+            "{next:?}"
+        );
         assert_eq!(next.at, None);
     }
 
     #[test]
     fn a_healthy_proxy_needs_nothing_and_one_without_status_needs_the_operator() {
         let healthy = proxy(&[CREATED, (c::HEALTHY, true, c::REASON_PROBE_SUCCEEDED)]);
-        assert_eq!(next_proxy_step(&healthy).action, "nothing: the proxy works");
+        assert_eq!(
+            next_proxy_step(&healthy).action.to_string(),
+            "nothing: the proxy works"
+        );
         let mut new = healthy;
         new.status = None;
         assert!(
             next_proxy_step(&new)
                 .action
+                .to_string()
                 .contains("check that proxy-operator runs")
         );
     }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::dry_run::{self, Outcome};
 use super::finding::{self, Finding};
-use super::fleet::check_provisioning;
+use super::fleet::{check_fallback_budgets, check_provisioning};
 use super::history::{read_events, render_history};
 use super::leasing;
 use super::next_step::{NextStep, next_pool_step};
@@ -43,7 +43,14 @@ pub(crate) async fn read(
 ) -> Result<PoolState, Error> {
     let pool: ProxyPool = session.get(name).await?;
     let members = session.list(&members_of(name)).await?.skip_unreadable();
-    let leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
+    let mut leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
+    match session.list::<ProxyPool>(&ListParams::default()).await {
+        Ok(pools) => leases.extend(check_fallback_budgets(&pools.readable, |other| {
+            other == name || pool.spec.fallback_pools.iter().any(|it| it == other)
+        })),
+        Err(error) if error.is_forbidden() => {},
+        Err(error) => return Err(error),
+    }
     let next = next_pool_step(&pool).or_remedy_of(&leases);
     let next = next.unless_stuck_on(&check_provisioning(&members));
     Ok(PoolState {
@@ -130,7 +137,7 @@ impl PoolState {
             "members": self.members,
             "findings": finding::to_json(&self.leases)["findings"],
             "events": self.events,
-            "next": {"action": self.next.action, "at": self.next.at},
+            "next": {"action": self.next.action.to_string(), "at": self.next.at},
         })
     }
 }

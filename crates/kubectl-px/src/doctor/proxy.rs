@@ -230,7 +230,7 @@ impl ProxyState {
             "endpoint": endpoint,
             "endpointError": endpoint_error,
             "events": self.events,
-            "next": {"action": self.next.action, "at": self.next.at},
+            "next": {"action": self.next.action.to_string(), "at": self.next.at},
         })
     }
 }

@@ -1,15 +1,19 @@
-//! What a user can do about each reason. A remedy that has a command ends with it, after a colon, and has the real names.
+//! What a user can do about each reason. Commands have the real names.
 
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
 
+use super::finding::Remedy;
 use super::scope::Scope;
 
 /// The remedy for `Progressing=False`.
 pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, or restore the old one";
 
+/// The remedy for `FallbackPoolsFound=False`.
+pub(crate) const FALLBACK_REMEDY: &str = "create the missing pool, or correct spec.fallbackPools";
+
 /// The remedy for `BanReplacement=False`.
-pub(crate) fn ban_remedy(reason: &str, scope: &Scope) -> String {
+pub(crate) fn ban_remedy(reason: &str, scope: &Scope) -> Remedy {
     if reason == c::REASON_REPLACEMENT_LIMIT {
         return "find out why so many addresses get banned. To replace more, set limits.createsPerHour".into();
     }
@@ -17,8 +21,9 @@ pub(crate) fn ban_remedy(reason: &str, scope: &Scope) -> String {
         return "wait until the cooldowns have ended, or try another provider or zone".into();
     }
     let resume = scope.resume_command();
-    format!(
-        "find out why the site refuses these addresses. To replace banned members again, run: {resume}"
+    Remedy::run(
+        "find out why the site refuses these addresses. To replace banned members again, run",
+        resume,
     )
 }
 
@@ -42,7 +47,7 @@ pub(crate) fn list_remedy(reason: &str) -> &'static str {
 }
 
 /// The remedy for a reason of Withheld.
-pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> String {
+pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
     let resume = scope.resume_command();
     let remedy = match reason {
         c::REASON_DISRUPTION_BUDGET => {
@@ -53,14 +58,16 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> String {
         },
         c::REASON_REMEDIATION_BACKOFF => "the instance is replaced later, as the message says",
         c::REASON_BOOTSTRAP_FAILING => {
-            return format!(
-                "correct spec.cloudInit; the condition Healthy has its error. Or try the same again: {resume}"
+            return Remedy::run(
+                "correct spec.cloudInit; the condition Healthy has its error. Or try the same again",
+                resume,
             );
         },
         c::REASON_MASS_EXTERNAL_DELETION => {
-            return format!(
+            return Remedy::run(
                 "if the provider's credentials now belong to another account, put the old ones back. Otherwise \
-                 find out who deleted the instances, then let the operator continue: {resume}"
+                 find out who deleted the instances, then let the operator continue",
+                resume,
             );
         },
         c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",
@@ -72,7 +79,7 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> String {
         c::REASON_DRY_RUN => "restart the operator without --dry-run",
         _ => "read the message of the condition Withheld",
     };
-    remedy.to_owned()
+    remedy.into()
 }
 
 /// The remedy for a reason of Provisioned.
@@ -103,7 +110,9 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
         c::REASON_SECRET_REF_NOT_PERMITTED => {
             "ask the owner of the Secret to do what the message says"
         },
-        c::REASON_SECRET_FORBIDDEN => "run the command in the message",
+        c::REASON_SECRET_FORBIDDEN => {
+            "let both servers use the Secrets of the namespace. The message has the commands, and the operator then tries again by itself"
+        },
         c::REASON_CLOUD_INIT_INVALID => "correct cloudInit as the message says",
         c::REASON_REPLACING
         | c::REASON_UNHEALTHY_TIMED_OUT
@@ -116,30 +125,31 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
 }
 
 /// The remedy for a reason for which lease-apiserver refuses proxies. `site` is that of the lease.
-pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -> String {
+pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -> Remedy {
     let (doctor, uncordon) = (scope.doctor_command(), scope.command("uncordon"));
     match (reason, uncordon) {
         (Reason::Unhealthy, _) => {
-            format!("see whether the proxies are still starting, or why they fail: {doctor}")
+            Remedy::run("see whether the proxies are still starting, or why they fail", doctor)
         },
         (Reason::Unleasable, _) => {
-            format!("raise maxLeases, or correct the field that doctor names: {doctor}")
+            Remedy::run("raise maxLeases, or correct the field that doctor names", doctor)
         },
         (Reason::CredentialsUnavailable, _) => format!(
             "lease-apiserver needs a RoleBinding to the ClusterRole lease-apiserver-secrets in namespace {}, and the \
              Secret needs a username and a password. Its log says what is missing, see docs/credentials.md",
             scope.namespace
-        ),
+        ).into(),
         (Reason::Cordoned, Some(uncordon)) => {
-            format!("when the work on the proxies is done, allow leases again: {uncordon}")
+            Remedy::run("when the work on the proxies is done, allow leases again", uncordon)
         },
-        (Reason::Draining, Some(uncordon)) => format!(
-            "wait for the proxies that replace them. If you drained them yourself, allow leases again: {uncordon}"
+        (Reason::Draining, Some(uncordon)) => Remedy::run("wait for the proxies that replace them. If you drained them yourself, allow leases again", uncordon
         ),
-        (Reason::InCooldown, _) => format!(
-            "wait, and crawl the site more slowly. After wrong reports, end the cooldowns: {}",
+        (Reason::InCooldown, _) => Remedy::run("wait, and crawl the site more slowly. After wrong reports, end the cooldowns",
             scope.forgive_command(site)
         ),
-        _ => reason.remedy().to_owned(),
+        (Reason::BudgetSpent, _) => Remedy::run(
+format!("wait until midnight UTC, or raise budgetPerDay of {}. See where the money went", scope.group().describe()),
+"kubectl px top --since 1d --by site,pool"),
+_ => reason.remedy().into(),
     }
 }

@@ -171,8 +171,30 @@ fn cells(lease: &ProxyLease) -> [Option<String>; COLUMNS.len()] {
         }),
         domain_of(lease),
         status.proxy.map(|proxy| proxy.name),
-        status.exit_ip,
+        // Without an echo target the exit IP is unknown.
+        status
+            .exit_ip
+            .or_else(|| Some(format!("via:{}", status.endpoint?.host))),
         status.expires_at.map(|time| time.0.to_string()),
         status.holder.map(|holder| holder.username),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_exit_is_named_by_the_host_of_its_proxy() {
+        let endpoint = json!({"scheme": "http", "host": "gate.example", "port": 8000});
+        for (exit, cell) in [
+            (None, " via:gate.example "),
+            (Some("192.0.2.1"), " 192.0.2.1 "),
+        ] {
+            let status = json!({"phase": "Bound", "endpoint": endpoint, "exitIP": exit});
+            let lease = json!({"metadata": {"name": "a"}, "spec": {}, "status": status});
+            let text = render(&[serde_json::from_value(lease).unwrap()], false);
+            assert!(text.contains(cell), "{text}");
+        }
+    }
 }

@@ -102,6 +102,7 @@ impl RateRefusal {
     pub(crate) fn to_report(self) -> LeaseReportSpec {
         LeaseReportSpec {
             result: ReportResult::RateLimited,
+            in_traffic: Some(true),
             http_status: self.http_status,
             retry_after_seconds: self.retry_after_seconds,
             ..LeaseReportSpec::default()

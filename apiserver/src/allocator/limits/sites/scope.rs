@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crawl_api::pace::{MAX_HOSTS, OTHER_HOSTS, RateLimit};
 
 use super::host::{Host, HostState};
+use crate::allocator::model::pool_info::{Closure, PoolKey};
 
 /// The share of refusals is that of about the last so many seconds of crawling.
 const RECENT_SECONDS: f64 = 30.0;
@@ -31,6 +32,7 @@ impl SiteLimits {
 pub struct SiteState {
     /// The hosts that have refused leases of this namespace. The busiest one comes first.
     pub hosts: Vec<HostState>,
+    pub closed_pools: Vec<(PoolKey, Closure)>,
     pub present_rate: f64,
     pub refused_share: f64,
     pub limited_by: Option<RateLimit>,

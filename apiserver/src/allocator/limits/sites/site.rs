@@ -494,6 +494,7 @@ impl Site {
         let (successes, refusals, _) = scope.recent;
         Some(SiteState {
             hosts: scope.host_states(now),
+            closed_pools: Vec::new(),
             present_rate: reporting.map(|holder| holder.demand.used).sum(),
             refused_share: refusals / (successes + refusals).max(f64::MIN_POSITIVE),
             limited_by: (self.reached_limit(namespace, now))

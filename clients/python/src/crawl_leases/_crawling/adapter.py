@@ -26,6 +26,7 @@ from .._leases.rotation import Policy
 from .._leases.wanted import session_name, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
 from .crawl import IDEMPOTENT, Crawl, at_least, wanted_for
+from .meter import Meter
 from .outcome import REFUSALS, Outcome, Result, StatusCodes
 from .page import Page
 
@@ -38,8 +39,6 @@ Transport = TypeVar("Transport")
 MAX_LEASES = 16
 #: The connections of so many exits stay open, besides those of the leases for one site.
 MAX_ROUTES = 32
-#: A longer Content-Length is not believed. The server would refuse a renewal with an absurd number of bytes.
-MAX_LENGTH_DIGITS = 11
 
 
 class Options(TypedDict, total=False):
@@ -76,7 +75,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
     async def close(self, transport: Transport) -> None: ...
 
     @abstractmethod
-    async def send(self, transport: Transport, request: Request) -> Response: ...
+    async def send(self, transport: Transport, request: Request, meter: Meter) -> Response: ...
 
     @abstractmethod
     def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
@@ -88,10 +87,6 @@ class Library(ABC, Generic[Request, Response, Transport]):
     @abstractmethod
     def was_not_sent(self, error: Exception) -> bool:
         """Whether the site cannot have got the request."""
-
-    def length_of_body(self, response: Response) -> int:
-        """Returns 0 unless the body has been read."""
-        return 0
 
     def was_redirected(self, response: Response, url: str) -> bool:
         """Whether `send` has followed a redirect from this URL."""
@@ -175,23 +170,22 @@ class Adapter(Generic[Request, Response, Transport]):
             use = await self._take(crawl, page)
             response: Response | Exception | None = None
             try:
-                response, outcome = await self._send(use, request, url, has_body=not is_stream)
-                size = 0 if method == "HEAD" else self._size(response)
+                response, outcome = await self._send(crawl, use, request, url, has_body=not is_stream)
                 if can_resend and not is_stream:
                     page.remember(method, outcome, lambda: request)
                 is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
-                may_retry = page.retries < self._retries and is_safe and can_resend
-                evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry)
+                may_repeat = self._retries > 0 and is_safe and can_resend
+                may_retry = may_repeat and page.retries < self._retries
+                evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry, may_repeat=may_repeat)
                 control = None
                 if control_request is not None and await self._result(_background.submit(crawl.leases.wait_turn(use))):
-                    control_response, control = await self._send(use, control_request, url)
-                    size += self._size(control_response)
+                    control_response, control = await self._send(crawl, use, control_request, url)
                     await self._discard(control_response)
             except BaseException:
-                page.abandon(use)
+                page.abandon(use, was_sent=True)
                 await self._discard(response)
                 raise
-            if page.decide(use, evidence, control, size):
+            if page.decide(use, evidence, control):
                 await self._discard(response)
                 continue
             if outcome.result != Result.OK:
@@ -236,7 +230,7 @@ class Adapter(Generic[Request, Response, Transport]):
         def gives_up() -> bool:
             nonlocal deadline
             # A request that waits for the pace has a proxy.
-            if patience < math.inf and (page.is_held_back or crawl.leases.is_held_back(page.wanted)):
+            if patience < math.inf and (page.is_held_back or crawl.leases.is_held_back(page.detour.wanted)):
                 deadline = monotonic() + patience
             return monotonic() > deadline
 
@@ -248,32 +242,23 @@ class Adapter(Generic[Request, Response, Transport]):
             raise
         if use is None:
             message = f"no proxy for {page.wanted.target} became free in time"
-            raise crawl.leases.obstacle(page.wanted) or NoProxyAvailable(message, {}, retry_after=1)
+            raise crawl.leases.obstacle(page.detour.wanted) or NoProxyAvailable(message, {}, retry_after=1)
         return use
 
     async def _result(self, future: "Future[T]") -> T:
         """If the wait is interrupted, the future is cancelled."""
         return _background.wait(future) if self._library.blocks or future.done() else await asyncio.wrap_future(future)
 
-    def _size(self, response: Response | Exception) -> int:
-        """The bytes of the body, as far as they are known without reading it."""
-        if isinstance(response, Exception):
-            return 0
-        status, headers = self._library.head(response)
-        length = headers.get("content-length") or ""
-        if status != 304 and length.isascii() and length.isdigit() and len(length) <= MAX_LENGTH_DIGITS:
-            return int(length)
-        return self._library.length_of_body(response)
-
     async def _send(
-        self, use: Use, request: Request, url: str, *, has_body: bool = True
+        self, crawl: Crawl[Request], use: Use, request: Request, url: str, *, has_body: bool = True
     ) -> tuple[Response | Exception, Outcome]:
         route, unused = self._enter_route(use)
         try:
             for transport in unused:
                 await self._library.close(transport)
             use.mark_sent()
-            response = await self._library.send(route.transport, request)
+            meter = Meter(lambda size: crawl.leases.count_soon(use, bytes=size))
+            response = await self._library.send(route.transport, request, meter)
             with self._lock:
                 route.responses.add(response)
         except Exception as error:

@@ -42,6 +42,8 @@ class Attempts(Generic[R]):
         self.failed_at = 0.0
         #: Before these times, the page does not try the same exit again, or no exit at all.
         self.not_before = self.waits_until = 0.0
+        #: Whether a fallback pool gets the page if a rule gives it up.
+        self.has_fallback = False
         #: The page of the last control request.
         self.control: GoodPage[R] | None = None
 
@@ -55,6 +57,8 @@ class Attempts(Generic[R]):
         self.crawl.leases.replace_soon(use, given)
 
     def log(self, verdict: Verdict, use: Use, outcome: Outcome, reason: str, *, gives_up: bool = False) -> None:
+        if gives_up and self.has_fallback:
+            verdict, gives_up = Verdict.UNDECIDED if verdict == Verdict.BAD_PAGE else verdict, False
         self.crawl.on_verdict(verdict)
         is_routine = verdict in (Verdict.UNDECIDED, Verdict.PAUSED_EXIT)
         level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO

@@ -86,6 +86,12 @@ class Site:
     statuses: OddStatuses = field(default_factory=OddStatuses)
     #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
     left: FailedAttempt | None = None
+    #: By pool: when a page last came through an ordinary lease, and when a detour first worked after it fell silent.
+    came_at: dict[str | None, float] = field(default_factory=dict)
+    rescued_since: dict[str | None, float] = field(default_factory=dict)
+    #: The pools through which a detour has worked, and when the server was last told of one.
+    rescuers: set[str] = field(default_factory=set)
+    detour_reported_at: float = -math.inf
     #: When each kind of warning was last logged.
     warned_at: dict[str, float] = field(default_factory=dict)
 

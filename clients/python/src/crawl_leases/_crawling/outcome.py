@@ -58,6 +58,18 @@ class Outcome:
         return self.result == Result.ERROR and self.status in (None, 407)
 
     @property
+    def counted_as(self) -> str:
+        """The field of a lease's counts to which this request belongs."""
+        if self.result in REFUSALS or self.is_from_site:
+            return "refusals"
+        return "ok" if self.result == Result.OK else "errors"
+
+    @property
+    def is_served(self) -> bool:
+        """An error page of the site does not show that it serves this exit, even if it counts as OK."""
+        return self.result == Result.OK and (self.status or 0) < 500
+
+    @property
     def looks_like_success(self) -> bool:
         return self.status is not None and self.status < 400
 

@@ -12,10 +12,12 @@ from dataclasses import replace
 from time import monotonic
 
 from .. import _background
+from .._leases.holding import COUNTED_AS
 from .._leases.lease_set import HANDOVER_SECONDS, Tried, Use
 from .._leases.wanted import Wanted
 from .attempts import Attempts
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, FailedAttempt, GoodPage, R
+from .detour import Detour
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict, is_ban_by_redirect
 from .refusals import RefusalRule
 from .site_record import Blackout
@@ -35,6 +37,8 @@ class Page(Attempts[R]):
         super().__init__(crawl, wanted, url, retries)
         self._paced_host = self.hostname if by_host else None
         self._refusals, self._unpaced = RefusalRule(self), UnpacedRule(self)
+        self.detour = Detour(self)
+        self._may_repeat = False
         #: An exit that the next attempt avoids without blaming it.
         self._avoided_exit: str | None = None
         self._was_retried = retries > 0
@@ -54,12 +58,16 @@ class Page(Attempts[R]):
 
     def take(self, gives_up: Callable[[], bool]) -> "Future[Use | None]":
         """Waits for a lease, if possible with an exit that was not tried. The future may be cancelled at any time."""
-        if not self._delay():
+        if not self.detour.pools and not self._delay():
             return self.crawl.leases.take_soon(self.wanted, self._tried(), gives_up, self._paced_host)
         taken: Future[Use | None] = Future()
+        has_given_up = False
 
         def deliver(taking: "Future[Use | None]") -> None:
-            if not taken.set_running_or_notify_cancel():
+            if self.detour.pools and (taking.exception() or not (taking.result() or has_given_up)):
+                self.detour.end_wait(taking.exception())
+                _background.call(poll)
+            elif not taken.set_running_or_notify_cancel():
                 self._abandon_result(taking)
             elif error := taking.exception():
                 taken.set_exception(error)
@@ -67,7 +75,12 @@ class Page(Attempts[R]):
                 taken.set_result(taking.result())
 
         def is_over() -> bool:
-            return taken.cancelled() or gives_up()
+            nonlocal has_given_up
+            has_given_up = taken.cancelled() or gives_up()
+            return has_given_up
+
+        def ends_wait() -> bool:
+            return is_over() or self.detour.has_waited_enough()
 
         def poll() -> None:
             if is_over():
@@ -76,7 +89,7 @@ class Page(Attempts[R]):
             elif delay := self._delay():
                 asyncio.get_running_loop().call_later(min(delay, POLL_SECONDS), poll)
             else:
-                taking = self.crawl.leases.take_soon(self.wanted, self._tried(), is_over, self._paced_host)
+                taking = self.crawl.leases.take_soon(self.detour.wanted, self._tried(), ends_wait, self._paced_host)
                 taking.add_done_callback(deliver)
 
         _background.call(poll)
@@ -87,15 +100,17 @@ class Page(Attempts[R]):
         if not taken.cancel():
             taken.add_done_callback(self._abandon_result)
 
-    def abandon(self, use: Use) -> None:
+    def abandon(self, use: Use, *, was_sent: bool = False) -> None:
         """The attempt says nothing about the exit."""
+        if was_sent:
+            self.crawl.leases.count_soon(use, errors=1)
         self.crawl.leases.put_back_soon(use)
 
     def reopen(self, exit: str | None) -> None:
         """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
         log.info("retrying %s, because it was redirected to a page that is refused", self.url)
         self.failures, self._avoided_exit, self.failed_at = [], exit, monotonic()
-        self._was_retried = True
+        self._was_retried, self.detour = True, Detour(self)
         self.retries += 1
 
     def _delay(self) -> float:
@@ -103,9 +118,11 @@ class Page(Attempts[R]):
         if now < self.waits_until:
             return self.waits_until - now
         with self.crawl.lock:
-            return self.site.record.take_turn(now)
+            return 0 if self.detour.pools else self.site.record.take_turn(now)
 
     def _tried(self) -> Tried | None:
+        if self.detour.pools:
+            return self.detour.tried
         record = self.site.record
         if not (self.failures or self._avoided_exit or record.suspects):
             return None
@@ -132,20 +149,26 @@ class Page(Attempts[R]):
 
     def remember(self, method: str, outcome: Outcome, request: Callable[[], R]) -> None:
         """If the request has worked and is safe to repeat, `request` may later be called to make control requests."""
-        is_good = outcome.result == Result.OK and outcome.status == 200
+        is_good = outcome.result == Result.OK and outcome.status == 200 and not self.detour.pools
         if is_good and method in SAFE_METHODS and not self.is_robots_txt:
             with self.crawl.lock:
                 self.crawl.remember(self.key, GoodPage(self.url, request))
 
-    def observe(self, use: Use, method: str, outcome: Outcome, *, may_retry: bool) -> tuple[Evidence, R | None]:
-        """Also returns the control request to send through the same lease, if one is needed and possible."""
+    def observe(self, use: Use, method: str, outcome: Outcome, *, may_retry: bool, may_repeat: bool = False) -> tuple[Evidence, R | None]:
+        """Also returns the control request to send through the same lease, if one is needed and possible.
+
+        `may_repeat` says that the request could be sent again if it had a retry left.
+        """
+        self._may_repeat = may_repeat
         with self.crawl.lock:
             if outcome.result == Result.OK and outcome.redirect is None:
                 evidence = Evidence(outcome, is_last_attempt=not may_retry)
             else:
                 evidence = self._evidence(use, method, outcome, may_retry=may_retry)
             self.crawl.remember_result(self.host_and_path, outcome.result, can_pause=use.keeps_pace)
-            if outcome.result == Result.OK:
+            if self.detour.pools:
+                is_needed = False
+            elif outcome.result == Result.OK:
                 is_needed = evidence.redirects_to_refusal and not self.is_robots_txt
             elif _pauses(use, outcome):
                 is_needed = self._refusals.needs_control(use, evidence)
@@ -154,8 +177,10 @@ class Page(Attempts[R]):
             self.control = self.crawl.most_similar(self.key, self.url) if is_needed else None
         return evidence, self.control.request() if self.control else None
 
-    def decide(self, use: Use, evidence: Evidence, control: Outcome | None, bytes: int = 0) -> bool:
+    def decide(self, use: Use, evidence: Evidence, control: Outcome | None) -> bool:
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
+        if self.detour.pools:
+            return self._decide_on_detour(use, evidence)
         with self.crawl.lock:
             if is_ban_by_redirect(evidence, control):
                 self.site.warn(
@@ -165,6 +190,10 @@ class Page(Attempts[R]):
                 )
                 control = replace(evidence.outcome, result=Result.BANNED)
                 evidence = replace(evidence, outcome=control)
+            requests = [outcome.counted_as for outcome in (evidence.outcome, control) if outcome]
+            # These come first, so that they go with the reports that they cause.
+            if refusals := requests.count("refusals"):
+                self.crawl.leases.count_soon(use, refusals=refusals)
             counted: str | None = None
             is_cleared = tries_again = False
             if evidence.outcome.result == Result.OK:
@@ -173,25 +202,49 @@ class Page(Attempts[R]):
                 counted, tries_again = self._fail(use, evidence, control)
             _update_history(use, evidence, control)
             self.site.attempts.append(evidence.outcome.result in REFUSALS)
+            stays = tries_again and not self.detour.pools
             for failure in self.failures:
-                failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if tries_again else 0
+                failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if stays else 0
             # A suspected exit keeps its lease, so that the next pages can test it.
-            ends_retries = (is_cleared or self._was_retried) and not tries_again and not self.site.record.has_open_case
-        self.crawl.leases.put_back_soon(use, counted, ends_retries=ends_retries, bytes=bytes)
+            ends_retries = (is_cleared or self._was_retried) and not stays and not self.site.record.has_open_case
+        for result, name in COUNTED_AS.items():
+            if others := requests.count(name) - (result == counted):
+                self.crawl.leases.count_soon(use, **{name: others})
+        self.crawl.leases.put_back_soon(use, counted, ends_retries=ends_retries)
         self._was_retried |= tries_again
+        return tries_again
+
+    def _decide_on_detour(self, use: Use, evidence: Evidence) -> bool:
+        outcome, tries_again = evidence.outcome, False
+        counted = outcome.result if outcome.result == Result.OK or outcome.is_proxy_failure else None
+        if counted is None:
+            self.crawl.leases.count_soon(use, **{outcome.counted_as: 1})
+        with self.crawl.lock:
+            if outcome.result != Result.OK:
+                tries_again = self.detour.fail(use, outcome, may_repeat=self._may_repeat)
+            elif outcome.is_served:
+                self.detour.succeed()
+            _update_history(use, evidence, None)
+        self.crawl.leases.put_back_soon(use, counted, ends_retries=not tries_again)
         return tries_again
 
     def _fail(self, use: Use, evidence: Evidence, control: Outcome | None) -> tuple[str | None, bool]:
         """Returns what the attempt counts as for its proxy, and whether to try again."""
         outcome = evidence.outcome
         failure = FailedAttempt(use, evidence, control.result if control else None, monotonic())
+        if failure.control == Result.OK:
+            self.detour.note_success(use)
+        self.has_fallback = self.detour.note_failure(failure) and self._may_repeat
         if not _pauses(use, outcome):
             verdict, tries_again = self._unpaced.fail(failure)
         else:
             verdict, tries_again = self._refusals.fail(failure, control)
-            if failure.control == Result.OK:
-                self._note_success(use)
-                return "OK", tries_again
+        if self.has_fallback:
+            self.detour.start_if_due(failure, is_last=not tries_again)
+            tries_again = True
+        if failure.control == Result.OK and _pauses(use, outcome):
+            self._note_success(use)
+            return "OK", tries_again
         # Without a retry, nothing will show whose error page it was.
         may_be_proxy = outcome.result == Result.ERROR and not outcome.is_from_site
         is_unexplained = may_be_proxy and verdict == Verdict.UNDECIDED and not tries_again
@@ -235,8 +288,8 @@ class Page(Attempts[R]):
         self._note_success(use)
         self._refusals.succeed()
         self._unpaced.succeed()
-        # An error page of the site does not show that it serves this exit.
-        is_served = status < 500
+        if is_served := outcome.is_served:
+            self.detour.note_success(use)
         is_cleared = is_served and site.record.succeed(exit, self.section)
         if is_served and (left := site.left) is not None:
             site.left = None

@@ -97,7 +97,10 @@ class Api:
 
     async def renew(self, name: str, counts: Mapping[str, int], patience: float = PATIENCE) -> Mapping[str, Any]:
         """Returns the status of the renewal."""
-        answer = await self._call("POST", f"/{name}/renew", {"kind": "LeaseRenewal", "spec": counts}, patience)
+        body: dict[str, Any] = {"kind": "LeaseRenewal", "spec": dict(counts)}
+        if refusals := body["spec"].pop("refusals", 0):
+            body["refusals"] = refusals
+        answer = await self._call("POST", f"/{name}/renew", body, patience)
         return dict(answer["status"])
 
     async def report(

@@ -29,6 +29,7 @@ ENDED_BY = {
     "CredentialsUnavailable": EndedBy.REPAIR,
     "SchemeMismatch": EndedBy.NOTHING,
     "TargetNotAllowed": EndedBy.NOTHING,
+    "BudgetSpent": EndedBy.TIME,
     "InCooldown": EndedBy.TIME,
     "AtCapacity": EndedBy.RELEASE_IN_POOL,
     "ReservedForWaiters": EndedBy.RELEASE_IN_POOL,

@@ -33,16 +33,29 @@ class Exit:
     denied_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
     #: Whether the proxy always has the same address, although that is not known.
     has_unknown_ip: bool = field(default=False, repr=False, compare=False)
+    #: The pool of the proxy, and the fallback pools of the lease. Servers before 0.4.0 name neither.
+    pool: str | None = field(default=None, repr=False, compare=False)
+    fallback_pools: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     @classmethod
     def of(cls, lease: Lease, url: str) -> "Exit":
         status = lease.status
         token = int(status.get("lastToken", 0))
         allowed, denied = (tuple(status.get(name) or ()) for name in ("allowedTargets", "deniedTargets"))
-        has_unknown_ip = status.get("fixedExit", False)
-        return cls(
-            url, status.get("exitIP"), status["proxy"]["uid"], token, lease.name, allowed, denied, has_unknown_ip
-        )
+        exit_ip, has_unknown_ip = status.get("exitIP"), status.get("fixedExit", False)
+        pools = status.get("pool"), tuple(status.get("fallbackPools") or ())
+        return cls(url, exit_ip, status["proxy"]["uid"], token, lease.name, allowed, denied, has_unknown_ip, *pools)
+
+    @property
+    def next_pools(self) -> tuple[str, ...]:
+        """The fallback pools that follow the pool of this exit."""
+        pools = self.fallback_pools
+        return pools[pools.index(self.pool) + 1 :] if self.pool in pools else pools
+
+    @property
+    def has_full_counts(self) -> bool:
+        """Whether its server counts refusals, and takes counts in a report. An older one would see a success there."""
+        return self.pool is not None
 
     @property
     def is_fixed(self) -> bool:

@@ -42,6 +42,8 @@ RELEASE_PATIENCE = 5.0
 REPORT_SECONDS = 600
 #: If the offer of an exit gets no answer within so many seconds, requests go on through that exit.
 OFFER_SECONDS = 5.0
+#: The field of the counts for each result that is no refusal.
+COUNTED_AS = {"OK": "ok", "Error": "errors"}
 
 
 @dataclass(frozen=True)
@@ -82,9 +84,13 @@ class Bound:
     errors: int = 0
     #: Results that go with the next renewal.
     counts: Counter[str] = field(default_factory=Counter)
-    #: It is held while a request carries the counts, so that a renewal and an offer do not both send them.
+    #: It is held while a request carries the counts, so that an offer does not change the exit under a renewal.
     sending_counts: asyncio.Lock = field(default_factory=asyncio.Lock)
     renew_now: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def take_counts(self) -> Counter[str]:
+        counts, self.counts = self.counts, Counter()
+        return counts
 
 
 @dataclass
@@ -132,6 +138,8 @@ class Holding:
         self._outbox: asyncio.Task[Any] | None = None
         #: The exit and the result of the last report, so that many threads report one ban once.
         self._reported: tuple[Exit, str] | None = None
+        #: The counts whose report waits in the outbox.
+        self._unsent_counts: dict[Exit, Counter[str]] = {}
 
     async def acquire(self) -> None:
         """If it fails or is cancelled, no lease is left."""
@@ -147,8 +155,7 @@ class Holding:
         if isinstance(bound := self.state, Bound):
             if (pacer := bound.pacer) and pacer.has_last_report:
                 self._send("the last report on the pace", lambda _: pacer.send_last_report(), logging.DEBUG)
-            if bound.counts:
-                self._send_counts(bound)
+            self._send_counts(bound)
         self._delete_lease()
         self._enter(Unheld(LeaseError("the lease was released")))
         return self._outbox
@@ -202,8 +209,10 @@ class Holding:
         name, spec = used.lease_name, {**report, "binding": used.binding}
         if spec.get("httpStatus", 200) not in HTTP_STATUS:
             del spec["httpStatus"]
+        if spec.pop("inTraffic", True) and used.has_full_counts:
+            spec["inTraffic"] = True
         if bound := self._bound_to(used):
-            if bound.counts["bytes"]:
+            if bound.counts["bytes"] or used.has_full_counts:
                 self._send_counts(bound)
             spec["then"] = "Replace"
             self._change(lambda: self._follow_lease(used), previous=used)
@@ -235,9 +244,11 @@ class Holding:
             return None
         idle = monotonic() - bound.pacer.keeper.last_start if bound.pacer else 0
         request = {"onlyIfNeeded": only_if_needed, "idleMilliseconds": int(1000 * min(idle, REPORT_SECONDS))}
+        counts: Counter[str] = Counter()
         try:
             async with asyncio.timeout(OFFER_SECONDS), bound.sending_counts:
-                spec = {"result": "OK", "binding": used.binding, "rotation": request | {"traffic": dict(bound.counts)}}
+                counts = counts if dry_run else bound.take_counts()
+                spec = {"result": "OK", "binding": used.binding, "rotation": request | {"traffic": dict(counts)}}
                 if bound.pacer and bound.pacer.has_last_report and not dry_run:
                     status = await bound.pacer.report_with(spec)
                 else:
@@ -245,10 +256,13 @@ class Holding:
             fields = status["rotation"]
         except Exception as error:
             log.debug("lease %s keeps its exit: %s", self._name, _as_lease_error(error))
+            self.add_counts(used, counts)
             # The lease may have ended, or may have another exit. A renewal finds out.
             bound.renew_now.set()
             return None
         answer = Answer(fields["outcome"], fields["retryAfterMilliseconds"] / 1000, fields["freeExits"])
+        if answer.outcome == "Kept":
+            self.add_counts(used, counts)
         if dry_run or self.state is not bound:
             return answer
         if answer.outcome == "Exchanged":
@@ -264,12 +278,21 @@ class Holding:
             self._enter(Unheld(LeaseError("the lease has given way")))
         return answer
 
+    def add_counts(self, used: Exit, counts: Mapping[str, int]) -> asyncio.Task[Any] | None:
+        """Adds to the next renewal. If the lease has left the exit, a task reports the counts instead."""
+        if not (bound := self._bound_to(used)):
+            return self._report_counts(used, counts)
+        for name, count in counts.items():
+            if count and (name != "refusals" or used.has_full_counts):
+                bound.counts[name] += count
+        return None
+
     def count(
         self, result: str | None, used: Exit, started: float, ended: float, size: int, host: str | None = None
     ) -> asyncio.Task[Any] | None:
         """Counts a request for the next renewal. If its result differs from the last one, a task reports it at once."""
         if not (bound := self._bound_to(used)):
-            return None
+            return self._report_counts(used, {"bytes": size} | ({COUNTED_AS[result]: 1} if result else {}))
         if size:
             bound.counts["bytes"] += size
         if result is None:
@@ -285,25 +308,28 @@ class Holding:
             if self._wanted.session is None:
                 return _background.keep_running(self._report_result(bound, used, result, replaces=True))
         if result == bound.last_result:
-            bound.counts["ok" if result == "OK" else "errors"] += 1
+            bound.counts[COUNTED_AS[result]] += 1
             return None
         bound.last_result = result
         return _background.keep_running(self._report_result(bound, used, result))
 
     async def _report_result(self, bound: Bound, used: Exit, result: str, *, replaces: bool = False) -> None:
+        unreported = {COUNTED_AS[result]: 1}
         try:
             if replaces:
                 # If the API server does not answer, it is better to keep the exit.
                 await self._api.get(self._name)
                 log.info("lease %s gets another exit after %d errors", self._name, MAX_ERRORS)
-                self.start_replace(used, {"result": result})
+                self.start_replace(used, {"result": result, "inTraffic": False})
                 return
             await self._api.report(self._name, {"result": result, "binding": used.binding})
+            unreported = {}
             if result == "Error" and self.state is bound:
                 # The password may have changed.
-                bound.exit = replace(used, url=await self._api.credentials(self._name))
+                bound.exit = replace(bound.exit, url=await self._api.credentials(self._name))
         except LeaseError as error:
             log.debug("a result was not reported: %s", error)
+            self.add_counts(used, unreported)
             # The lease may have ended. A renewal finds out.
             bound.renew_now.set()
 
@@ -316,6 +342,8 @@ class Holding:
             self._task.cancel()
         if pacer := self.pacer:
             pacer.stop()
+        if isinstance(left := self.state, Bound):
+            self._report_counts(left.exit, left.take_counts())
         self.state = state
         self._task = _background.keep_running(work) if work else None
         self._on_change()
@@ -331,7 +359,9 @@ class Holding:
 
     def send_counts(self, used: Exit) -> None:
         """Without the successes that came before a refusal, the dashboard would show the exit as broken."""
-        if (bound := self._bound_to(used)) and bound.counts["ok"]:
+        if (bound := self._bound_to(used)) and used.has_full_counts:
+            self._send_counts(bound)
+        elif bound and bound.counts["ok"]:
             bound.renew_now.set()
 
     def lose(self, used: Exit) -> None:
@@ -463,8 +493,7 @@ class Holding:
             return
         try:
             async with asyncio.timeout(max(1, bound.expires - monotonic())), bound.sending_counts:
-                counts = bound.counts.copy()
-                renewal = await self._api.renew(self._name, counts)
+                renewal = await asyncio.shield(self._start_renewal(bound))
         except TimeoutError:
             raise self._outage() from None
         except ApiError as error:
@@ -477,15 +506,28 @@ class Holding:
             else:
                 raise
             return
-        bound.counts -= counts
+        if (pools := tuple(renewal.get("fallbackPools") or ())) != bound.exit.fallback_pools:
+            bound.exit = replace(bound.exit, fallback_pools=pools)
         bound.expires = monotonic() + renewal["remainingSeconds"]
         if renewal.get("binding", used.binding) != used.binding:
             self._change(lambda: self._follow_lease(used))
         elif renewal.get("drainDeadline"):
-            log.info("the proxy of lease %s is being drained", self._name)
+            log.info("the server takes back the proxy of lease %s", self._name)
             self.start_replace(used, {"result": "OK"})
         elif bound.pacer is not None:
             bound.pacer.offer(Pace.of(renewal))
+
+    def _start_renewal(self, bound: Bound) -> asyncio.Task[Any]:
+        """The task outlasts the state, because only its answer shows whether the counts have arrived."""
+
+        def keep_counts(task: asyncio.Task[Any]) -> None:
+            if not task.cancelled() and task.exception():
+                self.add_counts(bound.exit, counts)
+
+        counts = bound.take_counts()
+        renewing = _background.keep_running(self._api.renew(self._name, counts))
+        renewing.add_done_callback(keep_counts)
+        return renewing
 
     # --- Reports and deletes -------------------------------------------------------------------
 
@@ -506,8 +548,24 @@ class Holding:
         return self._outbox
 
     def _send_counts(self, bound: Bound) -> None:
-        name = self._name
-        self._send("the last counts", lambda _: self._api.renew(name, bound.counts, 0), logging.DEBUG)
+        name, counts = self._name, bound.take_counts()
+        if bound.exit.has_full_counts:
+            self._report_counts(bound.exit, counts)
+        elif counts:
+            self._send("the last counts", lambda _: self._api.renew(name, counts, 0), logging.DEBUG)
+
+    def _report_counts(self, used: Exit, counts: Mapping[str, int]) -> asyncio.Task[Any] | None:
+        """Unlike a renewal, a report names its exit, so the counts cannot go to the next one, or to another pool."""
+
+        async def report(patience: float) -> None:
+            spec = {"result": "OK", "inTraffic": True, "traffic": self._unsent_counts.pop(used)}
+            await self._api.report(used.lease_name, spec | {"binding": used.binding}, patience)
+
+        if not used.has_full_counts or not any(counts.values()):
+            return None
+        is_planned = used in self._unsent_counts
+        self._unsent_counts.setdefault(used, Counter()).update(counts)
+        return None if is_planned else self._send(f"the counts of {used.name}", report, logging.DEBUG)
 
     def _delete_lease(self) -> None:
         if (created := self._created) is None:

@@ -153,13 +153,11 @@ class _Lease:
         return self._read(None).exit_ip
 
     def ok(self, *, bytes: int = 0) -> None:
-        """An answer came through the proxy. `bytes` is its size. Few requests are sent to the server for many calls.
+        """An answer came through the proxy. `bytes` is its size on the wire. Many calls cause few API requests.
 
         It returns at once, unless the site has a rate and the proxy was not read for this request.
         """
-        if not isinstance(bytes, int) or not 0 <= bytes < 2**40:
-            raise ConfigurationError(f"bytes must be the size of one response, such as len(content), not {bytes!r}")
-        self._count("OK", bytes)
+        self._count("OK", _checked_size(bytes))
 
     def error(self) -> None:
         """No answer came through the proxy. It returns as `ok` does.
@@ -211,6 +209,9 @@ class _Lease:
         _background.call(self._held().count, result, self._used(), self._caller().end_request(now), now, size)
         self._after_report(had_turn=self._open_turns.acquire(blocking=False))
 
+    def _count_refusal(self, size: int) -> None:
+        _background.call(self._held().add_counts, self._used(), {"refusals": 1, "bytes": _checked_size(size)})
+
     def _slow_down(self, retry_after: float | str | None, status: int | None) -> "Future[Exit]":
         holding, used, started = self._held(), self._used(), self._caller().end_request(monotonic())
         return _background.submit(holding.slow_down(used, started, status, retry_after_seconds(retry_after)))
@@ -250,23 +251,25 @@ class Proxy(_Lease):
     ) -> None:
         _background.submit(self._held().release()).result()
 
-    def banned(self, *, status: int | None = None) -> None:
+    def banned(self, *, status: int | None = None, bytes: int = 0) -> None:
         """The site has banned the exit. Lets it rest for this site, and continues on another one."""
+        self._count_refusal(bytes)
         _background.wait(self._replace("Banned", httpStatus=status))
 
-    def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None) -> None:
+    def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None, bytes: int = 0) -> None:
         """The site wants fewer requests. `retry_after` may be the header of the answer.
 
         Returns after a pause, with the same exit. If the site refuses it again and another one is free, or without a
         pace, the exit changes.
         """
+        self._count_refusal(bytes)
         had_turn = self._open_turns.acquire(blocking=False)
         _background.wait(self._slow_down(retry_after, status))
         self._after_report(had_turn)
 
     def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
-        _background.wait(self._replace("OK"))
+        _background.wait(self._replace("OK", inTraffic=False))
 
     def _take_turn(self, caller: _Caller, name: str) -> Exit:
         holding, now = self._held(), monotonic()
@@ -315,21 +318,23 @@ class AsyncProxy(_Lease):
         # The lease is released also if this task is cancelled.
         await asyncio.shield(asyncio.wrap_future(_background.submit(self._held().release())))
 
-    async def banned(self, *, status: int | None = None) -> None:
+    async def banned(self, *, status: int | None = None, bytes: int = 0) -> None:
         """The site has banned the exit. Lets it rest for this site, and continues on another one."""
+        self._count_refusal(bytes)
         await asyncio.wrap_future(self._replace("Banned", httpStatus=status))
 
-    async def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None) -> None:
+    async def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None, bytes: int = 0) -> None:
         """The site wants fewer requests. `retry_after` may be the header of the answer.
 
         Continues on another exit. With `pace=True`, it returns after a pause instead, with the same exit.
         """
+        self._count_refusal(bytes)
         await asyncio.wrap_future(self._slow_down(retry_after, status))
         self._after_report(had_turn=True)
 
     async def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
-        await asyncio.wrap_future(self._replace("OK"))
+        await asyncio.wrap_future(self._replace("OK", inTraffic=False))
 
     async def ready(self) -> None:
         """Waits while the lease gets another proxy. With `pace=True`, it also takes the turn for one request."""
@@ -339,6 +344,12 @@ class AsyncProxy(_Lease):
 
 lease = Proxy
 alease = AsyncProxy
+
+
+def _checked_size(size: int) -> int:
+    if not isinstance(size, int) or not 0 <= size < 2**40:
+        raise ConfigurationError(f"bytes must be the size of one response, such as len(content), not {size!r}")
+    return size
 
 
 def _task_or_thread() -> object:

@@ -67,6 +67,8 @@ class LeaseManager:
         self._sets: dict[Wanted, LeaseSet] = {}
         #: Releases and reports that the server has not confirmed yet.
         self._unsent: set[asyncio.Task[Any]] = set()
+        #: The same for the reports that only count, and free no slot.
+        self._counting: set[asyncio.Task[Any]] = set()
         #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
         self._full: dict[str | None, tuple[float, int]] = {}
         #: The pools in which the present update has found no slot, so that other waiting sites need not count again.
@@ -80,6 +82,8 @@ class LeaseManager:
         self._has_waiters = False
         #: The successes that threads have put back themselves, with their end and their size.
         self._uncounted: deque[tuple[Use, float, int]] = deque()
+        #: What threads have added with `count_soon`.
+        self._added: deque[tuple[Use, Mapping[str, int]]] = deque()
         #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
         self._worked_at: dict[tuple[str | None, str], float] = {}
         _open[self] = os.getpid()
@@ -100,10 +104,10 @@ class LeaseManager:
     async def close(self) -> None:
         _open.pop(self, None)
         with self._lock:
-            self._count_successes()
+            self._collect_counts()
             while self._sets:
                 self._sets.popitem()[1].close()
-        await wait_for_releases(self._unsent)
+        await wait_for_releases(self._unsent | self._counting)
 
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
         """Why there are no more leases, if that is known."""
@@ -143,6 +147,12 @@ class LeaseManager:
                 self._uncounted.append((use, use.member.last_used, bytes))
                 return
         _background.call(self._put_back, use, result, ends_retries, bytes)
+
+    def count_soon(self, use: Use, **counts: int) -> None:
+        """Adds bytes, or requests that `put_back_soon` does not count. The lease may have been put back long ago."""
+        self._added.append((use, counts))
+        if not self._sets:
+            _background.call(self._collect_counts)
 
     def pause_soon(self, use: Use, refusal: Refusal) -> None:
         _background.call(self._pause, use, refusal)
@@ -184,7 +194,7 @@ class LeaseManager:
                     use.leases.drop_surplus()
             self.update_soon()
 
-        self._count_successes()
+        self._collect_counts()
         reporting = self._count(use, result, monotonic(), size)
         if reporting is not None and result == "Error":
             waiting = _background.keep_running(asyncio.wait([reporting], timeout=ERROR_PAUSE_SECONDS))
@@ -192,7 +202,10 @@ class LeaseManager:
         else:
             free_place()
 
-    def _count_successes(self) -> None:
+    def _collect_counts(self) -> None:
+        while self._added:
+            use, counts = self._added.popleft()
+            self._finish_before_close(use.member.holding.add_counts(use.exit, counts))
         while self._uncounted:
             use, ended, size = self._uncounted.popleft()
             self._count(use, "OK", ended, size)
@@ -201,17 +214,24 @@ class LeaseManager:
         if result == "OK":
             self._worked_at[use.leases.wanted.pool, use.exit.name] = ended
             use.history.add_page(ended - use.started)
-        return use.member.holding.count(result, use.exit, use.started, ended, size, use.host)
+        reporting = use.member.holding.count(result, use.exit, use.started, ended, size, use.host)
+        self._finish_before_close(reporting)
+        return reporting
+
+    def _finish_before_close(self, counting: asyncio.Task[Any] | None) -> None:
+        if counting is not None:
+            self._counting.add(counting)
+            counting.add_done_callback(self._counting.discard)
 
     def _pause(self, use: Use, refusal: Refusal) -> None:
-        self._count_successes()
+        self._collect_counts()
         if use.overlaps:
             use.history.overlap_refused_at = refusal.at
         if use.pacer is not None:
             use.pacer.refuse(use.host, refusal)
 
     def _replace(self, use: Use, report: Mapping[str, Any]) -> None:
-        self._count_successes()
+        self._collect_counts()
         if reporting := use.member.holding.start_replace(use.exit, report):
             reporting.add_done_callback(lambda _: use.leases.expire_explanation())
             self.track(reporting)
@@ -223,7 +243,7 @@ class LeaseManager:
             self._update.cancel()
             self._update = None
         with self._lock:
-            self._count_successes()
+            self._collect_counts()
             waiting = [leases for leases in self._sets.values() if leases.waiters]
             self._without_slot.clear()
             for leases in waiting:
@@ -294,7 +314,7 @@ class LeaseManager:
                     continue
                 if leases.waiters and (member.holding.is_changing or member.history.is_leaving or member.turn > now):
                     continue
-                rivals = [blocked for other, blocked in needy if other is not leases and _compete(other, leases)]
+                rivals = [blocked for other, blocked in needy if other is not leases and (_compete(other, leases) or other.may_get(member.exit.pool))]
                 if leases.waiters:
                     # Only retries wait, for another exit. They get their turn first.
                     limit = 2 * EXPLAIN_AFTER if any(rivals) else math.inf
@@ -307,7 +327,7 @@ class LeaseManager:
         while self._sets:
             await asyncio.sleep(TICK_SECONDS)
             with self._lock:
-                self._count_successes()
+                self._collect_counts()
                 for wanted, leases in list(self._sets.items()):
                     leases.update()
                     if leases.is_unused:

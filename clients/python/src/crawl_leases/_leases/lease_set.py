@@ -176,6 +176,7 @@ class LeaseSet:
         self._fewest_idle, self._idle_since = math.inf, monotonic()
         self._rotation = Rotation(policy, max_leases, owner.update_soon) if policy else None
         self._announced = wanted
+        self._fallback_pools: tuple[str, ...] = ()
         if self._rotation is not None:
             needed = max_leases if self._rotation.takes_extras else None
             self._announced = replace(wanted, crawl=uuid.uuid4().hex, needed_leases=needed)
@@ -221,6 +222,11 @@ class LeaseSet:
         is_in_use = EndedBy.RELEASE_IN_POOL in ends or EndedBy.RELEASE_FOR_TARGET in ends
         may_be_full = self._is_pending() and (not ends or is_in_use)
         return bool(self.waiters) and (may_be_full or self.size == 0 or exceeds_quota(self.denial))
+
+    def may_get(self, pool: str | None) -> bool:
+        """Whether its next lease may come from this pool. While it has exits of its own pool, that is not closed."""
+        own = (self.wanted.pool or "").rpartition("/")[2]
+        return pool == own or (pool in self._fallback_pools and all(it.exit.pool != own for it in self.ready))
 
     def update(self) -> None:
         """Gives free places to requests, and leases another proxy if some are left."""
@@ -312,6 +318,7 @@ class LeaseSet:
                 if state.exit is not member.exit and state.exit != member.exit:
                     member.history = ExitHistory(previous=member.exit if member.history.is_leaving else None)
                 member.exit, member.pacer = state.exit, state.pacer
+                self._fallback_pools = state.exit.fallback_pools
                 ready.append(member)
             elif isinstance(state, Lost | Unheld):
                 self.drop(member)

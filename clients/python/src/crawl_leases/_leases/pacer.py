@@ -244,6 +244,8 @@ class Pacer:
         return status
 
     async def _send(self, spec: Mapping[str, Any]) -> Mapping[str, Any]:
+        if spec["result"] != "OK" and self._exit.has_full_counts:
+            spec = {**spec, "inTraffic": True}
         async with asyncio.timeout(REPORT_TIMEOUT):
             return await self._api.report(self._exit.lease_name, {**spec, "binding": self._exit.binding}, 0)
 

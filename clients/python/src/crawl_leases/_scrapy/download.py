@@ -16,6 +16,7 @@ from scrapy.downloadermiddlewares.httpcompression import HttpCompressionMiddlewa
 from scrapy.http import Response
 from scrapy.utils.misc import load_object
 
+from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
 from .._crawling.outcome import Evidence, Outcome, Result, StatusCodes
 from .._crawling.page import Page
 from .._leases.exit import Exit
@@ -38,8 +39,8 @@ class Download:
     page: Page[Request] | None
     place: Place
     was_sent: bool = False
-    #: The bytes of the bodies, with those of the control request.
-    bytes: int = 0
+    #: Whether the handler has passed on the bytes of the body as they came. A browser does not.
+    has_counted_body: bool = False
     #: What the response looks like, or what the rule has raised.
     outcome: Outcome | Exception | None = None
     #: The response that `outcome` is about.
@@ -67,7 +68,8 @@ class Download:
 
 
 class Downloads:
-    def __init__(self, crawler: Crawler, *, pace: bool) -> None:
+    def __init__(self, crawler: Crawler, count_bytes: Callable[[Use, int], None], *, pace: bool) -> None:
+        self._count_bytes = count_bytes
         settings = crawler.settings
         self.handlers = Handlers(crawler)
         self.contexts = BrowserContexts(settings)
@@ -92,12 +94,14 @@ class Downloads:
         #: Proxies whose connections may lead to a banned exit, and cannot be closed.
         self._without_keep_alive: set[str] = set()
         crawler.signals.connect(self._add_login, signal=signals.request_reached_downloader)
+        crawler.signals.connect(self._count_chunk, signal=signals.bytes_received)
         crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
 
     def start(self, request: Request, use: Use, page: Page[Request] | None, place: Place) -> Download:
         download = self.active[request] = Download(use, page, place)
         self.slots.assign(request, place, use)
+        self.handlers.watch_tunnels(request)
         if not use.history.has_worked:
             self.handlers.limit_idle_connections(request)
         request.meta.update({"proxy": use.exit.server, EXIT_IP: use.exit.exit_ip})
@@ -158,9 +162,17 @@ class Downloads:
         if exit.proxy_uid in self._without_keep_alive:
             request.headers["Connection"] = "close"
 
+    def _count_chunk(self, data: bytes, request: Request) -> None:
+        if (download := self.active.get(request)) and download.was_sent:
+            download.has_counted_body = True
+            self._count_bytes(download.use, len(data))
+
     def _read_response(self, request: Request, response: Response) -> None:
         if (download := self.active.get(request)) and download.was_sent:
-            download.bytes += len(request.body) + len(response.body)
+            headers = [*dict.items(request.headers), *dict.items(response.headers)]
+            size = header_bytes((name, value) for name, values in headers for value in values)
+            size += FRAMING_BYTES + len(request.url) + len(request.body)
+            self._count_bytes(download.use, size + (0 if download.has_counted_body else len(response.body)))
             self._record_outcome(download, request, response)
 
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:
@@ -177,8 +189,11 @@ class Downloads:
             self._without_keep_alive.add(exit.proxy_uid)
 
     def _remove_login(self, request: Request) -> None:
+        tunnels = self.handlers.take_new_tunnels(request)
         if (download := self.active.get(request)) is None:
             return
+        if tunnels and download.response is not None:
+            self._count_bytes(download.use, tunnels * HANDSHAKE_BYTES)
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
             self.contexts.leave(download.browser, request)

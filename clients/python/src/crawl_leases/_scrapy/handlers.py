@@ -1,7 +1,9 @@
 """Which of Scrapy's download handlers use a proxy."""
 
 import logging
+from collections import Counter
 from typing import Any
+from urllib.parse import urlsplit
 
 from scrapy import Request
 from scrapy.crawler import Crawler
@@ -38,6 +40,8 @@ class Handlers:
         self._checked: set[str] = set()
         self._allowed = set(map(load_object, crawler.settings.getlist(ALLOWED)))
         self._refuses_others = crawler.settings.get(ALLOWED) is not None
+        #: The tunnels that no request has counted yet, by the site's host and by the host and port of the proxy.
+        self._new_tunnels: Counter[tuple[object, ...]] = Counter()
         self.check("http")
         self.check("https")
 
@@ -100,6 +104,22 @@ class Handlers:
         timeouts = getattr(getattr(self._instance(request), "_pool", None), "_timeouts", {})
         for timeout in list(timeouts.values())[:-MAX_IDLE_CONNECTIONS]:
             timeout.reset(0)
+
+    def watch_tunnels(self, request: Request) -> None:
+        """Only the connection pool of the default handler knows whether a request needs a TLS handshake."""
+
+        def connect(key: tuple[Any, ...], endpoint: object) -> Any:
+            if key[0] == b"https" and len(key) > 4:
+                self._new_tunnels[key[1].decode().lower(), *key[3:5]] += 1
+            return type(pool)._newConnection(pool, key, endpoint)
+
+        pool: Any = getattr(self._instance(request), "_pool", None)
+        if hasattr(pool, "_newConnection"):
+            pool._newConnection = connect
+
+    def take_new_tunnels(self, request: Request) -> int:
+        proxy = urlsplit(request.meta.get("proxy") or "")
+        return self._new_tunnels.pop((urlparse_cached(request).hostname, proxy.hostname, proxy.port), 0)
 
     def _instance(self, request: Request) -> Any:
         return self._crawler.engine.downloader.handlers._get_handler(urlparse_cached(request).scheme)

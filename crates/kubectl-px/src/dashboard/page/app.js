@@ -7,6 +7,7 @@ import { proxies } from "./proxies.js";
 import { rates, ratesRequest } from "./rates.js";
 import { scalers } from "./scalers.js";
 import { sites } from "./sites.js";
+import { usage, usageRequest } from "./usage.js";
 import { why, whyRequest, whySubmitted } from "./why.js";
 import { duration, href, hrefWith, isRead, route } from "./widgets.js";
 
@@ -15,10 +16,11 @@ const STALE_MILLISECONDS = 30_000;
 
 // `request` gives the URL of what a view needs besides the overview. It may depend on the overview and the filter.
 const VIEWS = new Map([
-  ["overview", { title: "Overview", render: overview }],
+  ["overview", { title: "Overview", render: overview, request: () => "api/usage" }],
   ["proxies", { title: "Proxies", render: proxies }],
   ["sites", { title: "Sites", render: sites }],
   ["rates", { title: "Rates", render: rates, request: ratesRequest }],
+  ["usage", { title: "Usage", render: usage, request: usageRequest }],
   ["leases", { title: "Leases", render: leases, request: () => "api/leases" }],
   ["scalers", { title: "AutoScalers", render: scalers }],
   ["why", { title: "Why no proxy?", render: why, request: whyRequest }],

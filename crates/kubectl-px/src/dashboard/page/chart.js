@@ -1,4 +1,4 @@
-// Numbers over time, drawn as steps.
+// Numbers over time, drawn as steps or columns.
 
 import { h } from "./dom.js";
 
@@ -38,4 +38,23 @@ export function chart({ samples, fields, levels, now, description }) {
   };
   const attributes = { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": description };
   return h("svg:svg.chart", attributes, marked.map(level), ["start", "middle", "end"].map(tick), fields.map(steps));
+}
+
+/** Draws a column for each of the `values`. Its tooltip has its name and its value. */
+export function columnChart({ names, values, format, description }) {
+  const [top, step] = [Math.max(...values), WIDTH / values.length];
+  const column = (value, index) => {
+    const height = value && Math.max(1, ((BOTTOM - TOP) * value) / top);
+    const box = { x: index * step + 1, y: BOTTOM - height, width: step - 2, height };
+    return h("svg:rect", box, h("svg:title", `${names[index]}: ${format(value)}`));
+  };
+  return h(
+    "svg:svg.chart",
+    { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": description },
+    [TOP, BOTTOM].map((y) => h("svg:line", { x1: 0, x2: WIDTH, y1: y, y2: y })),
+    h("svg:text", { x: 0, y: TOP - 4 }, top > 0 && format(top)),
+    h("svg:text", { x: 0, y: HEIGHT - 6 }, names[0]),
+    h("svg:text", { x: WIDTH, y: HEIGHT - 6, "text-anchor": "end" }, names.at(-1)),
+    values.map(column),
+  );
 }

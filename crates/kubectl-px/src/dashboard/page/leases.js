@@ -1,7 +1,7 @@
 // All leases. Those that wait come first.
 
 import { h } from "./dom.js";
-import { badge, card, count, empty, filterBox, filtered, fullName, isRead, link, longTable, none, note, refusal, relative, whyLink } from "./widgets.js";
+import { badge, card, count, empty, exitName, filterBox, filtered, fullName, isRead, link, longTable, none, note, refusal, relative, whyLink } from "./widgets.js";
 
 const PHASES = { Pending: "warn", Revoked: "bad", Bound: "good", Expired: "plain" };
 
@@ -34,12 +34,12 @@ function content(data, list, all) {
     { title: "Phase", cell: (lease) => [badge(PHASES[lease.phase], lease.phase), note(lease.reason)], sort: (lease) => lease.phase },
     text("Pool", "pool"),
     text("Site", "site", (lease) => lease.session && `session ${lease.session}`),
-    { title: "Proxy", kind: "nowrap", cell: (lease) => [proxy(lease), note(lease.exitIP)], sort: (lease) => lease.proxy },
+    { title: "Proxy", kind: "nowrap", cell: (lease) => [proxy(lease), note(exitName(lease))], sort: (lease) => lease.proxy },
     text("Holder", "holder"),
     time("Created", "created"),
     time("Ends", "expires"),
   ];
-  const texts = (lease) => [fullName(lease), lease.phase, lease.reason, lease.pool, lease.site, lease.session, lease.proxy, lease.exitIP, lease.holder];
+  const texts = (lease) => [fullName(lease), lease.phase, lease.reason, lease.pool, lease.site, lease.session, lease.proxy, exitName(lease), lease.holder];
   return [
     h(
       "div",

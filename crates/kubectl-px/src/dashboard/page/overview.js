@@ -3,6 +3,7 @@
 import { h } from "./dom.js";
 import { trend } from "./rates.js";
 import { matrix } from "./sites.js";
+import { dailyCharts } from "./usage.js";
 import { badge, bar, card, count, empty, fullName, href, isRead, link, missing, note, notices, number, remedy, table, whyLink } from "./widgets.js";
 
 const FIRST_PROBLEMS = 5;
@@ -10,13 +11,14 @@ const FIRST_UNCHECKED = 3;
 const FIRST_EXITS = 8;
 const DETAILS = { proxies: "Proxies", sites: "Exits by site", rates: "Rates", leases: "Leases", scalers: "AutoScaler" };
 
-export function overview(data) {
+export function overview(data, usage) {
   const hasCells = data.sites.length > 0;
   const more = data.proxies.length > FIRST_EXITS && h("p.more", link("sites", "", `All ${count(data.proxies.length, "exit")}`));
   return [
     h("section.problems", { "aria-label": "Problems" }, problems(data), blindSpots(data)),
     card("Pools", notices(data, "proxypools", "leasedemands"), pools(data)),
     card("Exits by site", matrix(data, FIRST_EXITS), hasCells && more),
+    usage?.days.length > 0 && card("Daily usage", dailyCharts(usage, ["pages", "cost"]), h("p.more", link("usage", "", "By site and pool"))),
     hasCells && isRead(data.access.proxymetrics) && card("Reported requests", trend(data)),
   ];
 }

@@ -59,7 +59,7 @@ export function trend({ trend: samples, now }) {
     const drawn = chart({ samples, fields: [field], levels: [top, top / 2, 0], now: Date.parse(now), description });
     return h("figure", drawn, h("figcaption", h(`span.${field}`, `${title} a second`)));
   };
-  return h("div.charted", figure("successes", "Successes"), figure("refusals", "Bans and rate limits"));
+  return h("div.charted", figure("successes", "Successes"), figure("refusals", "Refusals"));
 }
 
 /** The next number with one significant digit. */

@@ -14,6 +14,7 @@ export const REMEDIES = new Map([
   ["CredentialsUnavailable", "Correct the Secret of spec.auth, and let lease-apiserver read it."],
   ["SchemeMismatch", "Ask for a scheme that the proxies have."],
   ["TargetNotAllowed", "Change allowedTargets or deniedTargets, or use another pool."],
+  ["BudgetSpent", "Wait until midnight UTC, or raise budgetPerDay. kubectl px top --since 1d --by site,pool shows where the money went."],
   ["InCooldown", "Wait, and crawl the site more slowly. After a wrong report, run kubectl px forgive."],
   ["AtCapacity", "Add proxies, or raise maxLeases."],
   ["ReservedForWaiters", "Add proxies, or wait in line with waitSeconds."],

@@ -6,6 +6,11 @@ import { badge, card, empty, filterBox, filtered, fullName, notices, paged, rela
 
 const PAGE_SIZE = 10;
 const MAX_CHANGES = 5;
+/** An AutoScaler that works as intended has these reasons for a while, or for good. */
+const ROUTINE_HOLDS = new Set([
+  "WindowIncomplete", "Stabilizing", "ScaleUpStabilizing", "TooFewReplicas", "Floor", "Forecast",
+  "ScaleDownIntervalLimited", "ScaleDownStepLimited", "ScaleDownRateLimited",
+]);
 
 export function scalers(data) {
   const [shown, pager] = paged(filtered(data.scalers, (scaler) => [fullName(scaler), scaler.hold]), PAGE_SIZE);
@@ -22,7 +27,7 @@ export function scalers(data) {
 function section(scaler, data) {
   const change = ({ time, from, to, cause }) => h("li", relative(time, data), ": ", h("strong", `${from} to ${to}`), `, ${cause}`);
   const changes = scaler.changes.slice(-MAX_CHANGES).reverse();
-  const flags = [scaler.dryRun && badge("plain", "dry run"), scaler.paused && badge("warn", "paused"), scaler.hold && badge("warn", scaler.hold)];
+  const flags = [scaler.dryRun && badge("plain", "dry run"), scaler.paused && badge("warn", "paused"), scaler.hold && badge(ROUTINE_HOLDS.has(scaler.hold) ? "plain" : "warn", scaler.hold)];
   return h(
     "article.charted",
     { "data-key": fullName(scaler) },
@@ -35,7 +40,7 @@ function section(scaler, data) {
 /** The command writes its headings in capitals, and an arrow before a remedy. */
 function line(text) {
   if (/^(DECISION|ATTENTION)\b/.test(text)) return h("h4", text.replace(/^\w+/, (word) => word[0] + word.slice(1).toLowerCase()));
-  return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), remedy(text.slice(3))) : h("p", text);
+  return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), remedy({ advice: text.slice(3) })) : h("p", text);
 }
 
 function replicas({ samples, min, max }, now) {

@@ -1,7 +1,7 @@
 // The matrix of exits by site, and the sums for each site and pool.
 
 import { h } from "./dom.js";
-import { bar, card, count, covers, empty, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
+import { bar, card, count, covers, empty, exitName, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
 
 const MAX_COLUMNS = 10;
 const MAX_SUMS = 10;
@@ -22,6 +22,7 @@ export function sites(data) {
     { title: "Exits in cooldown", kind: "nowrap", cell: cooldowns },
     { title: "Success", kind: "number", cell: ofMetrics((row) => `${row.success}%`) },
     total("OK", "ok"),
+    total("Refusals", "refusals"),
     total("Bans", "banned"),
     total("Rate limits", "rateLimited"),
     total("Errors", "errors"),
@@ -42,7 +43,7 @@ export function sites(data) {
 function selection(data) {
   if (!route().params.q) return { exits: data.proxies, rows: data.sites };
   const cells = data.proxies.flatMap((proxy) => ["", ...Object.keys(proxy.sites)].map((site) => ({ proxy, site })));
-  const found = filtered(cells, ({ proxy, site }) => [fullName(proxy), poolName(proxy), proxy.exitIP, site]);
+  const found = filtered(cells, ({ proxy, site }) => [fullName(proxy), poolName(proxy), exitName(proxy), site]);
   const keys = new Set(found.map(({ proxy, site }) => `${poolName(proxy)} ${site}`));
   return {
     exits: [...new Set(found.map(({ proxy }) => proxy))],
@@ -79,7 +80,7 @@ export function matrix(data, limit) {
     h(
       "tr",
       { "data-key": fullName(proxy) },
-      h("th", { scope: "row" }, link("proxies", fullName(proxy), proxy.exitIP ?? "unknown IP"), " ", h("span.muted", proxy.name)),
+      h("th", { scope: "row" }, link("proxies", fullName(proxy), exitName(proxy) ?? "no address yet"), " ", h("span.muted", proxy.name)),
       names.map((site) => cell(proxy, site, data)),
     );
   const header = h("tr", h("th", { scope: "col" }, "Exit", note("reports of the last hour")), names.map(head));
@@ -93,13 +94,14 @@ export function matrix(data, limit) {
 }
 
 function cell(proxy, site, data) {
-  const { ok, banned, rateLimited, errors, success = null, cooldown: own } = cellOf(proxy, site) ?? {};
+  const { ok, banned, rateLimited, refusals, errors, success = null, cooldown: own } = cellOf(proxy, site) ?? {};
   const cooldown = own ?? cellOf(proxy, ALL_SITES)?.cooldown;
   if (success === null && !cooldown) return h("td.unused", missing(data.access.proxymetrics, proxy.namespace));
   const counts = [
     success !== null && `${number(ok)} ok`,
     banned && count(banned, "ban"),
     rateLimited && count(rateLimited, "rate limit"),
+    refusals > banned + rateLimited && count(refusals, "refusal"),
     errors && count(errors, "error"),
     cooldown?.onlyFor && `only for ${cooldown.onlyFor}`,
   ];

@@ -64,16 +64,16 @@ function verdict(data, answer) {
   if (!answer) return h("p.empty", "Asking the lease API …");
   if (answer.invalid) return h("p.notice.unavailable", answer.invalid);
   if (answer.access) return refusal("leasereviews", answer.access);
-  const { free, reasons = [], proxies = [] } = answer.review;
+  const { free, fallbackPool, reasons = [], proxies = [] } = answer.review;
   const total = free + sum(reasons, (reason) => reason.proxies);
   const { site } = route().params;
   const headline = total
-    ? `A lease${site ? ` for ${site}` : ""} can get ${free ? number(free) : "none"} of ${count(total, "proxy", "proxies")}`
+    ? `A lease${site ? ` for ${site}` : ""} can get ${free ? number(free) : "none"} of ${count(total, "proxy", "proxies")}${fallbackPool ? ` of the fallback pool ${fallbackPool}` : ""}`
     : "There is no proxy to choose from";
   const hint = site
     ? "If your crawler still gets none, its session may need its own exit, or its pod may have too many leases."
     : "Name the site: cooldowns and maxLeasesPerTarget apply to each site.";
-  const advice = (reason) => (Object.hasOwn(answer.remedies, reason) ? answer.remedies[reason] : REMEDIES.get(reason));
+  const advice = (reason) => (Object.hasOwn(answer.remedies, reason) ? answer.remedies[reason] : REMEDIES.has(reason) && { advice: REMEDIES.get(reason) });
   const reasonColumns = [
     { title: "Proxies", kind: "nowrap", cell: (row) => [bar(row.proxies, total, "warn"), number(row.proxies)] },
     { title: "Reason", kind: "name", cell: (row) => row.reason },

@@ -38,10 +38,13 @@ export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const note = (...text) => h("span.note", text);
 export const none = () => h("span.muted", "–");
 
-/** A remedy may end with a command. Messages can quote strangers, so nothing that a shell would interpret is offered for copying. */
-export function remedy(text) {
-  const [, words, command] = text.match(/^(.*:) (kubectl [\w ./:=,-]+)$/s) ?? [null, text];
-  const copy = command && h("button.button.copy", { type: "button", "aria-label": `Copy ${command}` }, "Copy");
+/** Without an echo target the exit IP is unknown, and the proxy's own address stands for it. */
+export const exitName = ({ exitIP, address }) => exitIP ?? (address && `via ${address.replace(/^\w+:\/\//, "")}`);
+
+/** A command can have names that strangers chose, so nothing that a shell would interpret is offered for copying. */
+export function remedy({ advice, command }) {
+  const words = command ? `${advice}:` : advice;
+  const copy = /^kubectl [\w ./:=,-]+$/.test(command) && h("button.button.copy", { type: "button", "aria-label": `Copy ${command}` }, "Copy");
   return [words[0].toUpperCase() + words.slice(1), command && [" ", h("span.command", h("code", command), " ", copy)]];
 }
 

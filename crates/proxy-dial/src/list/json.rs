@@ -3,6 +3,7 @@
 use crawl_api::endpoint::Scheme;
 use serde_json::{Deserializer, Map, Value};
 
+use super::pages::{Pages, is_set};
 use super::record::{self, Record};
 use super::{Parsed, Position, Unused, fields, line};
 
@@ -23,12 +24,17 @@ pub(super) fn extract(text: &str) -> Option<String> {
 
 pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     let mut entries = Vec::new();
+    let mut pages = Pages::default();
     for document in Deserializer::from_str(text).into_iter() {
-        match document.map(unwrap_list) {
+        match document.map(|document| unwrap_list(document, &mut pages)) {
             Ok(Ok(list)) => entries.extend(list.iter().map(|entry| parse_entry(entry, scheme))),
             Ok(Err(reason)) => return vec![(Position::Line(1), Err(reason))],
             Err(error) => return vec![(Position::Line(error.line()), Err(Unused::Json))],
         }
+        pages.end_response();
+    }
+    if let Err(reason) = pages.check(entries.len()) {
+        return vec![(Position::Line(1), Err(reason))];
     }
     (1..).map(Position::Entry).zip(entries).collect()
 }
@@ -36,34 +42,47 @@ pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
 /// The names of the fields of the first entry.
 pub(super) fn field_names(text: &str) -> Vec<String> {
     let document = Deserializer::from_str(text).into_iter().next();
-    let list = document.and_then(|document| unwrap_list(document.ok()?).ok());
+    let list =
+        document.and_then(|document| unwrap_list(document.ok()?, &mut Pages::default()).ok());
     let first = list.iter().flatten().find_map(Value::as_object);
     let fields = first.map(flatten).unwrap_or_default();
     fields.into_iter().map(|(name, _)| name.clone()).collect()
 }
 
-fn is_set(value: &Value) -> bool {
-    value.is_number() || *value == true || value.as_str().is_some_and(|text| !text.is_empty())
-}
-
-fn unwrap_list(mut document: Value) -> Result<Vec<Value>, Unused> {
+fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unused> {
     if let Value::Array(entries) = document {
         return Ok(entries);
     }
+    let is_proxy = has_host(&document);
+    let Some(object) = document.as_object_mut() else {
+        return Ok(vec![document]);
+    };
     let mut inner = None;
-    for (name, value) in document.as_object_mut().into_iter().flatten() {
+    for (name, value) in &mut *object {
         let name = record::normalize(name);
-        if is_set(value)
-            && ["next", "nextpage", "nextpageurl", "nextcursor", "hasmore"].contains(&&*name)
-        {
-            return Err(Unused::Paginated);
-        }
         let is_list = ENVELOPES.contains(&&*name) && (value.is_array() || value.is_object());
         if is_list && inner.replace(value.take()).is_some() {
             return Err(Unused::Conflict("list"));
         }
     }
-    inner.map_or_else(|| Ok(vec![document]), unwrap_list)
+    if let Some(inner) = inner {
+        pages.read(object);
+        return unwrap_list(inner, pages);
+    }
+    // Some vendors send an object with the ID of each proxy as its key.
+    let is_entry =
+        |(name, value): (&String, &Value)| value.is_object() && record::normalize(name) != "error";
+    if !is_proxy && object.iter().all(is_entry) && object.values().any(has_host) {
+        return Ok(object.values_mut().map(Value::take).collect());
+    }
+    Ok(vec![document])
+}
+
+fn has_host(entry: &Value) -> bool {
+    let fields = entry.as_object().map(flatten).unwrap_or_default();
+    fields
+        .iter()
+        .any(|(name, _)| record::is_host(&record::normalize(name)))
 }
 
 fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
@@ -75,11 +94,18 @@ fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
         .map(|(name, value)| (record::normalize(name), value))
         .collect();
     // An error often has a link, which looks like a proxy. Lists from proxy checkers have errors too, but also a port.
-    let has_error = fields.iter().any(|(name, value)| {
-        name == "error" && (value.is_object() || is_set(value) && **value != 0)
-    });
+    let has_error = fields
+        .iter()
+        .any(|(name, value)| name == "error" && (value.is_object() || is_set(value)));
     if has_error && !fields.iter().any(|(name, _)| record::is_port(name)) {
         return Err(Unused::ErrorMessage);
+    }
+    if !has_host(entry)
+        && fields
+            .iter()
+            .any(|(_, value)| value.is_array() || value.is_object())
+    {
+        return Err(Unused::Nested);
     }
     let values = fields
         .iter()

@@ -70,7 +70,7 @@ pub(super) fn mentions_proxy(text: &str) -> bool {
 
 /// Parses one proxy in any notation.
 pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
-    let text = unquote(text)?;
+    let text = without_link(unquote(text)?)?;
     let prefix = text.split_once("://");
     let (scheme, rest) = match prefix.filter(|(scheme, _)| !scheme.contains(':')) {
         Some((scheme, rest)) => (Some(fields::parse_scheme(scheme)?), rest),
@@ -121,6 +121,28 @@ fn unquote(text: &str) -> Result<&str, Unused> {
         }
     }
     Ok(text)
+}
+
+/// Vendors of mobile proxies append the link that changes the exit. Only brackets show where the password ends.
+fn without_link(text: &str) -> Result<&str, Unused> {
+    let is_link = |text: &str| {
+        text.split_once("://")
+            .is_some_and(|(_, rest)| is_page(rest))
+    };
+    let proxy = match text
+        .strip_suffix(']')
+        .and_then(|text| text.rsplit_once("[http"))
+    {
+        Some((proxy, link)) if is_link(link) => proxy.trim_end(),
+        Some(_) | None => text,
+    };
+    let mut urls = proxy
+        .match_indices("http://")
+        .chain(proxy.match_indices("https://"));
+    if urls.any(|(start, _)| start > 0 && is_link(&proxy[start..])) {
+        return Err(Unused::Link);
+    }
+    Ok(proxy)
 }
 
 fn after_login(text: &str) -> &str {

@@ -23,7 +23,7 @@ fn read(file: impl AsRef<[u8]>) -> Vec<String> {
 
 #[test]
 fn each_sample_file_has_its_two_proxies() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/pool/endpoint_list/samples");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/list/samples");
     let files = folder.read_dir().unwrap().map(|file| file.unwrap().path());
     let files: Vec<_> = files.filter(|file| file.extension().is_some()).collect();
     assert_eq!(files.len(), 15);
@@ -51,6 +51,10 @@ fn all_notations_mean_the_same_proxy() {
             "http://me:secret@§:80;",
             "§:80:me:secret\t// Berlin",
             "http://me:secret@§:80 # was me:old@203.0.113.9:80",
+            "§:80:me:secret[https://vendor.example/rotate?ids=1,2]",
+            "http://me:secret@§:80 [http://vendor.example:81/rotate]",
+            r#"{"list_count": 1, "list": {"11": {"ip": "::1", "host": "§", "port": "80", "user": "me", "pass": "secret"}}}"#,
+            r#"{"proxy": {"ip": "§", "port": 80}, "auth": {"user": "me", "pass": "secret"}}"#,
             "Proxy\n§:80:me:secret",
             "ip:port:login:password\n§:80:me:secret",
             "ip:port\nhttp://me:secret@§:80",
@@ -156,6 +160,9 @@ fn an_invalid_or_ambiguous_line_is_refused_with_its_number_and_cause() {
         ("http://me:pw@h:1http://me:pw@h:2", Unused::Several),
         ("203.0.113.7:80:me:pw203.0.113.8:80:me:pw", Unused::Several),
         ("a.example:80 or b.example:80", Unused::Several),
+        ("a.example:80:me:pw:https://a.example/rotate", Unused::Link),
+        ("a.example:80:me:pw|https://a.example/rotate", Unused::Link),
+        ("a.example:80:me:pw[http://b.example:80]", Unused::Several),
         ("https://a.example/list?key=pw", Unused::PageUrl),
         ("\"a.example:80", Unused::Quotes),
         ("a.example,80,socks5,US", Unused::NoHeader),
@@ -253,5 +260,71 @@ fn an_error_message_with_a_link_is_no_proxy() {
         r#"[{"error": "slow", "host": "203.0.113.7", "port": 80}]"#,
     ] {
         assert_eq!(read(file), ["http://203.0.113.7:80"], "{file}");
+    }
+}
+
+#[test]
+fn one_page_is_never_taken_for_the_whole_list() {
+    let partial = Unused::Partial {
+        found: 1,
+        total: 10,
+    };
+    for (fields, reason) in [
+        (
+            r#""total": 10, "current_page": 1, "last_page": 10"#,
+            partial,
+        ),
+        (r#""count": 10, "next": null"#, partial),
+        (r#""meta": {"pagination": {"totalCount": "10"}}"#, partial),
+        (r#""count": 1, "total_pages": 2"#, Unused::Paginated),
+        (r#""page": 2"#, Unused::Paginated),
+        (r#""next": null, "previous": "?page=1""#, Unused::Paginated),
+        (
+            r#""_links": {"next": {"href": "?page=2"}}"#,
+            Unused::Paginated,
+        ),
+        (r#""pageInfo": {"hasNextPage": true}"#, Unused::Paginated),
+    ] {
+        for file in [
+            r#"{"proxies": ["a.example:1"], §}"#,
+            r#"{§, "data": {"items": ["a.example:1"]}}"#,
+            r#"{"data": {§, "list": {"7": {"host": "a.example", "port": 1}}}}"#,
+        ] {
+            let file = file.replace('§', fields);
+            assert_eq!(read(&file), [format!("line 1: {reason}")], "{file}");
+        }
+    }
+}
+
+#[test]
+fn a_whole_list_is_not_taken_for_a_page() {
+    for file in [
+        r#"{"data": ["a.example:1", "a.example:2"], "total": 2, "page": 1, "per_page": 50, "offset": 0, "next_page": 0}"#,
+        r#"{"data": ["a.example:1", "a.example:2"], "traffic": {"total": 500}, "links": {"next": null}}"#,
+        r#"{"data": ["a.example:1"], "total": 2, "page": 1} {"data": ["a.example:2"], "total": 2, "page": 2, "offset": 1}"#,
+        r#"{"proxy": "a.example:1", "count": 70} {"proxy": "a.example:2", "count": 80}"#,
+        r#"{"7": {"host": "a.example", "port": 1}, "8": {"host": "a.example", "port": 2}}"#,
+    ] {
+        assert_eq!(
+            read(file),
+            ["http://a.example:1", "http://a.example:2"],
+            "{file}"
+        );
+    }
+}
+
+#[test]
+fn json_without_a_known_list_is_refused_with_its_cause() {
+    for (file, reason) in [
+        (
+            r#"{"bought": [{"host": "a.example", "port": 1}]}"#,
+            Unused::Nested,
+        ),
+        (
+            r#"{"error": {"url": "https://billing.example:443"}}"#,
+            Unused::ErrorMessage,
+        ),
+    ] {
+        assert_eq!(read(file), [format!("entry 1: {reason}")], "{file}");
     }
 }

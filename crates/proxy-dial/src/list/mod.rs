@@ -5,6 +5,7 @@
 mod fields;
 mod json;
 mod line;
+mod pages;
 mod record;
 mod table;
 #[cfg(test)]
@@ -17,33 +18,33 @@ use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::proxy_credentials::Credentials;
 use runtime_kit::text_file::{decode, other_file_type};
 
-pub(super) use self::fields::parse_scheme;
+pub use self::fields::parse_scheme;
 use self::table::Header;
 
 /// A line of the list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct ListedEndpoint {
+pub struct ListedEndpoint {
     pub endpoint: Endpoint,
     pub credentials: Option<Credentials>,
 }
 
 /// A line that is not used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct UnusedLine {
+pub struct UnusedLine {
     pub position: Position,
     pub reason: Unused,
 }
 
 /// Counts from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub enum Position {
     Line(usize),
     /// In JSON, which often has only one line.
     Entry(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unused {
+pub enum Unused {
     #[error("it is not scheme://user:password@host:port or host:port:user:password")]
     Format,
     #[error("its scheme is not http, https or socks5")]
@@ -71,6 +72,8 @@ pub(super) enum Unused {
     AmbiguousPercent,
     #[error("it seems to have several proxies: write one in each line")]
     Several,
+    #[error("it contains a link: remove that, or write host:port:user:password[link]")]
+    Link,
     #[error(
         "it is the URL of a page: to download the list, put it into the key list-url of the Secret"
     )]
@@ -89,6 +92,15 @@ pub(super) enum Unused {
     Json,
     #[error("the JSON is one of several pages: ask the vendor for the whole list")]
     Paginated,
+    #[error(
+        "the JSON has only {found} of its {total} proxies: ask the vendor for the whole list in one page"
+    )]
+    Partial { found: usize, total: usize },
+    #[error(
+        "it has no field named host: the proxies must be at the top of the JSON, or under proxies, list, results, \
+         items or data"
+    )]
+    Nested,
     #[error("it is an error message of the vendor")]
     ErrorMessage,
     #[error("the file is {0}: export the list as text, CSV or JSON")]
@@ -115,7 +127,7 @@ impl fmt::Display for UnusedLine {
 type Parsed = Result<ListedEndpoint, Unused>;
 
 /// Parses a file. `scheme` is for proxies that have none.
-pub(super) fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLine>) {
+pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLine>) {
     let text = decode(file);
     let entries = if let Some(kind) = other_file_type(file, &text) {
         vec![(Position::Line(1), Err(Unused::FileType(kind)))]
@@ -145,7 +157,7 @@ pub(super) fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<Un
 
 /// The names of the columns or JSON fields that are ignored, if none of the others is for the login. The login may
 /// then be in one of them.
-pub(super) fn columns_that_may_have_login(file: &[u8]) -> Vec<String> {
+pub fn columns_that_may_have_login(file: &[u8]) -> Vec<String> {
     let text = decode(file);
     let names = match json::extract(&text) {
         Some(json) => json::field_names(&json),

@@ -12,7 +12,8 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}\u{1a}".contains(c))
 }
 
-pub(in crate::pool) fn parse_scheme(scheme: &str) -> Result<Scheme, Unused> {
+/// Parses the name of a proxy protocol, in upper or lower case.
+pub fn parse_scheme(scheme: &str) -> Result<Scheme, Unused> {
     match scheme.to_ascii_lowercase().as_str() {
         "http" => Ok(Scheme::Http),
         "https" => Ok(Scheme::Https),

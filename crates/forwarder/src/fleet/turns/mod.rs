@@ -2,6 +2,8 @@
 //!
 //! Each page has a task. It takes a turn, hands it to the client, and waits for the report, which arrives in another request.
 
+mod fallback;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +82,7 @@ pub(crate) async fn next_turn(
             page: Page::default(),
             tried: Vec::new(),
             suspects: Vec::new(),
+            has_fallen_back: false,
         };
         tokio::spawn(attempts.run());
     } else {
@@ -125,6 +128,8 @@ struct Attempts {
     tried: Vec<LeaseId>,
     /// The refusals that count against their exits if the page comes.
     suspects: Vec<Reported>,
+    /// Whether it has had its early attempt through the fallback pools.
+    has_fallen_back: bool,
 }
 
 impl Attempts {
@@ -134,26 +139,38 @@ impl Attempts {
         }
     }
 
-    /// Returns the delay before the next attempt.
-    async fn attempt(&mut self) -> Option<Duration> {
+    async fn take_turn(
+        &mut self,
+        key: &RouteKey,
+        tried: &[LeaseId],
+    ) -> Option<Result<Usage, Refusal>> {
         let connection = Connection {
             to: &self.to,
             client_port: self.client_port,
             retry: None,
-            tried: Some(&self.tried),
+            tried: Some(tried),
         };
         let client = self.client.as_mut()?;
-        let taken = tokio::select! {
+        tokio::select! {
             biased;
-            () = client.closed() => return None,
-            taken = take_turn(&self.fleet, &self.key, connection) => taken,
-        };
-        let mut usage = match taken {
+            () = client.closed() => None,
+            taken = take_turn(&self.fleet, key, connection) => Some(taken),
+        }
+    }
+
+    fn refuse<T>(&mut self, refusal: Refusal) -> Option<T> {
+        drop(self.client.take()?.send(Err(refusal)));
+        None
+    }
+
+    /// Returns the delay before the next attempt.
+    async fn attempt(&mut self) -> Option<Duration> {
+        let usage = match self
+            .take_turn(&self.key.clone(), &self.tried.clone())
+            .await?
+        {
             Ok(usage) => usage,
-            Err(refusal) => {
-                drop(self.client.take()?.send(Err(refusal)));
-                return None;
-            },
+            Err(refusal) => return self.refuse(refusal),
         };
         let action = if self.tried.is_empty() {
             "Fetch"
@@ -162,7 +179,7 @@ impl Attempts {
         };
         let reported = self.hand_over(&usage, action).await?;
         if !reported.response.is(ReportResult::Ok) {
-            return self.handle_refusal(&mut usage, reported).await;
+            return self.handle_refusal(usage, reported).await;
         }
         for suspect in &self.suspects {
             self.blame(suspect, true).await;
@@ -186,7 +203,13 @@ impl Attempts {
             turns.free_connections = turns.open.min(turns.free_connections + 1);
         }
         let user = format!("{EXIT_KEY}{name}");
-        let answer = json!({"action": action, "id": id, "user": user, "exit": name, "exitIP": visit.exit.ip});
+        let mut answer = json!({"action": action, "id": id, "user": user, "exit": name, "exitIP": visit.exit.ip});
+        if let Some(fields) = answer
+            .as_object_mut()
+            .filter(|_| visit.key.selection.pool != self.key.selection.pool)
+        {
+            fields.insert("fallback".to_owned(), true.into());
+        }
         let limit = client
             .send(Ok(answer))
             .map_or(Duration::ZERO, |()| REPORT_TIMEOUT);
@@ -196,10 +219,18 @@ impl Attempts {
         let (response, client) = report.ok()?.ok()?;
         self.client = Some(client);
         fleet.monitor.count_report(response.result?);
+        let grant = exit.grant();
+        if let Some(pool) = grant
+            .pool
+            .as_ref()
+            .filter(|_| response.is(ReportResult::Ok) && !grant.fallback_pools.is_empty())
+        {
+            self.record_page(pool, fleet.clock.elapsed());
+        }
         Some(record(usage, response, began_at))
     }
 
-    async fn handle_refusal(&mut self, usage: &mut Usage, refused: Reported) -> Option<Duration> {
+    async fn handle_refusal(&mut self, mut usage: Usage, refused: Reported) -> Option<Duration> {
         let (response, outlook) = (refused.response, refused.pacer().map(Pacer::outlook));
         self.page.is_site_fickle |= outlook != Some(None);
         let explained = self.suspects.extract_if(.., |it| it.has_paused()).count();
@@ -214,7 +245,7 @@ impl Attempts {
         let is_exit_at_fault = refused.has_paused()
             || match self.page.judge(response, state) {
                 Verdict::BlameExit => true,
-                Verdict::Control => self.fails_control(usage, &refused).await?,
+                Verdict::Control => self.fails_control(&mut usage, &refused).await?,
                 Verdict::Undecided => false,
             };
         let delay = self.page.count(response, !is_exit_at_fault, refused.at);
@@ -222,6 +253,17 @@ impl Attempts {
         self.tried.push(refused.lease);
         if is_exit_at_fault {
             self.blame(&refused, false).await;
+        }
+        let visit = Arc::clone(&usage.visit);
+        // While the page waits for a fallback pool, its lease must be free to give way.
+        let _usage = refused
+            .exit
+            .grant()
+            .fallback_pools
+            .is_empty()
+            .then_some(usage);
+        Box::pin(self.fall_back(&refused, delay.is_none(), is_exit_at_fault)).await?;
+        if is_exit_at_fault {
             let mut pause = DELAY_WITHOUT_PAUSE * u32::try_from(self.tried.len()).ok()?;
             if self.key.selection.session.is_some() {
                 pause = pause.max(response.asked_pause().min(MAX_PAUSE));
@@ -231,12 +273,7 @@ impl Attempts {
         let has_worked = refused.exit.turns.lock().worked_from.is_some();
         let has_no_comparison = is_first
             && !response.has_control_page
-            && !self
-                .fleet
-                .table
-                .lock()
-                .state
-                .may_have_logged_in(&usage.visit);
+            && !self.fleet.table.lock().state.may_have_logged_in(&visit);
         if has_no_comparison && delay.is_some() && self.key.selection.session.is_some() {
             self.replace(&refused).await;
         }
@@ -294,11 +331,16 @@ impl Attempts {
 fn record(usage: &Usage, response: Response, began_at: Duration) -> Reported {
     let (fleet, exit, lease) = (&usage.fleet, &usage.exit, usage.visit.lease);
     let (at, is_ok) = (fleet.clock.elapsed(), response.is(ReportResult::Ok));
-    if is_ok {
+    if is_ok || (response.is(ReportResult::Error) && response.status.is_none()) {
         exit.lease.count(Traffic {
-            ok: 1,
-            ..Traffic::default()
+            ok: is_ok.into(),
+            errors: (!is_ok).into(),
+            bytes: 0,
         });
+    } else {
+        exit.count_refusal();
+    }
+    if is_ok {
         let mut turns = exit.turns.lock();
         turns.worked_from = turns.worked_from.max(Some(began_at));
     }

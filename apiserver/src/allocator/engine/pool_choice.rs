@@ -1,0 +1,158 @@
+//! Which pool serves a lease: its own or a fallback pool. Everything else then sees an ordinary lease of that pool.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::lease::denial::EndedBy;
+use crawl_api::site::ClosingCause;
+
+use super::State;
+use crate::allocator::limits::closed_pools::Observation;
+use crate::allocator::limits::sites::{SiteKey, SiteState};
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::pool_info::PoolKey;
+use crate::allocator::model::request::LeaseRequest;
+
+impl State {
+    /// The pool in which the session has its exit, or else the first one that is not closed. It is `None` for a lease that
+    /// has no choice.
+    pub(crate) fn choose_pool<'a>(&mut self, request: &'a LeaseRequest) -> Option<&'a PoolKey> {
+        let (last, cheaper) = request.pools.split_last()?;
+        let site = SiteKey {
+            namespace: Arc::clone(&request.namespace),
+            domain: request.target.clone()?,
+        };
+        let has_session = |pool: &&PoolKey| {
+            request.session.as_ref().is_some_and(|session| {
+                let record = self.sessions.get(&session.in_pool(pool).key);
+                record.is_some_and(|it| {
+                    !it.exit.is_replaced && (session.required || it.targets.contains(&site.domain))
+                })
+            })
+        };
+        let of_session = request.pools.iter().find(has_session);
+        of_session
+            .or_else(|| cheaper.iter().find(|pool| !self.is_closed(&site, pool)))
+            .or(Some(last))
+    }
+
+    /// A pool whose exits are all banned gets no requests that could close it, so it is closed here.
+    fn is_closed(&mut self, site: &SiteKey, pool: &PoolKey) -> bool {
+        let times @ (now, _) = self.times();
+        let Some(breaker) = self.closed_pools.get_mut(site, pool) else {
+            return false;
+        };
+        if !breaker.is_closed(now) {
+            let mut usable = self
+                .proxies
+                .members(pool)
+                .filter(|it| it.info.accepting.is_ok())
+                .peekable();
+            let are_all_banned = usable.peek().is_some()
+                && usable.all(|it| {
+                    breaker.banned_exits.contains(it.exit)
+                        && it
+                            .cooldown_end(Some(&site.domain), &site.namespace)
+                            .is_some()
+                });
+            if are_all_banned {
+                breaker.close(ClosingCause::Banned, times);
+            }
+        }
+        breaker.is_closed(now)
+    }
+
+    /// Whether a pool is closed or on trial.
+    pub(crate) fn is_refused(&mut self, site: &SiteKey, pool: &PoolKey) -> bool {
+        self.closed_pools
+            .get_mut(site, pool)
+            .is_some_and(|it| it.closure.is_some())
+    }
+
+    /// Whether a lease should leave its pool for a cheaper one, or because it is no fallback pool any more.
+    pub(crate) fn should_return(&mut self, request: &LeaseRequest) -> bool {
+        let is_present = |pool: &PoolKey| matches!(&request.candidates, Candidates::Pool(present) if present == pool);
+        let mut cheaper = request.pools.iter().take_while(|pool| !is_present(pool));
+        self.choose_pool(request)
+            .is_some_and(|chosen| cheaper.any(|pool| pool == chosen))
+    }
+
+    /// Whether waiting could get a lease a proxy of this pool. An empty pool may grow.
+    pub(crate) fn can_ever_serve(&mut self, request: &LeaseRequest, pool: &PoolKey) -> bool {
+        let request = request.in_pool(pool);
+        let lease = self.session_facts(&request);
+        let mut reasons = self
+            .proxies
+            .members(pool)
+            .map(|it| self.proxies.check(&lease, it.id).err())
+            .peekable();
+        reasons.peek().is_none()
+            || reasons.any(|reason| reason.is_none_or(|it| it.ended_by() != EndedBy::Nothing))
+    }
+
+    /// Returns whether the pool has been closed or opened.
+    pub(crate) fn observe_requests(
+        &mut self,
+        site: &SiteKey,
+        pool: &PoolKey,
+        seen: Vec<Observation>,
+    ) -> bool {
+        let has_changed = self.closed_pools.observe(site, pool, seen, self.times());
+        // This may have been the ban of its last exit.
+        let was_refused = self.is_refused(site, pool);
+        let has_changed = (self.is_closed(site, pool) && !was_refused) || has_changed;
+        if has_changed {
+            self.move_waiters();
+        }
+        has_changed
+    }
+
+    /// Puts each waiting lease into the queue of the pool that serves it now. It keeps its position.
+    fn move_waiters(&mut self) {
+        for (uid, request) in self.waiting.with_choice_of_pools() {
+            if let Some(moved) = self.choose_pool(&request).map(|pool| request.in_pool(pool))
+                && moved.candidates != request.candidates
+                && let Some(mut lease) = self.leases.get(&uid).cloned()
+                && let Some((position, mut waiter)) = self.waiting.take(&uid)
+            {
+                (lease.session, waiter.request) = (moved.session_key(), Arc::new(moved));
+                self.leases.insert(lease);
+                self.waiting.restore(position, waiter);
+                self.proxies.set_capacity_freed();
+            }
+        }
+    }
+
+    /// Forgets the sites that have neither a limit nor a closed pool any more, and returns the state of the others.
+    pub(crate) fn site_states(&mut self) -> Vec<(SiteKey, SiteState)> {
+        self.move_waiters();
+        let mut states: HashMap<_, _> = self.sites.states(self.now).into_iter().collect();
+        for (site, closures) in self.closed_pools.closures(self.times()) {
+            states.entry(site).or_default().closed_pools = closures;
+        }
+        states.into_iter().collect()
+    }
+
+    pub(crate) fn set_spent_budgets(
+        &mut self,
+        spent: BTreeSet<(Arc<str>, PoolKey)>,
+        until: Duration,
+    ) {
+        let mut by_namespace: HashMap<_, Vec<_>> = HashMap::new();
+        for (namespace, pool) in spent {
+            by_namespace.entry(namespace).or_default().push(pool);
+        }
+        if by_namespace != self.spent_budgets {
+            self.proxies.set_capacity_freed();
+        }
+        (self.spent_budgets, self.next_budgets_at) = (by_namespace, until);
+    }
+
+    fn times(&self) -> (f64, f64) {
+        (
+            self.now.as_secs_f64(),
+            self.ban_times().patience.as_secs_f64(),
+        )
+    }
+}

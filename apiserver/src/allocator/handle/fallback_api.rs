@@ -1,0 +1,61 @@
+//! Functions for fallback pools and budgets.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Allocator;
+use crate::allocator::limits::closed_pools::Observation;
+use crate::allocator::limits::sites::SiteKey;
+use crate::allocator::model::constraints::LeaseConstraints;
+use crate::allocator::model::pool_info::PoolKey;
+use crate::allocator::model::request::LeaseRequest;
+
+impl Allocator {
+    /// The pool that serves a new lease, if it has fallback pools.
+    pub(crate) fn choose_pool(&self, constraints: &LeaseConstraints) -> Option<PoolKey> {
+        constraints.pools.first()?;
+        let request = LeaseRequest::of(constraints);
+        self.0.update(|state| state.choose_pool(&request).cloned())
+    }
+
+    pub(crate) fn should_return(&self, constraints: &LeaseConstraints) -> bool {
+        !constraints.pools.is_empty()
+            && self
+                .0
+                .update(|state| state.should_return(&LeaseRequest::of(constraints)))
+    }
+
+    pub(crate) fn can_ever_serve(&self, constraints: &LeaseConstraints, pool: &PoolKey) -> bool {
+        let request = LeaseRequest::of(constraints);
+        self.0.update(|state| state.can_ever_serve(&request, pool))
+    }
+
+    /// Whether a pool is closed or on trial for a site.
+    pub(crate) fn is_refused(&self, site: &SiteKey, pool: &PoolKey) -> bool {
+        self.0.update(|state| state.is_refused(site, pool))
+    }
+
+    /// Counts what a site has done with the requests through a pool, in this order. Returns whether that has closed or
+    /// opened the pool.
+    pub(crate) fn observe_requests(
+        &self,
+        site: &SiteKey,
+        pool: &PoolKey,
+        seen: Vec<Observation>,
+    ) -> bool {
+        let has_refusal = seen.iter().any(|it| *it != Observation::Success);
+        let has_changed = self
+            .0
+            .update(|state| state.observe_requests(site, pool, seen));
+        if has_refusal {
+            self.0.notifiers.sites.notify_one();
+        }
+        has_changed
+    }
+
+    /// These namespaces get no leases of these pools. Denials announce the monotonic time `until` as the end of that.
+    pub fn set_spent_budgets(&self, spent: BTreeSet<(Arc<str>, PoolKey)>, until: Duration) {
+        self.0.update(|state| state.set_spent_budgets(spent, until));
+    }
+}

@@ -1,0 +1,34 @@
+//! Passes the requests that holders report to everything that counts them.
+
+use std::sync::Arc;
+
+use crawl_api::lease_report::{ReportResult, RequestCounts};
+
+use super::LeaseStrategy;
+use super::binding::Binding;
+use crate::proxy_traffic::{totals_of_report, totals_of_traffic};
+
+impl LeaseStrategy {
+    /// Counts the sums that a renewal or a report has carried. The binding may have ended.
+    pub(super) fn count_traffic(&self, binding: &Binding, counts: RequestCounts) {
+        let requests = totals_of_traffic(counts);
+        self.metrics.count_traffic(counts.traffic);
+        self.past_bindings.log().count_requests(binding, requests);
+        self.traffic
+            .add(&binding.proxy_uid, &binding.target, requests);
+        self.usage.add(binding, &binding.target, requests);
+    }
+
+    /// Counts the one request that a report is about. With `in_traffic`, the holder's sums contain it too.
+    pub(super) fn count_request(
+        &self,
+        binding: &Binding,
+        target: &Arc<str>,
+        result: ReportResult,
+        in_traffic: bool,
+    ) {
+        let request = totals_of_report(result, in_traffic);
+        self.traffic.add(&binding.proxy_uid, target, request);
+        self.usage.add(binding, target, request);
+    }
+}

@@ -1,0 +1,152 @@
+//! Fallback pools: which ones a lease may get, and what its reports and renewals say about its present pool.
+
+use std::sync::Arc;
+
+use aggregated_api::error::ApiError;
+use aggregated_api::registry::RequestCtx;
+use crawl_api::lease::ProxyLease;
+use crawl_api::lease_report::{LeaseReportSpec, ReportResult, RequestCounts};
+
+use super::binding::Binding;
+use super::{LeaseStrategy, fields, pace, status};
+use crate::allocator::closed_pools::Observation;
+use crate::allocator::pool_info::PoolKey;
+use crate::allocator::sites::SiteKey;
+use crate::resources::check_proxies_listed;
+
+/// Counts say nothing about the order of their requests, so the successes may have come before the failures.
+pub(super) fn of_counts(counts: RequestCounts) -> Option<Observation> {
+    (counts.traffic.ok > 0 && counts.traffic.errors == 0 && counts.refusals == 0)
+        .then_some(Observation::Success)
+}
+
+fn success_in(report: &LeaseReportSpec) -> Option<Observation> {
+    let has_page = report.result == ReportResult::Ok && pace::shows_acceptance(report);
+    let has_pages = report.pace.as_ref().is_some_and(|it| it.successes > 0);
+    let counts = report
+        .rotation
+        .map(|it| it.traffic)
+        .or(report.traffic)
+        .filter(|_| pace::is_routine(report));
+    (has_page || has_pages)
+        .then_some(Observation::Success)
+        .or_else(|| of_counts(counts?))
+}
+
+fn refusal_in(report: &LeaseReportSpec, exit: Arc<str>) -> Option<Observation> {
+    let evidence = report
+        .pace
+        .as_ref()
+        .and_then(|it| it.evidence)
+        .unwrap_or_default();
+    match report.result {
+        _ if pace::looks_like_rate_limit(report) => None,
+        ReportResult::Ok => {
+            (report.fallback_worked == Some(true)).then_some(Observation::FallbackWorked)
+        },
+        ReportResult::RateLimited => {
+            (evidence.unexplained && !evidence.has_passed).then_some(Observation::Refusal)
+        },
+        ReportResult::Banned => Some(Observation::Ban(exit)),
+        ReportResult::Error => None,
+    }
+}
+
+fn keys(binding: &Binding) -> Option<(SiteKey, PoolKey)> {
+    let site = SiteKey {
+        namespace: Arc::clone(&binding.lease.namespace),
+        domain: Arc::clone(&binding.target),
+    };
+    Some((
+        site,
+        PoolKey {
+            namespace: Arc::clone(&binding.proxy_namespace),
+            name: binding.pool.clone()?,
+        },
+    ))
+}
+
+impl LeaseStrategy {
+    /// The fallback pools that the user of this request may lease, and that can serve the lease.
+    pub(super) async fn fallback_pools(
+        &self,
+        ctx: &RequestCtx,
+        lease: &ProxyLease,
+    ) -> Result<Vec<String>, ApiError> {
+        check_proxies_listed(&self.cluster)?;
+        let mut allowed = Vec::new();
+        let own = fields::pool(&ctx.namespace, &lease.spec).filter(|_| lease.spec.target.is_some());
+        let Some((own, pool)) = own
+            .as_ref()
+            .and_then(|key| Some((key, self.cluster.pool(key)?)))
+        else {
+            return Ok(allowed);
+        };
+        for name in &pool.spec.fallback_pools {
+            let (key, constraints) = (
+                own.sibling(name),
+                fields::constraints(&ctx.namespace, &lease.spec),
+            );
+            if let Some(fallback) = self.cluster.pool(&key)
+                && constraints.is_ok_and(|it| self.allocator.can_ever_serve(&it, &key))
+                && self.may_lease(ctx, &key, Some(&fallback)).await?
+            {
+                allowed.push(name.clone());
+            }
+        }
+        Ok(allowed)
+    }
+
+    /// Follows changes of the pool and of the holder's permissions. If these cannot be read, the list stays as it is.
+    pub(super) async fn update_fallback_pools(&self, ctx: &RequestCtx, lease: &mut ProxyLease) {
+        if status::holder(lease).is_some_and(|it| it.username == ctx.user.name)
+            && let Ok(pools) = self.fallback_pools(ctx, lease).await
+        {
+            lease.status.get_or_insert_default().fallback_pools = pools;
+        }
+    }
+
+    /// Whether the pool of a binding is closed or on trial for its site.
+    pub(super) fn is_pool_refused(&self, binding: &Binding) -> bool {
+        binding.can_fall_back
+            && keys(binding).is_some_and(|(site, pool)| self.allocator.is_refused(&site, &pool))
+    }
+
+    /// Returns whether the report is a refusal in a closed pool. Of a past binding, only a ban is still news.
+    pub(super) fn observe_report(&self, binding: &Binding, report: &LeaseReportSpec) -> bool {
+        if !binding.can_fall_back
+            || (binding.ended_at.is_some() && report.result != ReportResult::Banned)
+        {
+            return false;
+        }
+        let refusal = refusal_in(
+            report,
+            self.allocator
+                .counted_exit(&binding.proxy_uid, &binding.exit),
+        );
+        let is_refusal = refusal.is_some();
+        self.observe(binding, success_in(report).into_iter().chain(refusal));
+        is_refusal && self.is_pool_refused(binding)
+    }
+
+    pub(super) fn observe(&self, binding: &Binding, seen: impl IntoIterator<Item = Observation>) {
+        if binding.can_fall_back
+            && let Some((site, pool)) = keys(binding)
+            && self
+                .allocator
+                .observe_requests(&site, &pool, seen.into_iter().collect())
+        {
+            let change = if self.is_pool_refused(binding) {
+                "closed"
+            } else {
+                "open again"
+            };
+            tracing::info!(
+                namespace = &*site.namespace,
+                site = &*site.domain,
+                pool = &*pool.name,
+                "the pool is {change} for this site"
+            );
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! A lease gives up its proxy in a report or a renewal, and then ends or waits for another one.
+
+use std::sync::Arc;
+
+use aggregated_api::error::ApiError;
+use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras};
+use aggregated_api::store::Revision;
+use crawl_api::lease::ProxyLease;
+
+use super::{LeaseStrategy, fields, status};
+use crate::allocator::lease::{LeaseKey, StoredLease};
+use crate::allocator::{Allocator, joined};
+use crate::binding_log::EndedBinding;
+use crate::ended_leases::{EndedLeases, will_be_kept};
+
+impl LeaseStrategy {
+    /// What the write of `lease` must contain, if it had a proxy `before`. The hook of `counts` runs first, so that the
+    /// binding log has the last requests.
+    pub(super) async fn leave_proxy(
+        &self,
+        ctx: &RequestCtx,
+        (before, lease): (&ProxyLease, &ProxyLease),
+        cause: &'static str,
+        counts: TxnExtras,
+    ) -> Result<TxnExtras, ApiError> {
+        self.past_bindings.add(before);
+        let key = fields::key(lease);
+        let slot = self.allocator.release(&key.uid).await?;
+        let afterwards = TxnExtras::with_hook(PendingRelease {
+            allocator: self.allocator.clone(),
+            ended_leases: Arc::clone(&self.ended_leases),
+            key,
+            is_kept: will_be_kept(lease),
+            waiting: (!status::has_ended(lease)).then(|| status::stored_lease(lease)),
+        });
+        let ended = EndedBinding::of(before, cause, Some(&ctx.user.name), ctx.now);
+        Ok(self
+            .past_bindings
+            .log()
+            .log_on_commit(ended, joined(joined(counts, slot), afterwards)))
+    }
+}
+
+struct PendingRelease {
+    allocator: Allocator,
+    ended_leases: Arc<EndedLeases>,
+    key: LeaseKey,
+    is_kept: bool,
+    /// The lease as it is stored now, if it waits for another proxy.
+    waiting: Option<StoredLease>,
+}
+
+impl CommitHook for PendingRelease {
+    fn committed(self: Box<Self>, _: Revision) {
+        if let Some(waiting) = self.waiting {
+            self.allocator.sync_lease(waiting);
+        } else {
+            self.ended_leases.set_kept(&self.key, self.is_kept);
+            self.ended_leases.add(self.key);
+        }
+    }
+}

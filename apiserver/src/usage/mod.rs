@@ -1,0 +1,206 @@
+//! The daily sums of requests, bytes and cost, and the budgets that they are compared with.
+//!
+//! The leader counts in memory, so no request waits for the store. [`storage`] writes the sums that have changed.
+
+mod day;
+mod metrics;
+mod storage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::store::Store;
+use crawl_api::proxy_metrics::RequestTotals;
+use crawl_api::usage::{KEPT_DAYS, Money, UsageTotals, day_of, first_day};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use parking_lot::Mutex;
+use prometheus::Registry;
+use runtime_kit::clock::Clock;
+
+use self::day::DaySums;
+use self::metrics::Counters;
+use crate::allocator::Allocator;
+use crate::allocator::pool_info::PoolKey;
+use crate::cluster::cache::ClusterCache;
+use crate::resources::proxyleases::binding::Binding;
+
+/// A day and a leasing namespace.
+type DayKey = (Date, Arc<str>);
+
+pub struct Usage {
+    allocator: Allocator,
+    cluster: Arc<ClusterCache>,
+    store: Arc<dyn Store>,
+    clock: Arc<dyn Clock>,
+    counters: Counters,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The sums are copied on write, so that readers need not hold the lock.
+    days: BTreeMap<DayKey, Arc<DaySums>>,
+    unsaved: BTreeSet<DayKey>,
+}
+
+/// A pool's budget, and what one namespace has spent of it today.
+#[derive(Clone, Copy)]
+struct Budget {
+    limit: Money,
+    cost: Money,
+}
+
+impl Budget {
+    fn is_spent_with(self, more: Money) -> bool {
+        let cost = self.cost.saturating_add(more);
+        cost >= self.limit && cost > Money::default()
+    }
+
+    fn is_spent(self) -> bool {
+        self.is_spent_with(Money::default())
+    }
+}
+
+impl Usage {
+    pub fn new(
+        allocator: Allocator,
+        cluster: Arc<ClusterCache>,
+        store: Arc<dyn Store>,
+        clock: Arc<dyn Clock>,
+        registry: &Registry,
+    ) -> Result<Arc<Self>, prometheus::Error> {
+        let counters = Counters::register(registry)?;
+        let usage = Arc::new(Self {
+            allocator,
+            cluster,
+            store,
+            clock,
+            counters,
+            state: Mutex::default(),
+        });
+        metrics::register_budgets(registry, Arc::clone(&usage))?;
+        Ok(usage)
+    }
+
+    /// Adds requests to today's sums, at the present price of their pool.
+    pub(crate) fn add(&self, binding: &Binding, site: &Arc<str>, requests: RequestTotals) {
+        let mut more = UsageTotals::default();
+        [more.pages, more.refusals, more.errors, more.bytes] = [
+            requests.ok,
+            requests.refusals,
+            requests.errors,
+            requests.bytes,
+        ]
+        .map(unsigned);
+        if more == UsageTotals::default() {
+            return;
+        }
+        let (key, pool) = self.keys_of(binding);
+        let mut state = self.state.lock();
+        let price = self.price(&state, &pool);
+        more.cost = price.for_bytes(more.bytes);
+        let before = self.budget(&state, &key, &pool);
+        self.counters.add(&key.1, &pool, more);
+        state.unsaved.insert(key.clone());
+        Arc::make_mut(state.days.entry(key).or_default()).add(pool, price, site, more);
+        drop(state);
+        if before.is_some_and(|budget| !budget.is_spent() && budget.is_spent_with(more.cost)) {
+            self.enforce_budgets();
+        }
+    }
+
+    /// Whether the lease's namespace has spent today's budget of the pool, once these bytes are counted.
+    pub fn is_spent_with(&self, binding: &Binding, more_bytes: i64) -> bool {
+        let (key, pool) = self.keys_of(binding);
+        let state = self.state.lock();
+        self.budget(&state, &key, &pool).is_some_and(|budget| {
+            budget.is_spent_with(self.price(&state, &pool).for_bytes(unsigned(more_bytes)))
+        })
+    }
+
+    /// Tells the allocator which budgets are spent. Call it after each change of a pool in the cluster cache.
+    pub fn enforce_budgets(&self) {
+        // The lock is held to the end, so that an older result cannot replace a newer one.
+        let state = self.state.lock();
+        let now = self.clock.now();
+        let budgets = self.budgets(&state, day_of(now)).into_iter();
+        let spent = budgets.filter_map(|(key, budget)| budget.is_spent().then_some(key));
+        let midnight = self.clock.elapsed() + until_midnight(now);
+        self.allocator.set_spent_budgets(spent.collect(), midnight);
+    }
+
+    /// The sums of all days that are kept.
+    pub(crate) fn days(&self) -> Vec<(DayKey, Arc<DaySums>)> {
+        let first = first_key(first_day(KEPT_DAYS, self.clock.now()));
+        let state = self.state.lock();
+        let kept = state.days.range(first..);
+        kept.map(|(key, sums)| (key.clone(), Arc::clone(sums)))
+            .collect()
+    }
+
+    /// Proxies without a pool count as a pool with an empty name.
+    fn keys_of(&self, binding: &Binding) -> (DayKey, PoolKey) {
+        let pool = PoolKey {
+            namespace: Arc::clone(&binding.proxy_namespace),
+            name: binding.pool.clone().unwrap_or_default(),
+        };
+        let namespace = Arc::clone(&binding.lease.namespace);
+        ((day_of(self.clock.now()), namespace), pool)
+    }
+
+    /// A pool that was deleted, or is not listed yet after a start, has the price of its last traffic.
+    fn price(&self, state: &State, key: &PoolKey) -> Money {
+        let price = match self.cluster.pool(key) {
+            Some(pool) => amount(pool.spec.price_per_gb.as_deref()),
+            None => state
+                .days
+                .values()
+                .rev()
+                .find_map(|sums| sums.last_price(key)),
+        };
+        price.unwrap_or_default()
+    }
+
+    fn budget(&self, state: &State, key: &DayKey, pool: &PoolKey) -> Option<Budget> {
+        let limit = amount(self.cluster.pool(pool)?.spec.budget_per_day.as_deref())?;
+        let cost = state
+            .days
+            .get(key)
+            .map(|sums| sums.cost(pool))
+            .unwrap_or_default();
+        Some(Budget { limit, cost })
+    }
+
+    /// The budgets of the pools that were used on a day, by leasing namespace and pool.
+    fn budgets(&self, state: &State, day: Date) -> BTreeMap<(Arc<str>, PoolKey), Budget> {
+        let days = state.days.range(first_key(day)..);
+        days.take_while(|(key, _)| key.0 == day)
+            .flat_map(|(key, sums)| sums.pools().map(move |pool| (key, pool)))
+            .filter_map(|(key, pool)| {
+                let budget = self.budget(state, key, pool)?;
+                Some(((Arc::clone(&key.1), pool.clone()), budget))
+            })
+            .collect()
+    }
+}
+
+fn first_key(day: Date) -> DayKey {
+    (day, Arc::default())
+}
+
+/// Reads a field of a pool, whose schema allows only valid amounts.
+fn amount(field: Option<&str>) -> Option<Money> {
+    field?.parse().ok()
+}
+
+fn unsigned(count: i64) -> u64 {
+    u64::try_from(count).unwrap_or(0)
+}
+
+fn until_midnight(now: Timestamp) -> Duration {
+    const DAY_MILLISECONDS: i64 = 86_400_000;
+    let passed = now.as_millisecond().rem_euclid(DAY_MILLISECONDS);
+    Duration::from_millis(unsigned(DAY_MILLISECONDS - passed))
+}

@@ -1,0 +1,257 @@
+//! Fallback pools. The numbers are those of docs/fallback.md.
+
+use std::time::Duration;
+
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::ExitMode;
+use lease_apiserver::allocator::pool_info::{PoolInfo, PoolKey};
+use serde_json::{Value, json};
+
+use super::sites::{CRAWLER, SITE};
+use super::{Caller, LEASES, Server};
+use crate::lease;
+
+const TRIAL: Duration = Duration::from_mins(10);
+
+fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
+    spec["template"] = json!({"spec": {"mode": "External"}});
+    let pool = json!({"metadata": {"name": name, "namespace": "owner"}, "spec": spec});
+    let pool: ProxyPool = serde_json::from_value(pool).unwrap();
+    let (key, allocator) = (PoolKey::of(&pool).unwrap(), &server.context.allocator);
+    allocator.observe_pool(&key, Some(PoolInfo::of(&pool)));
+    server.context.cluster.insert_pool(key.clone(), pool);
+    for exit in 0..exits {
+        let mut proxy = Server::proxy_info(&format!("{name}-{exit}"), 50);
+        (proxy.namespace, proxy.pool) = ("owner".into(), Some(key.clone()));
+        match name {
+            "dear" => (proxy.exit_mode, proxy.exit_ip) = (ExitMode::Session, None),
+            "unfit" => proxy.denied_targets = vec![SITE.to_owned()],
+            _ => {},
+        }
+        allocator.observe_proxy(proxy);
+    }
+}
+
+fn with_pools(server: Server, cheap_exits: usize) -> Server {
+    add_pool(&server, "dear", 1, json!({}));
+    add_pool(&server, "unfit", 1, json!({}));
+    let spec = json!({"fallbackPools": ["missing", "unfit", "dear"], "allowedNamespaces": {"names": ["crawlers"]}});
+    add_pool(&server, "cheap", cheap_exits, spec);
+    server
+}
+
+fn of_cheap(name: &str, mut spec: Value) -> Value {
+    spec["poolRef"] = json!({"namespace": "owner", "name": "cheap"});
+    spec["ttlSeconds"] = json!(3600);
+    if spec["target"].is_null() {
+        spec["target"] = json!(SITE);
+    }
+    lease(name, &spec)
+}
+
+async fn crawl(server: &Server, name: &str) {
+    let spec = json!({"keepsPace": true, "waitSeconds": 3600, "crawl": {"id": name}});
+    let (code, made) = server.create(&CRAWLER, &of_cheap(name, spec)).await;
+    assert_eq!(code, 201, "{made}");
+}
+
+async fn pool_of(server: &Server, name: &str) -> String {
+    let bound = async || {
+        Some(
+            server.get(name).await?["status"]["pool"]
+                .as_str()?
+                .to_owned(),
+        )
+    };
+    server.until("a proxy", bound).await
+}
+
+async fn next_pool(server: &Server, caller: &Caller, spec: Value) -> Value {
+    let (_, made) = server
+        .create_at(caller, &of_cheap("next", spec), "?dryRun=All")
+        .await;
+    made["status"]["pool"].clone()
+}
+
+/// Returns the pool that the lease has after so many pages have come through the fallback pool.
+async fn fall_back(server: &Server, name: &str, pages: usize) -> String {
+    for _ in 0..pages {
+        assert_eq!(pool_of(server, name).await, "cheap");
+        server
+            .report_status(
+                name,
+                &json!({"result": "OK", "fallbackWorked": true, "then": "Replace"}),
+            )
+            .await;
+    }
+    pool_of(server, name).await
+}
+
+async fn closed() -> Server {
+    let server = with_pools(Server::start().await, 4);
+    crawl(&server, "a").await;
+    assert_eq!(fall_back(&server, "a", 16).await, "dear");
+    server
+}
+
+fn refusal(status: u16) -> Value {
+    json!({"result": "RateLimited", "httpStatus": status, "pace": {"mayMove": true, "evidence": {"unexplained": status != 429}}})
+}
+
+async fn renew(server: &Server, name: &str) -> String {
+    assert_eq!(
+        server
+            .renew_with(&CRAWLER, name, &json!({"spec": {"ok": 9}}))
+            .await
+            .0
+            / 100,
+        2
+    );
+    pool_of(server, name).await
+}
+
+#[tokio::test]
+async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_lease_the_next() {
+    let server = closed().await;
+    assert_eq!(
+        server.get("a").await.unwrap()["status"]["fallbackPools"],
+        json!(["dear"])
+    );
+    assert_eq!(
+        next_pool(&server, &CRAWLER, json!({"target": "www.shop.example"})).await,
+        "dear"
+    );
+    assert_eq!(
+        next_pool(&server, &CRAWLER, json!({"target": "open.example"})).await,
+        "cheap"
+    );
+    assert_eq!(
+        next_pool(&server, &Caller::named("guest"), json!({})).await,
+        "cheap"
+    );
+    let (path, body) = (
+        LEASES.replace("crawlers", "others"),
+        of_cheap("b", json!({})),
+    );
+    let (_, made) = server
+        .call(&CRAWLER, "POST", &path, "application/json", Some(&body))
+        .await;
+    assert_eq!(made["status"]["pool"], "cheap", "{made}");
+}
+
+#[tokio::test]
+async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
+    let server = closed().await;
+    server
+        .site_with("crawlers", |it| it["closedPools"][0]["cause"] == "Refused")
+        .await;
+    let server = with_pools(server.restarted(Duration::from_mins(1)).await, 4);
+    assert_eq!(renew(&server, "a").await, "dear");
+    server.delete_site("crawlers").await;
+    assert_eq!(renew(&server, "a").await, "cheap");
+}
+
+#[tokio::test]
+async fn a_crawl_is_back_within_twenty_minutes_after_a_closed_hour_and_trials_start_no_cooldown() {
+    for refused in [refusal(403), json!({"result": "Banned", "then": "Replace"})] {
+        let (server, mut trials) = (closed().await, 0);
+        for minute in (2..=100).step_by(2) {
+            server.clock.advance(Duration::from_mins(2));
+            let pool = renew(&server, "a").await;
+            assert!(minute < 80 || pool == "cheap", "{minute}");
+            if pool == "cheap" && minute <= 60 {
+                trials += 1;
+                assert_eq!(
+                    server.report_status("a", &refused).await["restUntil"],
+                    Value::Null
+                );
+                assert_eq!(pool_of(&server, "a").await, "dear");
+            }
+        }
+        assert_eq!(trials, 6);
+        assert_eq!(fall_back(&server, "a", 1).await, "cheap");
+    }
+}
+
+#[tokio::test]
+async fn rate_limits_outages_and_a_full_pool_close_nothing() {
+    for status in [429, 403, 503] {
+        let server = with_pools(Server::start().await, 1);
+        crawl(&server, "a").await;
+        for _ in 0..40 {
+            server.report_status("a", &refusal(status)).await;
+            server.clock.advance(Duration::from_secs(16));
+        }
+        assert_eq!(pool_of(&server, "a").await, "cheap");
+        assert_eq!(next_pool(&server, &CRAWLER, json!({})).await, Value::Null);
+    }
+}
+
+#[tokio::test]
+async fn a_pool_stays_open_while_it_works_for_another_crawler() {
+    let server = with_pools(Server::start().await, 4);
+    crawl(&server, "a").await;
+    crawl(&server, "b").await;
+    fall_back(&server, "a", 1).await;
+    renew(&server, "b").await;
+    assert_eq!(fall_back(&server, "a", 20).await, "cheap");
+    server.clock.advance(Duration::from_mins(2));
+    assert_eq!(fall_back(&server, "a", 1).await, "dear");
+    server.report_status("b", &refusal(403)).await;
+    assert_eq!(pool_of(&server, "b").await, "dear");
+}
+
+#[tokio::test]
+async fn the_ban_of_the_last_exit_moves_waiting_leases_but_a_rate_limit_does_not() {
+    for (last, next) in [("Banned", json!("dear")), ("RateLimited", Value::Null)] {
+        let server = with_pools(Server::start().await, 2);
+        for name in ["a", "b", "waits"] {
+            crawl(&server, name).await;
+        }
+        server
+            .report_status("a", &json!({"result": "Banned", "then": "Replace"}))
+            .await;
+        server
+            .report_status("b", &json!({"result": last, "then": "Release"}))
+            .await;
+        assert_eq!(next_pool(&server, &CRAWLER, json!({})).await, next);
+        for name in ["a", "waits"].into_iter().filter(|_| !next.is_null()) {
+            assert_eq!(pool_of(&server, name).await, "dear");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_crawl_returns_at_a_rotation_but_a_session_and_a_silent_holder_stay() {
+    let server = closed().await;
+    server
+        .create(&CRAWLER, &of_cheap("me", json!({"session": "me"})))
+        .await;
+    server
+        .create(&CRAWLER, &of_cheap("silent", json!({})))
+        .await;
+    server.clock.advance(TRIAL);
+    let offer = json!({"result": "OK", "rotation": {}});
+    assert_eq!(
+        server.report_status("a", &offer).await["rotation"]["outcome"],
+        "GaveWay"
+    );
+    server.renew(&CRAWLER, "silent").await;
+    assert_eq!(pool_of(&server, "silent").await, "dear");
+    assert_eq!(renew(&server, "me").await, "dear");
+    assert_eq!(
+        next_pool(&server, &CRAWLER, json!({"session": "me"})).await,
+        "dear"
+    );
+    server
+        .report_status("me", &json!({"result": "OK", "then": "Replace"}))
+        .await;
+    assert_eq!(pool_of(&server, "me").await, "cheap");
+}
+
+#[tokio::test]
+async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
+    let server = closed().await;
+    add_pool(&server, "cheap", 0, json!({}));
+    assert_eq!(renew(&server, "a").await, "cheap");
+}

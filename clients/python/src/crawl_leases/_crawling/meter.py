@@ -1,0 +1,62 @@
+"""Counts the bytes that one request causes on the wire, which is what vendors bill."""
+
+from collections.abc import Callable, Iterable, Mapping, Sized
+from typing import TypeVar
+from weakref import WeakSet
+
+Chunk = TypeVar("Chunk", bound=Sized)
+
+#: No library shows the size of a CONNECT with its TLS handshake. It is between 2 and 7 kB, mostly for certificates.
+HANDSHAKE_BYTES = 3500
+#: For the first lines of a request and its response, and for the headers that libraries add at the last moment.
+FRAMING_BYTES = 100
+#: So many bytes of a body arrive even if nobody reads them.
+BUFFERED_BYTES = 128_000
+#: A longer Content-Length is not believed. The server would refuse a renewal with an absurd number of bytes.
+MAX_LENGTH_DIGITS = 11
+
+_known_connections: WeakSet[object] = WeakSet()
+
+
+class Meter:
+    """It passes bytes on as they come, because a program may read a body long after its request has ended."""
+
+    def __init__(self, add: Callable[[int], None]) -> None:
+        self.add = add
+        #: The part of the body that was counted before it was read.
+        self._advance = 0
+
+    def connection(self, url: object, connection: object | None) -> None:
+        """`connection` is any object that lives as long as the connection, or None if that is not used again."""
+        if str(url).startswith("https:") and connection not in _known_connections:
+            self.add(HANDSHAKE_BYTES)
+            if connection is not None:
+                _known_connections.add(connection)
+
+    def request(self, url: object, headers: Mapping[str, str]) -> None:
+        """Includes the body if the headers have its length."""
+        self.add(FRAMING_BYTES + len(str(url)) + header_bytes(headers.items()) + content_length(headers))
+
+    def response(self, method: str | None, status: int, headers: Mapping[str, str]) -> None:
+        self._advance = 0 if method == "HEAD" or status == 304 else min(content_length(headers), BUFFERED_BYTES)
+        self.add(header_bytes(headers.items()) + self._advance)
+
+    def body(self, size: int) -> None:
+        """Counts a part of a body, in the size that it has before it is decompressed."""
+        if size > self._advance:
+            self.add(size - self._advance)
+        self._advance = max(0, self._advance - size)
+
+    def chunk(self, chunk: Chunk) -> Chunk:
+        self.body(len(chunk))
+        return chunk
+
+
+def header_bytes(headers: Iterable[tuple[Sized, Sized]]) -> int:
+    return sum(len(name) + len(value) + len(": \r\n") for name, value in headers)
+
+
+def content_length(headers: Mapping[str, str]) -> int:
+    """Returns 0 if it is unknown."""
+    length = headers.get("content-length") or ""
+    return int(length) if length.isascii() and length.isdigit() and len(length) <= MAX_LENGTH_DIGITS else 0

@@ -1,0 +1,146 @@
+"""The server's sums are compared with the requests that a site has seen, and with the bytes in its tunnels."""
+
+import asyncio
+import gzip
+import random
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+from crawling.run import crawl, pages
+from crawling.system import wait_for
+from crawling.usage import usage
+from test_adapters import TOO_MANY, each_library
+
+from crawl_leases import lease
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.crawlee import LeaseHttpClient
+from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+
+PAGES = 5
+#: It has about 10 kB when it is compressed, and seven times as much before.
+TEXT = "".join(f'<li class="product in-stock on-sale">{random.Random(n).random():.12f}</li>\n' for n in range(1100))
+GZIP, CHUNKED = {"Content-Encoding": "gzip"}, {"Transfer-Encoding": "chunked"}
+PACKED = gzip.compress(TEXT.encode(), 6)
+RESPONSES = {
+    "large": (200, {}, TEXT * 5),
+    "gzip": (200, GZIP, PACKED),
+    "chunked": (200, GZIP | CHUNKED, PACKED),
+    "new connections": (200, GZIP | {"Connection": "close"}, PACKED),
+}
+
+
+def sites_with(web, responses):
+    sites = {kind: web.site() for kind in responses}
+    for kind, site in sites.items():
+        site.page = responses[kind]
+    return sites
+
+
+def assert_true_counts(sites):
+    for kind, site in sites.items():
+        counted = usage(site)
+        print(f"{kind}: {counted['bytes'] / site.bytes.total():.2f}")
+        assert counted["bytes"] == pytest.approx(site.bytes.total(), rel=0.15), kind
+        assert (counted["pages"], counted["refusals"], counted["errors"]) == (PAGES, 0, 0), kind
+
+
+@asynccontextmanager
+async def client(library):
+    """Yields a function that fetches a page without a rule, so that most libraries read its body late."""
+
+    async def with_requests(url, body, streams):
+        data = iter([body]) if body and streams else body
+        return session.request("PUT" if body else "GET", url, data=data, stream=streams, verify=False).content
+
+    async def with_httpx(url, body, streams):
+        return session.request("PUT" if body else "GET", url, content=iter([body]) if body and streams else body)
+
+    async def parts(body):
+        yield body
+
+    async def with_async_httpx(url, body, streams):
+        await session.request("PUT" if body else "GET", url, content=parts(body) if body and streams else body)
+
+    async def with_aiohttp(url, body, streams):
+        data = parts(body) if body and streams else body
+        await (await session.request("PUT" if body else "GET", url, data=data, ssl=False)).read()
+
+    async def with_crawlee(url, body, streams):
+        if not streams:
+            return await session.send_request(url, method="PUT" if body else "GET", payload=body)
+        async with session.stream(url, method="PUT" if body else "GET", payload=body) as response:
+            return [chunk async for chunk in response.read_stream()]
+
+    match library:
+        case "requests":
+            with LeaseSession("six") as session:
+                yield with_requests
+        case "httpx":
+            with httpx.Client(transport=LeaseTransport("six", verify=False)) as session:
+                yield with_httpx
+        case "async httpx":
+            async with httpx.AsyncClient(transport=AsyncLeaseTransport("six", verify=False)) as session:
+                yield with_async_httpx
+        case "aiohttp":
+            async with lease_session(LeaseMiddleware("six")) as session:
+                yield with_aiohttp
+        case "crawlee":
+            async with LeaseHttpClient("six", impit={"verify": False}) as session:
+                yield with_crawlee
+
+
+@each_library
+def test_an_adapter_counts_the_bytes_on_the_wire(library, web):
+    sites = sites_with(web, RESPONSES | {"upload": None})
+
+    async def main():
+        async with client(library) as fetch:
+            for kind, site in sites.items():
+                for number, url in enumerate(pages(site.https, PAGES)):
+                    await fetch(url, PACKED if kind == "upload" else None, streams=number % 2 == 0)
+
+    asyncio.run(main())
+    assert_true_counts(sites)
+
+
+def test_scrapy_counts_the_bytes_on_the_wire(web, tmp_path):
+    sites = sites_with(web, RESPONSES)
+    crawl(tmp_path, [url for site in sites.values() for url in pages(site.https, PAGES)])
+    assert_true_counts(sites)
+
+
+@pytest.mark.parametrize("pace", [True, False])
+def test_each_request_counts_once_whatever_its_verdict(shop, pace):
+    shop.break_first(502)
+    shop.ban_first(1, TOO_MANY)
+    with LeaseSession("six", pace=pace) as session:
+        for url in [*pages(shop.https, 3), f"{shop.https}/forbidden", *pages(shop.https, 3)]:
+            session.get(url, verify=False)
+    refusals, counted = sum(visit.was_refused for visit in shop.visits), usage(shop)
+    assert len(shop.visits) - refusals > 6, "there was a control request"
+    expected = len(shop.visits) - refusals, refusals, shop.proxy_errors
+    assert (counted["pages"], counted["refusals"], counted["errors"]) == expected
+
+
+def test_a_body_counts_although_its_lease_has_ended(shop):
+    shop.page = (200, CHUNKED, TEXT)
+    with LeaseSession("six") as session:
+        response = session.get(shop.https, stream=True, verify=False)
+    assert response.text == TEXT
+    wait_for("the bytes", lambda: usage(shop)["bytes"] > len(TEXT))
+    assert usage(shop)["pages"] == 1
+
+
+def test_a_single_lease_counts_what_its_program_reports(shop):
+    with lease("six", target=shop.host) as proxy:
+        proxy.ok(bytes=1)
+        proxy.ok(bytes=20)
+        proxy.error()
+        proxy.rate_limited(bytes=300)
+        proxy.banned(bytes=4000)
+        proxy.rotate()
+    assert +usage(shop) == {"pages": 3, "refusals": 2, "errors": 1, "bytes": 4321}

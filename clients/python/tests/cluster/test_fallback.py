@@ -1,0 +1,182 @@
+"""Crawlers name the pool `cheap`, and sites refuse it."""
+
+import itertools
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+from crawling.endless import Crawler
+from crawling.node import connect
+from crawling.proxy_sites import site_status
+from crawling.run import Run, crawl, pages
+from crawling.system import cooldowns, killed, kubectl, namespace, pools, wait_for
+from crawling.usage import usage
+from crawling.web import EXITS, FORBIDDEN
+from test_nodejs import FETCH, run
+
+from crawl_leases import NoProxyAvailable
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+
+CHEAP = EXITS[:4]
+#: With this price, the cost is the number of megabytes.
+PRICE, PAGE = "1000", (200, {}, "x" * 20_000)
+#: A kill of the server may lose the sums of so many seconds.
+UNSAVED_SECONDS = 10
+_numbers = itertools.count()
+
+
+@contextmanager
+def two_pools(web, *, gateway=False, **spec):
+    """Their names are new, so that no earlier test has spent their budget."""
+    number = next(_numbers)
+    cheap, dear = f"cheap-{number}", f"dear-{number}"
+    members = {"maxLeases": 8} | ({"exit": {"mode": "Rotating"}} if gateway else {})
+    wanted = {dear: ([web.rotating] if gateway else web.static[4:], members), cheap: (web.static[:4], {"maxLeases": 8})}
+    with pools(web, wanted, {cheap: {"fallbackPools": [dear]}, dear: {"pricePerGB": PRICE, **spec}}):
+        yield SimpleNamespace(cheap=cheap, dear=dear)
+
+
+@pytest.fixture
+def pool(web):
+    with two_pools(web) as names:
+        yield names
+
+
+def close(site, section="/"):
+    site.page = PAGE
+    site.policy = lambda visit: FORBIDDEN if visit.address in CHEAP and visit.path.startswith(section) else None
+
+
+def closed_pools(site):
+    return [pool["name"] for pool in site_status(site).get("closedPools", ())]
+
+
+def paid_paths(site):
+    return [visit.path for visit in site.visits if visit.address not in CHEAP]
+
+
+def true_cost(site):
+    return sum(count for exit, count in site.bytes.items() if exit not in CHEAP) / 1e6
+
+
+def set_budget(pool, budget):
+    kubectl("patch", "proxypool", pool.dear, "--type=merge", "-p", json.dumps({"spec": {"budgetPerDay": budget}}))
+
+
+@pytest.mark.alone
+def test_a_spider_pays_only_for_the_closed_site_and_a_restart_keeps_the_sums(web, shop, pool, tmp_path):
+    close(shop)
+    other = web.site()
+    urls = pages(shop.https, 40) + pages(other.https, 20)
+    spider = crawl(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap)
+    assert spider.parsed == set(urls) and "giving up" not in spider.log
+    assert spider.log.count(f"has come through pool {pool.dear}") == 1
+    wait_for("the closed pool", lambda: closed_pools(shop) == [pool.cheap])
+    with killed("lease-apiserver", gently=True):
+        pass
+    rows = json.loads(kubectl("px", "top", "--since=2d", "--by=site,pool", "-o", "json"))
+    (paid,) = [row for row in rows if row["cost"] and row["site"] in (shop.host, other.host)]
+    assert (paid["site"], paid["pool"], paid["pages"]) == (shop.host, f"{namespace()}/{pool.dear}", 40)
+    assert paid["cost"] == pytest.approx(true_cost(shop), rel=0.15)
+    assert usage(shop)["refusals"] == sum(visit.was_refused for visit in shop.visits)
+    assert closed_pools(shop) == [pool.cheap] and paid_paths(other) == []
+
+
+@pytest.mark.parametrize(("gateway", "options"), [(True, {}), (False, {"pace": False}), (False, {"session": "me"})])
+def test_a_second_crawler_goes_straight_to_the_fallback_pool(web, shop, gateway, options):
+    close(shop)
+    with two_pools(web, gateway=gateway) as pool:
+        with LeaseSession(pool.cheap, **options) as session:
+
+            def needs_one_request():
+                earlier = len(shop.visits)
+                assert session.get(f"{shop.http}/{earlier}").ok
+                return len(shop.visits) == earlier + 1
+
+            wait_for("the move of the first crawler", needs_one_request)
+        shop.visits.clear()
+        with LeaseSession(pool.cheap) as second:
+            assert second.get(shop.http).ok and len(shop.visits) == 1
+
+
+def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
+    close(shop, "/search")
+    with LeaseSession(pool.cheap) as session:
+        for number in range(8):
+            assert session.get(f"{shop.http}/page/{number}").ok and session.get(f"{shop.http}/search/{number}").ok
+        assert session.post(f"{shop.http}/search/once", data=iter([b"a"])).status_code == 403
+        assert paid_paths(shop) == pages("", 8, "search")
+        assert session.get(f"{shop.http}/forbidden").status_code == 403
+    assert closed_pools(shop) == [] and cooldowns(shop) == set()
+    for options in ({"retries": 0}, {"session": "me"}):
+        with LeaseSession(pool.cheap, **options) as session:
+            assert session.get(shop.http).ok and session.get(f"{shop.http}/search").status_code == 403
+
+
+def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch):
+    monkeypatch.setattr("crawl_leases._crawling.detour.WAIT_SECONDS", 4)
+    close(shop)
+    with two_pools(web, budgetPerDay="0.01") as pool:
+        with LeaseSession(pool.dear) as session:
+            session.get(shop.http)
+        with ThreadPoolExecutor() as threads, LeaseSession(pool.cheap) as session:
+            waiting = threads.submit(session.get, shop.http)
+            wait_for("the reason", lambda: "budgetPerDay" in caplog.text)
+            shop.policy = lambda visit: None
+            assert waiting.result(90).ok and len(paid_paths(shop)) == 1
+
+
+@pytest.mark.alone
+def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
+    close(shop)
+    shop.delay, urls, renewal_seconds = 0.5, pages(shop.https, 120), 5
+    settings = {"CRAWL_LEASES_TTL": 3 * renewal_seconds, "CONCURRENT_REQUESTS": 2}
+    cost_per_second = 2 / shop.delay * len(PAGE[2]) / 1e6
+    with two_pools(web, budgetPerDay="1") as pool, Run(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap, **settings) as spider:
+        wait_for("half of the budget", lambda: usage(shop)["cost"] > 0.5)
+        with killed("lease-apiserver"):
+            pass
+        wait_for("the reason", lambda: "budgetPerDay" in spider.log)
+        assert 0.85 < true_cost(shop) < 1 + (renewal_seconds + UNSAVED_SECONDS) * cost_per_second
+        with LeaseSession(pool.cheap, wait=5) as session, pytest.raises(NoProxyAvailable, match="budgetPerDay"):
+            session.get(shop.http)
+        set_budget(pool, "100")
+        shop.delay = 0
+    assert spider.parsed == set(urls)
+
+
+def test_a_crawl_returns_when_its_site_opens(shop, pool):
+    close(shop)
+    shop.delay = 0.5
+    with Crawler("requests", shop.http, pool=pool.cheap, ttl=15) as crawler:
+        wait_for("the closed pool", lambda: closed_pools(shop))
+        shop.policy = lambda visit: None
+        wait_for("the trial", lambda: not closed_pools(shop), timeout=180)
+        wait_for("the return", lambda: all(visit.address in CHEAP for visit in shop.visits[-100:]))
+        assert crawler.lost == []
+
+
+@pytest.mark.parametrize("section", ["/", "/search"], ids=["site", "section"])
+def test_fetch_falls_back_in_node(shop, pool, section):
+    close(shop, section)
+    shop.delay = 0.05
+    urls = [f"{shop.https}/{kind}/{number}" for number in range(12) for kind in ("page", "search")]
+    text = """
+        const fetch = leaseFetch({ tls });
+        for (const url of urls) {
+            const response = await fetch(url);
+            assert.equal(response.status, 200, url);
+            await response.text();
+        }"""
+    with connect(pool.cheap) as forwarder:
+        run(forwarder, FETCH + text, urls=urls)
+    if section == "/":
+        wait_for("the closed pool", lambda: closed_pools(shop) == [pool.cheap])
+    else:
+        assert paid_paths(shop) == pages("", 12, "search") and closed_pools(shop) == []
+    assert usage(shop)["cost"] == pytest.approx(true_cost(shop), rel=0.15)
+    assert usage(shop)["refusals"] == sum(visit.was_refused for visit in shop.visits)

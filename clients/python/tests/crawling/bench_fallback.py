@@ -1,0 +1,170 @@
+"""The benchmark `fallback` of docs/benchmarks.md: python -m crawling.bench_fallback"""
+
+import json
+import math
+import os
+import re
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+
+from .bench import RESULTS
+from .bench_rate_limit import EXITS, Bench, Case, Kind, positive, side_by_side
+from .limits import Blocklist, Bucket, Limit, Outage
+from .system import pools
+from .usage import usage
+from .web import FORBIDDEN
+
+CHEAP_EXITS = frozenset(EXITS)
+CHEAP_PRICE, EXPENSIVE_PRICE = 0.15, 4.0
+PAGE, PAGE_SECONDS, REFUSAL_SECONDS = (200, {}, b"x" * 100_000), 4, 0.2
+#: The site `reopens` is closed between these seconds of its crawl.
+CLOSES_AT, OPENS_AT = 20, 240
+DEFAULT_CASES = r"-10/|^(?!down|reopens).*-100/scrapy"
+
+
+class Closed(Limit):
+    """Refuses every so many pages to the cheap exits, between two seconds of the crawl."""
+
+    def __init__(self, every: int = 1, start: float = 0, end: float = math.inf) -> None:
+        super().__init__()
+        self._every, self._start, self._end = every, start, end
+
+    def refusal_of(self, visit, now):
+        is_closed = self._start <= (now - self._hits[0].at if self._hits else 0) < self._end
+        is_in_section = int(visit.path.rpartition("/")[2]) % self._every == 0
+        return FORBIDDEN if is_closed and is_in_section and visit.address in CHEAP_EXITS else None
+
+
+class CheapBlocklist(Blocklist):
+    def refusal(self, address, now):
+        return super().refusal(address, now) if address in CHEAP_EXITS else None
+
+
+@dataclass(frozen=True)
+class Setup(Kind):
+    """Its `goals` are the least share of the pages and the greatest share of the cost that `reference` gives alone."""
+
+    reference: str = "cheap"
+    #: The pool that the crawler names: `both` is the cheap one with a fallback.
+    uses: str = "both"
+
+    @property
+    def pool(self) -> str:
+        return self.uses if self.uses == "expensive" else f"{self.uses}-{self.exits}"
+
+
+_site = partial(Setup, rate=None, length=3, goals=(0.95, 1.1), page_seconds=PAGE_SECONDS, has_tls=True)
+SITES = {
+    "open": _site("open", Limit, length=1),
+    "limited": _site("one request in 5 s", partial(Bucket, 0.2, 1, retry_after=5)),
+    "partly": _site("closed to 60 % of the cheap exits", partial(CheapBlocklist, 3)),
+    "down": _site("down for 150 s", partial(Outage, 150), length=5),
+    "closed": _site("closed", Closed, goals=(0.9, 1.1), reference="expensive"),
+    "section": _site("a fifth of the pages closed", partial(Closed, 5), goals=(0, 0.3), reference="expensive"),
+    "reopens": _site("closed for 220 s", partial(Closed, 1, CLOSES_AT, OPENS_AT), length=15, reference=""),
+}
+
+
+@dataclass
+class Result:
+    rate: float
+    #: For 1,000 good pages, by the bytes that have passed the proxies.
+    cost: float
+    lost: int
+    #: The bytes that the server has counted, as a share of those.
+    counted: float
+    #: The second of the crawl in which the last request came through the expensive pool.
+    last_paid: float
+
+
+class FallbackBench(Bench):
+    def measure(self, case: Case) -> Result:
+        with self._site(case.kind) as (site, limit, url):
+            site.page, site.refusal_delay = PAGE, REFUSAL_SECONDS
+            with self._crawler(case.client.partition("-alone")[0], case.kind, url) as crawler:
+                watched = self._watch(case.kind, limit, [crawler])
+        time.sleep(PAGE_SECONDS)
+        hits = limit.hits
+        cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in site.bytes.items())
+        paid = [hit.at for hit, visit in zip(hits, site.visits, strict=True) if visit.address not in CHEAP_EXITS]
+        return Result(
+            _good_pages(watched.hits) / watched.seconds,
+            cost / 1e6 / max(1, _good_pages(hits)),
+            watched.lost,
+            usage(site)["bytes"] / site.bytes.total(),
+            max(paid, default=hits[0].at) - hits[0].at,
+        )
+
+    def _options(self, client: str, kind: Kind) -> dict[str, object]:
+        if client == "crawlee-tiers":
+            return {"tiered_proxy_urls": [self.proxies[: kind.exits], [self.rotating]]}
+        return super()._options(client, kind)
+
+
+def _good_pages(hits) -> int:
+    """A control request repeats a page, and adds none."""
+    return len({hit.path for hit in hits if not hit.was_refused})
+
+
+def all_cases() -> Iterator[Case]:
+    for name, site in SITES.items():
+        for exits in (10, 100):
+            case, kind = partial(Case, f"{name}-{exits}", measure=FallbackBench.measure, load=0.04), replace(site, exits=exits)
+            for client in ("scrapy", "requests", "fetch"):
+                yield case(client, kind)
+                if kind.reference == "cheap" or (name, exits) == ("closed", 10):
+                    yield case(f"{client}-alone", replace(kind, uses=kind.reference))
+            yield case("crawlee-tiers", kind)
+
+
+def report(cases: list[Case], results: dict[str, Result]) -> str:
+    """Also saves the table and the comparisons."""
+    lines = ["| case | pages a second | cost of 1,000 | pages lost | bytes counted | goals |", "|---" * 6 + "|"]
+    comparisons = []
+    for case in (case for case in cases if case.name in results):
+        ours, (least, most) = results[case.name], case.kind.goals
+        goals = []
+        if alone := results.get(f"{'closed-10' if case.kind.reference == 'expensive' else case.site}/{case.client}-alone"):
+            peer = f"the {case.kind.reference} pool"
+            goals = [("pages", ours.rate, alone.rate, peer, ">=", least), ("cost", ours.cost, alone.cost, peer, "<=", most)]
+        elif not case.kind.reference:
+            goals = [("return", ours.last_paid - OPENS_AT, 60, "a minute", "<=", 20)]
+        notes = []
+        for unit, value, reference, peer, sign, goal in goals:
+            ratio = value / reference
+            is_met = ratio >= goal if sign == ">=" else ratio <= goal
+            names = {"name": f"{case.name}: {unit}", "unit": unit, "peerName": peer, "goal": f"{sign} {goal}"}
+            comparisons.append(names | {"ours": value, "peer": reference, "ratio": ratio, "met": is_met})
+            notes.append(f"{unit}: {ratio:.2f} times {peer}{'' if is_met else ' (not met)'}")
+        counted = f"{100 * ours.counted:.0f} %" if ours.counted else ""
+        lines.append(f"| {case.name} | {ours.rate:.2f} | {ours.cost:.4f} | {ours.lost} | {counted} | {'; '.join(notes)} |")
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    (RESULTS / "fallback.json").write_text(json.dumps(comparisons, indent=2))
+    (RESULTS / "fallback.md").write_text(table := "\n".join([*lines, ""]))
+    return table
+
+
+def main() -> None:
+    pattern = os.environ.get("FALLBACK_BENCH_CASES") or DEFAULT_CASES
+    if not (cases := [case for case in all_cases() if re.search(pattern, case.name)]):
+        names = ", ".join(case.name for case in all_cases())
+        sys.exit(f"error: FALLBACK_BENCH_CASES matches none of these cases: {names}")
+    cores, results = positive("FALLBACK_BENCH_CORES", 1), {}
+    with FallbackBench(60) as bench:
+        members = {case.kind.pool: (bench.proxies[: case.kind.exits], {"maxLeases": 100}) for case in cases}
+        members["expensive"] = [bench.rotating], {"maxLeases": 1000, "exit": {"mode": "Rotating"}}
+        specs = {name: {"fallbackPools": ["expensive"]} for name in members if name.startswith("both")}
+        with pools(bench, members, specs):
+            for case, future in side_by_side(bench, cases, cores):
+                print(f"{case.name}: {future.exception() or future.result()!r}", flush=True)
+                if not future.exception():
+                    results[case.name] = future.result()
+    print(report(cases, results))
+    sys.exit(len(results) < len(cases))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,16 @@
+"""What the server has counted for a site."""
+
+from collections import Counter
+
+from .system import objects
+from .web import Site
+
+
+def usage(site: Site, pool: str | None = None) -> Counter[str]:
+    """The sums of all days: pages, refusals, errors, bytes and cost."""
+    sums: Counter[str] = Counter()
+    for day in objects("proxyusages"):
+        for row in day["status"]["rows"]:
+            if row.get("site") == site.host and pool in (None, row.get("pool")):
+                sums.update({name: float(value) for name, value in row["total"].items()})
+    return sums

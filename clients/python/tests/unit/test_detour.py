@@ -1,0 +1,100 @@
+"""Pages go through fallback pools, against a server that never closes a pool."""
+
+from contextlib import contextmanager
+
+import pytest
+from test_pacing import Server, short_pauses  # noqa: F401
+
+from crawl_leases import ApiError
+from crawl_leases._crawling.adapter import Adapter, Library, run_blocking
+
+
+class Pools(Server):
+    def __init__(self, forbidden=()):
+        super().__init__(proxies=200)
+        self._forbidden, self._pools = forbidden, {}
+
+    async def create(self, metadata, spec, patience):
+        assert spec["poolRef"]["namespace"] == "shared"
+        self._asked = spec["poolRef"]["name"]
+        if self._asked in self._forbidden:
+            raise ApiError(403, "Forbidden", "not yours")
+        return await super().create(metadata, spec, patience)
+
+    def _grant(self, name, keeps_pace):
+        lease, pool = super()._grant(name, keeps_pace), self._pools.setdefault(name, self._asked)
+        lease.status.update(pool=pool, fallbackPools=["b", "c"] if pool == "a" else [])
+        return lease
+
+    def has_heard_of_detour(self):
+        return any(spec.get("fallbackWorked") for spec in self.reports)
+
+
+class Response:
+    def __init__(self, status):
+        self.status = status
+
+
+class Scripted(Library):
+    """A request is a function that gets the pool, and returns the status code."""
+
+    extra, blocks, network_errors = "requests", True, ()
+    open = staticmethod(lambda use: use.exit.pool)
+    head = staticmethod(lambda response: (response.status, {}))
+    was_not_sent = None
+
+    async def send(self, transport, request, meter):
+        return Response(request(transport))
+
+    async def close(self, _):
+        pass
+
+    discard = close
+
+
+@contextmanager
+def crawler(server):
+    """Yields a function that takes the status code for each pool. It returns the last one, and the pools in order."""
+    adapter, statuses, pools = Adapter(Scripted(), "shared/a", client=server, retries=2), {}, []
+
+    def fetch(method="GET", **given):
+        statuses.update(given)
+        pools.clear()
+        fetching = adapter.fetch(lambda pool: pools.append(pool) or statuses[pool], method, f"https://{server.site}/")
+        return run_blocking(fetching).status, "".join(pools)
+
+    try:
+        yield fetch
+    finally:
+        run_blocking(adapter.close())
+
+
+@pytest.mark.parametrize(
+    ("forbidden", "statuses", "expected"),
+    [
+        ("", {"a": 403, "b": 200}, (200, "aaab")),
+        ("", {"a": 403, "b": 403, "c": 200}, (200, "aaabbbbbbc")),
+        ("", {"a": 503, "b": 503, "c": 503}, (503, "aaabbcc")),
+        ("b", {"a": 403, "c": 200}, (200, "aaac")),
+        ("bc", {"a": 403}, (403, "aaaa")),
+        ("", {"a": 403, "b": 500, "method": "POST"}, (500, "aaab")),
+    ],
+)
+def test_a_page_tries_the_pools_that_it_may_use_in_their_order(forbidden, statuses, expected):
+    with crawler(Pools(forbidden)) as fetch:
+        assert fetch(**statuses) == expected
+
+
+@pytest.mark.parametrize(("later", "is_closed"), [(503, True), (200, False)])
+def test_an_outage_that_ends_during_a_detour_is_not_reported(later, is_closed):
+    with crawler(server := Pools()) as fetch:
+        assert fetch(a=503, b=200)[0] == fetch(a=later)[0] == 200
+    assert server.has_heard_of_detour() == is_closed
+
+
+def test_a_page_that_waits_for_a_silent_pool_makes_an_early_detour(monkeypatch):
+    monkeypatch.setattr("crawl_leases._crawling.detour.SILENT_SECONDS", 0)
+    with crawler(Pools()) as fetch:
+        assert fetch(a=200) == (200, "a")
+        # The third request is the control request.
+        assert fetch(a=403, b=200) == (200, "aaab")

@@ -1,0 +1,264 @@
+//! `ProxyUsage` and `PoolUsage`: the daily sums of requests, bytes and cost.
+//!
+//! Both kinds show the same sums, one to those who lease and one to the owners of pools, so that RBAC can tell them apart.
+//! They can be read, but not watched.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::civil::Date;
+use jiff::tz::Offset;
+use jiff::{Timestamp, ToSpan};
+use kube::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// For how many days the sums are kept, including today.
+pub const KEPT_DAYS: u8 = 35;
+
+/// The day in UTC on which something counts.
+pub fn day_of(time: Timestamp) -> Date {
+    Offset::UTC.to_datetime(time).date()
+}
+
+/// The first of so many days that end with the day of `now`.
+pub fn first_day(days: u8, now: Timestamp) -> Date {
+    day_of(now).saturating_sub((i32::from(days) - 1).days())
+}
+
+/// The day that a `ProxyUsage` describes.
+#[derive(CustomResource, Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[kube(
+    group = "leases.crawl.example.com",
+    version = "v1alpha1",
+    kind = "ProxyUsage",
+    namespaced,
+    status = "UsageStatus",
+    doc = "What the leases of this namespace have used on one day, in all pools. It is kept for 35 days.",
+    derive = "Default",
+    printcolumn(
+        name = "Pages",
+        json_path = ".status.total.pages",
+        type_ = "integer",
+        description = "Responses that were no refusal"
+    ),
+    printcolumn(
+        name = "Cost",
+        json_path = ".status.total.cost",
+        type_ = "string",
+        description = "Estimated cost"
+    )
+)]
+#[non_exhaustive]
+pub struct ProxyUsageSpec {
+    /// The day in UTC, such as 2026-05-04. It is also the name of the object.
+    pub day: String,
+}
+
+/// The day that a `PoolUsage` describes.
+#[derive(CustomResource, Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[kube(
+    group = "leases.crawl.example.com",
+    version = "v1alpha1",
+    kind = "PoolUsage",
+    namespaced,
+    status = "UsageStatus",
+    doc = "What the leases of all namespaces have used on one day, in the pools of this namespace. It is kept for 35 days.",
+    derive = "Default",
+    printcolumn(
+        name = "Pages",
+        json_path = ".status.total.pages",
+        type_ = "integer",
+        description = "Responses that were no refusal"
+    ),
+    printcolumn(
+        name = "Cost",
+        json_path = ".status.total.cost",
+        type_ = "string",
+        description = "Estimated cost"
+    )
+)]
+#[non_exhaustive]
+pub struct PoolUsageSpec {
+    /// The day in UTC, such as 2026-05-04. It is also the name of the object.
+    pub day: String,
+}
+
+/// What lease holders have reported on that day.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub struct UsageStatus {
+    /// The sum of all rows.
+    pub total: UsageTotals,
+    /// One row for each leasing namespace, pool and site.
+    pub rows: Vec<UsageRow>,
+}
+
+/// What one namespace has used of one pool for one site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct UsageRow {
+    /// The namespace of the leases.
+    pub namespace: String,
+    /// The namespace of the proxies.
+    pub pool_namespace: String,
+    /// The name of their pool. It is missing for proxies without a pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// The registrable domain. It is missing for the sum of all other sites, and of leases without a site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// The sums.
+    pub total: UsageTotals,
+}
+
+/// Requests by result, their bytes and their cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub struct UsageTotals {
+    /// Responses that were no refusal, whatever their status code.
+    #[schemars(with = "i64")]
+    pub pages: u64,
+    /// Requests that the site has refused, including bans and rate limits.
+    #[schemars(with = "i64")]
+    pub refusals: u64,
+    /// Requests without a response.
+    #[schemars(with = "i64")]
+    pub errors: u64,
+    /// Bytes sent and received.
+    #[schemars(with = "i64")]
+    pub bytes: u64,
+    /// The bytes at the `pricePerGB` that the pool had when they were reported, as a decimal number.
+    #[schemars(with = "String")]
+    pub cost: Money,
+}
+
+impl UsageTotals {
+    /// Adds other sums. Each number stays within what clients of Kubernetes can read.
+    pub fn add(&mut self, other: Self) {
+        for (sum, number) in [
+            (&mut self.pages, other.pages),
+            (&mut self.refusals, other.refusals),
+            (&mut self.errors, other.errors),
+            (&mut self.bytes, other.bytes),
+        ] {
+            *sum = sum.saturating_add(number).min(i64::MAX.unsigned_abs());
+        }
+        self.cost = self.cost.saturating_add(other.cost);
+    }
+
+    /// Orders sums by their cost, then by their bytes, and then by their requests.
+    pub fn rank(&self) -> (Money, u64, u64) {
+        (
+            self.cost,
+            self.bytes,
+            self.pages.saturating_add(self.refusals),
+        )
+    }
+
+    /// What 1,000 pages have cost, including the refusals on the way. It is `None` without pages.
+    pub fn cost_per_1000_pages(&self) -> Option<Money> {
+        self.cost
+            .0
+            .saturating_mul(1000)
+            .checked_div(self.pages.into())
+            .map(Money)
+    }
+}
+
+/// An amount with 15 decimal places. A price has at most six, so even the cost of one byte is exact.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+#[non_exhaustive]
+pub struct Money(u128);
+
+/// A text is not an amount of money.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a decimal number such as 4.00")]
+#[non_exhaustive]
+pub struct InvalidMoney(String);
+
+impl Money {
+    const PLACES: usize = 15;
+    const UNIT: u128 = 1_000_000_000_000_000;
+    const BYTES_PER_GB: u128 = 1_000_000_000;
+
+    /// The cost of so many bytes, if this is the price of a GB.
+    pub fn for_bytes(self, bytes: u64) -> Self {
+        Self((self.0 / Self::BYTES_PER_GB).saturating_mul(bytes.into()))
+    }
+
+    /// Adds another amount.
+    pub fn saturating_add(self, other: Self) -> Self {
+        Self(self.0.saturating_add(other.0))
+    }
+
+    /// The approximate amount, for metrics and charts.
+    #[expect(
+        clippy::as_conversions,
+        clippy::cast_precision_loss,
+        reason = "the result is approximate"
+    )]
+    pub fn to_f64(self) -> f64 {
+        self.0 as f64 / Self::UNIT as f64
+    }
+}
+
+impl FromStr for Money {
+    type Err = InvalidMoney;
+
+    fn from_str(text: &str) -> Result<Self, InvalidMoney> {
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        let is_valid =
+            whole.starts_with(|c: char| c.is_ascii_digit()) && fraction.len() <= Self::PLACES;
+        match format!("{whole}{fraction:0<width$}", width = Self::PLACES).parse() {
+            Ok(amount) if is_valid => Ok(Self(amount)),
+            Ok(_) | Err(_) => Err(InvalidMoney(text.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for Money {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (whole, fraction) = (self.0 / Self::UNIT, self.0 % Self::UNIT);
+        let text = format!("{whole}.{fraction:0width$}", width = Self::PLACES);
+        f.write_str(text.trim_end_matches('0').trim_end_matches('.'))
+    }
+}
+
+impl TryFrom<String> for Money {
+    type Error = InvalidMoney;
+
+    fn try_from(text: String) -> Result<Self, InvalidMoney> {
+        text.parse()
+    }
+}
+
+impl From<Money> for String {
+    fn from(amount: Money) -> Self {
+        amount.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn costs_are_exact_from_the_smallest_price_to_the_largest() {
+        for (price, bytes, cost) in [
+            ("0.000001", 1, "0.000000000000001"),
+            ("4.00", 2_500_000_000, "10"),
+            ("0", 7, "0"),
+            ("999999999.999999", 1_000_000_000_000_000, "999999999999999"),
+        ] {
+            let found = price.parse::<Money>().unwrap().for_bytes(bytes);
+            assert_eq!(found.to_string(), cost);
+            assert_eq!(cost.parse(), Ok(found));
+        }
+        for text in ["", "-1", "+1", ".5", "1e3", "1.2.3", "0.0000000000000001"] {
+            assert!(text.parse::<Money>().is_err(), "{text}");
+        }
+    }
+}

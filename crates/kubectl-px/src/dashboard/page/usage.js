@@ -1,0 +1,62 @@
+// Pages, refusals, traffic and cost: a chart of the days for each, and a table by site, pool and namespace.
+
+import { columnChart } from "./chart.js";
+import { h } from "./dom.js";
+import { card, empty, filterBox, filtered, hrefWith, isRead, longTable, none, number, refusal, route, sum } from "./widgets.js";
+
+const PERIODS = new Map([["1", "Today"], ["7", "7 days"], ["35", "35 days"]]);
+const period = () => (PERIODS.has(route().params.days) ? route().params.days : "7");
+export const usageRequest = () => `api/usage?${period()}`;
+
+function money(value) {
+  const digits = value > 0 && value < 0.1 ? { maximumSignificantDigits: 2 } : { minimumFractionDigits: 2, maximumFractionDigits: 2 };
+  return value.toLocaleString("en-US", digits);
+}
+
+function bytes(value) {
+  const [unit, size] = [["GB", 1e9], ["MB", 1e6], ["kB", 1e3]].find(([, size]) => value >= size) ?? ["B", 1];
+  return `${number(Number((value / size).toPrecision(3)))} ${unit}`;
+}
+
+const MEASURES = { pages: ["Pages", number], refusals: ["Refusals", number], bytes: ["Traffic", bytes], cost: ["Cost", money] };
+
+export function dailyCharts({ dates, days }, fields = Object.keys(MEASURES)) {
+  const figure = (field) => {
+    const [title, format] = MEASURES[field];
+    const values = dates.map((date) => days.find(({ day }) => day === date)?.[field] ?? 0);
+    const summary = `${format(values.at(-1))} today, ${format(sum(values, (value) => value))} in ${dates.length} days`;
+    const drawn = columnChart({ names: dates, values, format, description: `${title} a day: ${summary}` });
+    return h(`figure.${field}`, drawn, h("figcaption", h("span", `${title} a day`), summary));
+  };
+  return h("div.charted", fields.map(figure));
+}
+
+export function usage(_, sums) {
+  if (!sums) return card("Usage", h("p.empty", "Reading the daily sums …"));
+  const { access, days, rows, maxRows } = sums;
+  if (access.state === "notServed") return card("Usage", h("p.empty", "Upgrade lease-apiserver to see the daily sums."));
+  const notice = !isRead(access) && refusal("proxyusages", access);
+  if (!days.length) return card("Usage", notice, empty("Crawlers have reported no requests", access));
+  const names = (row) => [row.site, row.pool, row.namespace];
+  const measures = Object.entries({ ...MEASURES, costPer1000Pages: ["Cost of 1,000 pages", money] });
+  const columns = [
+    ...["Site", "Pool", "Namespace"].map((title, index) => ({ title, cell: (row) => names(row)[index], sort: (row) => names(row)[index] })),
+    ...measures.map(([field, [title, format]]) => ({
+      title,
+      kind: "number",
+      cell: (row) => (row[field] === null ? none() : format(row[field])),
+      // The table compares texts, so all numbers need the same decimal places.
+      sort: (row) => row[field]?.toFixed(12),
+    })),
+  ];
+  const choice = ([days, text]) => (days === period() ? h("strong", text) : h("a.button", { href: hrefWith({ days, page: null }) }, text));
+  return [
+    card("Usage", notice, dailyCharts(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.")),
+    card(
+      "By site",
+      h("div.tools", filterBox("Site, pool or namespace"), [...PERIODS].map(choice)),
+      longTable(columns, filtered(rows, names), (row) => names(row).join(" ")),
+      rows.length === maxRows && h("p.more", `These are the ${number(maxRows)} most expensive rows. kubectl px top --since ${period()}d shows all.`),
+    ),
+  ];
+}

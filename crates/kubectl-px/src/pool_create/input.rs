@@ -1,0 +1,88 @@
+//! Checks the list and the flags as the servers would, so that a dry run needs no cluster.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use crawl_api::endpoint::Scheme;
+use proxy_dial::list::{self, ListedEndpoint, Unused};
+use runtime_kit::names::subdomain_errors;
+use runtime_kit::plural::count;
+use url::Url;
+
+use crate::error::Error;
+use crate::terminal::print_warning;
+
+const MAX_NAME_LENGTH: usize = 57;
+/// The digits of a price before the point, and after it.
+const MAX_DIGITS: (usize, usize) = (9, 6);
+/// Kubernetes refuses a larger Secret.
+const MAX_BYTES: usize = 1 << 20;
+/// A message names at most so many lines.
+const MAX_LINES: usize = 10;
+
+/// Returns the content of the file, and its proxies.
+pub(super) fn read_list(
+    path: &Path,
+    scheme: Scheme,
+) -> Result<(Vec<u8>, Vec<ListedEndpoint>), Error> {
+    let refuse = |cause: &str| Error::Usage(format!("--from-file {} {cause}", path.display()));
+    let mut file = Vec::new();
+    File::open(path)
+        .and_then(|open| open.take(MAX_BYTES as u64 + 1).read_to_end(&mut file))
+        .map_err(|error| refuse(&format!("cannot be read: {error}")))?;
+    if file.len() > MAX_BYTES {
+        return Err(refuse(
+            "is larger than the 1 MiB that a Secret can hold: split it among several pools",
+        ));
+    }
+    let (listed, unused) = list::parse(&file, scheme);
+    let (repeated, invalid): (Vec<_>, Vec<_>) = unused
+        .into_iter()
+        .partition(|line| matches!(line.reason, Unused::Repeats(_)));
+    if !invalid.is_empty() {
+        let mut cause = format!("has {}:", count(invalid.len(), "error"));
+        cause.extend(
+            invalid
+                .iter()
+                .take(MAX_LINES)
+                .map(|line| format!("\n  {line}")),
+        );
+        return Err(refuse(&cause));
+    }
+    if listed.is_empty() {
+        return Err(refuse(
+            "has no proxies: write one in each line, as host:port:user:password",
+        ));
+    }
+    for line in repeated.iter().take(MAX_LINES) {
+        print_warning(&format!("the pool skips {line}"));
+    }
+    Ok((file, listed))
+}
+
+pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.len() <= MAX_NAME_LENGTH && subdomain_errors(text).is_empty();
+    is_valid.then(|| text.to_owned()).ok_or(
+        "use at most 57 lower-case letters, digits, '-' and '.', and name the namespace with -n",
+    )
+}
+
+pub(super) fn parse_price(text: &str) -> Result<String, &'static str> {
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let is_digits = |part: &str, max: usize| {
+        (1..=max).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    let is_valid = is_digits(whole, MAX_DIGITS.0) && is_digits(fraction, MAX_DIGITS.1);
+    is_valid.then(|| text.to_owned()).ok_or(
+        "write a number from 0 such as 4.00, with at most six decimals and without a currency",
+    )
+}
+
+pub(super) fn parse_probe_url(text: &str) -> Result<String, &'static str> {
+    let is_valid =
+        |url: &Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@');
+    let url = Url::parse(text).ok().filter(is_valid);
+    url.map(String::from)
+        .ok_or("write an http:// or https:// URL without a user name")
+}

@@ -1,0 +1,251 @@
+//! `kubectl px pool create`: turns a file with a list of proxies into a Secret, a pool, and the permissions that they need.
+
+mod input;
+mod objects;
+mod probes;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::ValueHint;
+use crawl_api::endpoint::Scheme;
+use crawl_api::names::{ANNOTATION_REQUIRE_LIST_LABEL, LABEL_PROXY_LIST};
+use crawl_api::pool::ProxyPool;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use k8s_openapi::api::rbac::v1::RoleBinding;
+use serde_json::json;
+
+use self::objects::{Change, Object};
+use crate::duration::parse_timeout;
+use crate::error::Error;
+use crate::lease::flags::{SchemeFlag, scheme};
+use crate::secret_bindings::{self as bindings, SERVERS};
+use crate::session::{KubeFlags, Session, parse_namespace};
+use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
+
+const EXAMPLES: &str = "\
+Examples:
+  # Create a pool, or give it a changed list
+  kubectl px pool create vendor --from-file proxies.txt --price-per-gb 0.60
+
+  # Print manifests without passwords, for GitOps
+  kubectl px pool create vendor --from-file proxies.txt --dry-run=client -o yaml";
+
+/// Create a pool from a list of proxies, and show how many of them work.
+///
+/// This stores the list in a Secret, and lets both servers read all Secrets of the namespace. Repeat the command to change
+/// the list; a setting that you then leave out keeps its value. The exit status is 1 if no proxy works.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct CreatePool {
+    /// Name of the pool and of its Secret.
+    #[arg(value_parser = input::parse_name)]
+    name: String,
+
+    /// The list, as your vendor has exported it.
+    #[arg(long, value_name = "FILE")]
+    from_file: PathBuf,
+
+    /// What a gigabyte of traffic costs, for example 4.00.
+    #[arg(long, value_name = "PRICE", allow_negative_numbers = true, value_parser = input::parse_price)]
+    price_per_gb: Option<String>,
+
+    /// URL that the operator requests through each proxy, to see whether it works.
+    #[arg(long, value_name = "URL", value_hint = ValueHint::Url, value_parser = input::parse_probe_url)]
+    probe_url: Option<String>,
+
+    /// Scheme of the proxies for which the list names none. A new pool has http.
+    #[arg(long, value_enum, value_name = "SCHEME")]
+    default_scheme: Option<SchemeFlag>,
+
+    /// How long to wait for the probes. With 0, the command does not wait.
+    #[arg(long, value_name = "DURATION", default_value = "2m", allow_hyphen_values = true, value_parser = parse_timeout)]
+    timeout: u32,
+
+    /// Change nothing.
+    #[arg(long, value_enum, value_name = "MODE")]
+    dry_run: Option<DryRun>,
+
+    /// Print the manifests of a dry run, except for the Secret.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["yaml"], requires = "dry_run")]
+    output: Option<String>,
+
+    /// Print the Secret too. It has your passwords.
+    #[arg(long, requires = "output")]
+    with_secret: bool,
+
+    /// Namespace of proxy-operator.
+    #[arg(long, value_name = "NAME", default_value = "proxy-operator", value_parser = parse_namespace)]
+    operator_namespace: String,
+
+    #[command(flatten)]
+    kube: KubeFlags,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum DryRun {
+    /// Check the list and the flags. This needs no cluster.
+    Client,
+    /// Also check your permissions, and the objects that exist.
+    Server,
+}
+
+impl CreatePool {
+    pub(crate) async fn run(self) -> ExitCode {
+        exit_code(Box::pin(self.create()).await)
+    }
+
+    async fn create(&self) -> Result<(), Error> {
+        let default_scheme = self.default_scheme.map_or(Scheme::Http, scheme);
+        let (file, listed) = input::read_list(&self.from_file, default_scheme)?;
+        let (mut secret, mut pool) = (self.secret(file), self.pool());
+        if self.dry_run == Some(DryRun::Client) {
+            return self.print_dry_run(secret, pool).await;
+        }
+        let session = self.kube.session().await?;
+        session.require_namespace().await?;
+        // Every write is tried before the first one is made, so that a refusal leaves nothing half done.
+        Box::pin(secret.prepare(&session)).await?;
+        Box::pin(pool.prepare(&session)).await?;
+        let missing = Box::pin(self.prepare_bindings(&session)).await?;
+        if self.dry_run.is_some() {
+            return self.print_dry_run(secret, pool).await;
+        }
+        let mut is_reconfigured = false;
+        for object in missing.iter().flatten().chain([&secret, &pool]) {
+            let change = Box::pin(object.write(&session, false)).await?;
+            is_reconfigured |= change == Change::Configured;
+            print(&format!("{object} {}\n", change.as_str()))?;
+        }
+        if missing.is_some() {
+            print(&format!(
+                "Both servers can now read all Secrets of namespace {}, and the operator can also write them.\n",
+                session.namespace
+            ))?;
+        }
+        if self.timeout == 0 {
+            return Ok(());
+        }
+        let timeout = Duration::from_secs(self.timeout.into());
+        Box::pin(probes::report(
+            &session,
+            &self.name,
+            &listed,
+            is_reconfigured,
+            timeout,
+        ))
+        .await
+    }
+
+    fn secret(&self, file: Vec<u8>) -> Object {
+        let mut secret = json!({
+            "metadata": {"name": self.name, "labels": {LABEL_PROXY_LIST: "true"}},
+            "data": {"proxies": ByteString(file)},
+        });
+        if let Some(flag) = self.default_scheme {
+            secret["stringData"]["default-scheme"] = json!(scheme(flag));
+        }
+        Object::new::<Secret>(secret)
+    }
+
+    fn pool(&self) -> Object {
+        let mut spec = json!({
+            "external": {"listFrom": {"secretRef": {"name": self.name, "key": "proxies"}}},
+            "template": {"spec": {"mode": "External"}},
+        });
+        if let Some(price) = &self.price_per_gb {
+            spec["pricePerGB"] = json!(price);
+        }
+        if let Some(url) = &self.probe_url {
+            spec["template"]["spec"]["healthCheck"]["probeUrl"] = json!(url);
+        }
+        // With the annotation, a printed manifest cannot reveal an unrelated Secret that has the same name.
+        let annotations = json!({ANNOTATION_REQUIRE_LIST_LABEL: "true"});
+        let metadata = json!({"name": self.name, "annotations": annotations});
+        Object::new::<ProxyPool>(json!({"metadata": metadata, "spec": spec}))
+    }
+
+    fn binding(&self, server: &str) -> Object {
+        Object::new::<RoleBinding>(bindings::manifest(server, &self.operator_namespace))
+    }
+
+    /// Returns the bindings that have to be created, or `None` if the user may not see which exist.
+    async fn prepare_bindings(&self, session: &Session) -> Result<Option<Vec<Object>>, Error> {
+        let (home, namespace) = (&self.operator_namespace, &session.namespace);
+        let commands = SERVERS.map(|server| bindings::command(server, home, namespace));
+        let ask = format!("an administrator has to run: {}", commands.join("; "));
+        let mut missing = Vec::new();
+        for server in SERVERS {
+            let object = self.binding(server);
+            match session.find::<RoleBinding>(&bindings::name(server)).await {
+                Ok(Some(found)) if bindings::home_in(&found, server).is_some() => {},
+                Ok(Some(_)) => {
+                    return Err(Error::Usage(format!(
+                        "{object} exists, but does not give {server} its role: correct or delete it"
+                    )));
+                },
+                Ok(None) => {
+                    require_account(&session.in_namespace(home), server).await?;
+                    Box::pin(object.write(session, true))
+                        .await
+                        .map_err(|error| {
+                            let hint = error.is_forbidden().then(|| format!("First {ask}"));
+                            error.with_hint(hint)
+                        })?;
+                    missing.push(object);
+                },
+                // The role `edit` may not see bindings, which the chart may well have created.
+                Err(error) if error.is_forbidden() => {
+                    print_warning(&format!(
+                        "you may not get rolebindings in namespace {namespace}. Unless the servers can read its Secrets already, {ask}"
+                    ));
+                    return Ok(None);
+                },
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Some(missing))
+    }
+
+    async fn print_dry_run(&self, secret: Object, pool: Object) -> Result<(), Error> {
+        if self.output.is_none() {
+            return print(&format!("{secret} and {pool} are valid (dry run)\n"));
+        }
+        let namespace = self.kube.read_namespace().await?;
+        let objects = SERVERS.map(|server| self.binding(server)).into_iter();
+        for object in objects
+            .chain(self.with_secret.then_some(secret))
+            .chain([pool])
+        {
+            print(&format!("---\n{}", object.into_yaml(namespace.as_deref())?))?;
+        }
+        print_to_stderr(
+            "These bindings let both servers read all Secrets of the namespace, and the operator write them.",
+        );
+        if !self.with_secret {
+            let further_key = self
+                .default_scheme
+                .map_or("", |_| ", the scheme in its key default-scheme,");
+            print_to_stderr(&format!(
+                "The pool also needs the Secret {}, with the list in its key proxies{further_key} and the label \
+                 {LABEL_PROXY_LIST}=true. Add --with-secret to print it.",
+                self.name
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// A binding for an account that does not exist would go to whoever creates it later.
+async fn require_account(home: &Session, server: &str) -> Result<(), Error> {
+    match home.find::<ServiceAccount>(server).await {
+        Ok(None) => Err(Error::Usage(format!(
+            "namespace {} has no ServiceAccount {server}: name the namespace of the servers with --operator-namespace",
+            home.namespace
+        ))),
+        Err(error) if !error.is_forbidden() => Err(error),
+        Ok(Some(_)) | Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,134 @@
+//! Creates objects, and changes only those that this command has created.
+
+use std::fmt;
+
+use kube::api::{ApiResource, DynamicObject, Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
+
+use crate::error::Error;
+use crate::existing::NamespacedKind;
+use crate::session::{Session, patch_params};
+
+/// Marks what the command has created. Printed manifests lack this label, because they belong to whoever applies them.
+const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+const MANAGER: &str = "kubectl-px";
+
+/// An object that should exist. It has no debug format, because it may have passwords.
+pub(super) struct Object {
+    resource: ApiResource,
+    name: String,
+    manifest: Value,
+    existing: Option<DynamicObject>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Created,
+    Configured,
+    Unchanged,
+}
+
+impl Change {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Configured => "configured",
+            Self::Unchanged => "unchanged",
+        }
+    }
+}
+
+impl Object {
+    pub(super) fn new<K: NamespacedKind>(mut manifest: Value) -> Self {
+        let resource = ApiResource::erase::<K>(&());
+        manifest["apiVersion"] = json!(resource.api_version);
+        manifest["kind"] = json!(resource.kind);
+        let name = manifest["metadata"]["name"].as_str();
+        let name = name.unwrap_or_default().to_owned();
+        Self {
+            resource,
+            name,
+            manifest,
+            existing: None,
+        }
+    }
+
+    pub(super) fn into_yaml(mut self, namespace: Option<&str>) -> Result<String, Error> {
+        if let Some(namespace) = namespace {
+            self.manifest["metadata"]["namespace"] = json!(namespace);
+        }
+        self.manifest.sort_all_objects();
+        serde_saphyr::to_string(&self.manifest)
+            .map_err(|error| Error::Output(std::io::Error::other(error)))
+    }
+
+    /// Reads the object if it exists, and checks that it may be written.
+    pub(super) async fn prepare(&mut self, session: &Session) -> Result<(), Error> {
+        let api = self.api(session);
+        let get = async || api.get(&self.name).await;
+        let found = session.request_for(&self.resource.plural, "get", get).await;
+        match found {
+            Ok(found)
+                if found
+                    .labels()
+                    .get(MANAGED_BY)
+                    .is_some_and(|by| by == MANAGER) =>
+            {
+                self.existing = Some(found)
+            },
+            Ok(_) => {
+                return Err(Error::Usage(format!(
+                    "{self} exists in namespace {}, and this command did not create it: choose another name for the pool",
+                    session.namespace
+                )));
+            },
+            Err(error) if error.is_object_missing() => {},
+            Err(error) => return Err(error),
+        }
+        self.write(session, true).await.map(drop)
+    }
+
+    pub(super) async fn write(&self, session: &Session, dry_run: bool) -> Result<Change, Error> {
+        let (api, plural) = (self.api(session), &self.resource.plural);
+        let mut manifest = self.manifest.clone();
+        let Some(existing) = &self.existing else {
+            manifest["metadata"]["labels"][MANAGED_BY] = json!(MANAGER);
+            let object: DynamicObject =
+                serde_json::from_value(manifest).map_err(|error| Error::Output(error.into()))?;
+            let params = PostParams {
+                dry_run,
+                field_manager: patch_params().field_manager,
+            };
+            let create = async || api.create(&params, &object).await;
+            session.request_for(plural, "create", create).await?;
+            return Ok(Change::Created);
+        };
+        // The server then refuses the patch if somebody has replaced the object since it was read.
+        manifest["metadata"]["uid"] = json!(existing.uid());
+        let params = PatchParams {
+            dry_run,
+            ..patch_params()
+        };
+        let changes = Patch::Merge(manifest);
+        let patch = async || api.patch(&self.name, &params, &changes).await;
+        let written = session.request_for(plural, "patch", patch).await?;
+        let is_same = |field: &str| written.data[field] == existing.data[field];
+        Ok(if is_same("spec") && is_same("data") {
+            Change::Unchanged
+        } else {
+            Change::Configured
+        })
+    }
+
+    fn api(&self, session: &Session) -> Api<DynamicObject> {
+        Api::namespaced_with(session.client.clone(), &session.namespace, &self.resource)
+    }
+}
+
+/// For example `secret/vendor`.
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.resource.kind.to_lowercase(), self.name)
+    }
+}

@@ -1,0 +1,114 @@
+//! Waits until the operator has probed the proxies of a list, and says how many work.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::names::LABEL_POOL;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::text::single_line;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::api::ListParams;
+use proxy_dial::list::ListedEndpoint;
+use tokio::time::{Instant, sleep};
+
+use crate::doctor::Scope;
+use crate::error::Error;
+use crate::session::Session;
+use crate::terminal::{print, print_to_stderr};
+
+const POLL: Duration = Duration::from_secs(2);
+
+/// After a change of an existing pool, a failure may be that of the old password or probe URL. So with `is_reconfigured`,
+/// failures do not end the wait.
+pub(super) async fn report(
+    session: &Session,
+    name: &str,
+    listed: &[ListedEndpoint],
+    is_reconfigured: bool,
+    timeout: Duration,
+) -> Result<(), Error> {
+    print_to_stderr(&format!(
+        "Waiting up to {} s for the probes. They continue if you press Ctrl-C.",
+        timeout.as_secs()
+    ));
+    let (start, total) = (Instant::now(), listed.len());
+    let addresses: HashSet<_> = listed
+        .iter()
+        .map(|it| (it.endpoint.host.clone(), it.endpoint.port))
+        .collect();
+    let of_pool = ListParams::default().labels(&format!("{LABEL_POOL}={name}"));
+    let members = loop {
+        sleep(POLL).await;
+        let mut members = session.list::<Proxy>(&of_pool).await?.readable;
+        members.retain(|member| {
+            let endpoint = member.spec.endpoint.clone();
+            !member.is_unlisted()
+                && endpoint.is_some_and(|it| addresses.contains(&(it.host, it.port)))
+        });
+        let is_settled = |member: &Proxy| {
+            has_health(member, "True") || (!is_reconfigured && has_health(member, "False"))
+        };
+        if (members.len() == total && members.iter().all(is_settled)) || start.elapsed() >= timeout
+        {
+            break members;
+        }
+    };
+    let (working, failing): (Vec<Proxy>, Vec<Proxy>) =
+        members.into_iter().partition(|it| has_health(it, "True"));
+    print(&format!("{} of {total} proxies work.\n", working.len()))?;
+    print(&describe_failures(&failing))?;
+    if working.len() >= total {
+        return Ok(());
+    }
+    let pool: ProxyPool = session.get(name).await?;
+    if let Some(list) = pool
+        .condition(c::LIST_VALID)
+        .filter(|it| it.status == "False")
+    {
+        print(&format!(
+            "{}: {}\n",
+            list.reason,
+            single_line(&list.message)
+        ))?;
+    }
+    let doctor = Scope::of_pool(&pool).doctor_command();
+    if working.is_empty() {
+        return Err(Error::Usage(format!(
+            "the pool exists, but none of its proxies works yet. See its state: {doctor}"
+        )));
+    }
+    print(&format!("See the state of the others: {doctor}\n"))
+}
+
+/// A new member has no address until the operator has written its Secret, and that is not the result of a probe.
+fn has_health(member: &Proxy, status: &str) -> bool {
+    let healthy = member.condition(c::HEALTHY);
+    healthy.is_some_and(|it| it.status == status && it.reason != c::REASON_NO_ENDPOINT)
+}
+
+/// A line for each reason, with one proxy as an example.
+fn describe_failures(failing: &[Proxy]) -> String {
+    let mut groups = BTreeMap::new();
+    for member in failing {
+        if let (
+            Some(Condition {
+                reason, message, ..
+            }),
+            Some(endpoint),
+        ) = (member.condition(c::READY), &member.spec.endpoint)
+        {
+            groups
+                .entry(reason)
+                .or_insert((0_usize, endpoint, message))
+                .0 += 1;
+        }
+    }
+    let lines = groups
+        .into_iter()
+        .map(|(reason, (number, endpoint, message))| {
+            single_line(&format!("{number} {reason}, such as {endpoint}: {message}")) + "\n"
+        });
+    lines.collect()
+}

@@ -1,0 +1,305 @@
+//! The daily sums of pages, bytes and cost, for `kubectl px top --since` and the dashboard.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crawl_api::lease::PoolRef;
+use crawl_api::usage::{
+    KEPT_DAYS, PoolUsage, ProxyUsage, UsageRow, UsageTotals, day_of, first_day,
+};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use kube::Api;
+use kube::api::ListParams;
+use runtime_kit::{Clock, SystemClock};
+
+use super::output::{Cell, Column, Sheet};
+use super::{Key, OTHER_SITES, Top};
+use crate::error::Error;
+use crate::session::Session;
+use crate::terminal::print_to_stderr;
+
+const NUMBERS: [Column; 6] = [
+    ("PAGES", "pages"),
+    ("REFUSALS", "refusals"),
+    ("ERRORS", "errors"),
+    ("BYTES", "bytes"),
+    ("COST", "cost"),
+    ("COST/1000", "costPer1000Pages"),
+];
+
+/// What can have a row of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Group {
+    Site,
+    Pool,
+    Namespace,
+    Day,
+}
+
+impl Group {
+    fn of(key: Key) -> Result<Self, Error> {
+        match key {
+            Key::Site => Ok(Self::Site),
+            Key::Pool => Ok(Self::Pool),
+            Key::Namespace => Ok(Self::Namespace),
+            Key::Day => Ok(Self::Day),
+            Key::Exit | Key::Both => Err(Error::Usage(
+                "the daily sums have no exits: use --by exit or --by both without --since, -A and other keys".to_owned(),
+            )),
+        }
+    }
+
+    fn column(self) -> Column {
+        match self {
+            Self::Site => ("SITE", "site"),
+            Self::Pool => ("POOL", "pool"),
+            Self::Namespace => ("NAMESPACE", "namespace"),
+            Self::Day => ("DAY", "day"),
+        }
+    }
+
+    fn name(self, day: Date, row: &UsageRow) -> String {
+        match self {
+            Self::Site => row.site.as_deref().unwrap_or(OTHER_SITES).to_owned(),
+            Self::Pool => format!(
+                "{}/{}",
+                row.pool_namespace,
+                row.pool.as_deref().unwrap_or("(none)")
+            ),
+            Self::Namespace => row.namespace.clone(),
+            Self::Day => day.to_string(),
+        }
+    }
+}
+
+/// Reads the value of `--since`, and returns the first day.
+fn parse_since(text: &str, now: Timestamp) -> Result<Date, Error> {
+    let day = match text.strip_suffix('d') {
+        Some(days) => days.parse().ok().map(|days| first_day(days, now)),
+        None => Date::strptime("%F", text).ok(),
+    };
+    let (oldest, today) = (first_day(KEPT_DAYS, now), day_of(now));
+    day.filter(|day| (oldest..=today).contains(day)).ok_or_else(|| {
+        Error::Usage(format!(
+            "--since {text:?} must be whole days from 1d (today) to {KEPT_DAYS}d, or a date from {oldest} to {today}"
+        ))
+    })
+}
+
+impl Top {
+    pub(super) async fn daily(&self, pool: Option<&PoolRef>) -> Result<Sheet, Error> {
+        let since = parse_since(
+            self.since.as_deref().unwrap_or("1d"),
+            SystemClock::new().now(),
+        )?;
+        let keys = if self.by.is_empty() {
+            &[Key::Site, Key::Pool][..]
+        } else {
+            &self.by
+        };
+        let groups: Vec<_> = keys
+            .iter()
+            .copied()
+            .map(Group::of)
+            .collect::<Result<_, _>>()?;
+        let session = self.kube.session().await?;
+        let owner = pool
+            .and_then(|pool| pool.namespace.as_deref())
+            .unwrap_or(&session.namespace);
+        let (leased, owned) = match Box::pin(self.read_days(&session, owner)).await {
+            Err(error) if error.is_resource_missing() => {
+                let text = "the server has no daily sums: install lease-apiserver 0.4.0 or newer";
+                return Err(Error::Usage(text.to_owned()));
+            },
+            read => read?,
+        };
+        let mut rows = rows_since(&leased, &owned, since);
+        rows.retain(|(_, row)| {
+            let is_of = |pool: &PoolRef| {
+                row.pool_namespace == owner && row.pool.as_ref() == Some(&pool.name)
+            };
+            pool.is_none_or(is_of) && (self.domain.is_none() || row.site == self.domain)
+        });
+        if rows.is_empty() {
+            session.require_namespace().await?;
+            if let Some(pool) = pool {
+                session.require_pool(pool).await?;
+            }
+            print_to_stderr(&format!(
+                "No matching requests were reported since {since} (UTC)."
+            ));
+        } else if self.since.is_none() {
+            print_to_stderr("These are the sums of today (UTC). --since 7d shows a week.");
+        }
+        Ok(sheet(&rows, &groups))
+    }
+
+    /// Reads what the session's namespace has leased, and what all have leased from the pools of `owner`. The permission for
+    /// one of the two is enough.
+    async fn read_days(
+        &self,
+        session: &Session,
+        owner: &str,
+    ) -> Result<(Vec<ProxyUsage>, Vec<PoolUsage>), Error> {
+        let params = ListParams::default();
+        let api = if self.all_namespaces {
+            Api::all(session.client.clone())
+        } else {
+            session.api::<ProxyUsage>()
+        };
+        let leased = session
+            .request_for("proxyusages", "list", async || api.list(&params).await)
+            .await;
+        let namespace = &session.namespace;
+        if self.all_namespaces || (self.kube.has_namespace() && namespace != owner) {
+            return Ok((leased?.items, Vec::new()));
+        }
+        match (
+            leased,
+            session.in_namespace(owner).list::<PoolUsage>(&params).await,
+        ) {
+            (Err(error), Ok(owned)) if error.is_forbidden() => {
+                Ok((Vec::new(), owned.skip_unreadable()))
+            },
+            (Ok(leased), Err(error)) if error.is_forbidden() => {
+                print_to_stderr(&format!(
+                    "Only the leases of namespace {namespace} are shown, because you may not list poolusages in {owner}."
+                ));
+                Ok((leased.items, Vec::new()))
+            },
+            (leased, owned) => Ok((leased?.items, owned?.skip_unreadable())),
+        }
+    }
+}
+
+/// The rows of both kinds with their days. What a namespace has leased from its own pools is in both, and counts once.
+pub(crate) fn rows_since<'a>(
+    leased: &'a [ProxyUsage],
+    owned: &'a [PoolUsage],
+    since: Date,
+) -> Vec<(Date, &'a UsageRow)> {
+    let complete: BTreeSet<_> = leased
+        .iter()
+        .filter_map(|usage| usage.metadata.namespace.as_ref())
+        .collect();
+    let leased = leased
+        .iter()
+        .map(|usage| (&usage.spec.day, &usage.status, true));
+    let owned = owned
+        .iter()
+        .map(|usage| (&usage.spec.day, &usage.status, false));
+    let mut rows = Vec::new();
+    for (day, status, is_leased) in leased.chain(owned) {
+        if let (Ok(day), Some(status)) = (day.parse::<Date>(), status)
+            && day >= since
+        {
+            let new = status
+                .rows
+                .iter()
+                .filter(|row| is_leased || !complete.contains(&row.namespace));
+            rows.extend(new.map(|row| (day, row)));
+        }
+    }
+    rows
+}
+
+/// The most expensive rows come first. If days have rows of their own, that is so within each day.
+pub(crate) fn sheet(rows: &[(Date, &UsageRow)], groups: &[Group]) -> Sheet {
+    let mut totals = BTreeMap::<_, UsageTotals>::new();
+    for (day, row) in rows {
+        let names: Vec<_> = groups.iter().map(|group| group.name(*day, row)).collect();
+        let day = groups.contains(&Group::Day).then_some(*day);
+        totals.entry((day, names)).or_default().add(row.total);
+    }
+    let mut totals: Vec<_> = totals.into_iter().collect();
+    totals.sort_by_key(|((day, _), total)| (*day, Reverse(total.rank())));
+    let rows = totals.into_iter().map(|((_, names), total)| {
+        let mut cells: Vec<_> = names.into_iter().map(Cell::plain).collect();
+        cells.extend([total.pages, total.refusals, total.errors].map(Cell::plain));
+        cells.push(Cell(decimal_bytes(total.bytes), total.bytes.into()));
+        cells.extend([Some(total.cost), total.cost_per_1000_pages()].map(Cell::money));
+        cells
+    });
+    Sheet {
+        columns: groups
+            .iter()
+            .map(|group| group.column())
+            .chain(NUMBERS)
+            .collect(),
+        rows: rows.collect(),
+    }
+}
+
+/// In powers of 1,000, as `pricePerGB` counts.
+fn decimal_bytes(bytes: u64) -> String {
+    let units = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
+    match units.into_iter().find(|(_, size)| bytes >= *size) {
+        Some((unit, size)) => format!("{}.{:02}{unit}", bytes / size, bytes % size * 100 / size),
+        None => format!("{bytes}B"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::output::Format;
+    use super::*;
+
+    #[test]
+    fn since_takes_whole_days_that_are_kept() {
+        let now = "2026-03-02T00:00:01Z".parse().unwrap();
+        for (text, day) in [
+            ("1d", "2026-03-02"),
+            ("7d", "2026-02-24"),
+            ("35d", "2026-01-27"),
+            ("2026-02-01", "2026-02-01"),
+        ] {
+            assert_eq!(parse_since(text, now).unwrap().to_string(), day);
+        }
+        for text in [
+            "",
+            "0d",
+            "36d",
+            "-1d",
+            "7",
+            "12h",
+            "2026-03-03",
+            "2026-01-26",
+            "2026-03-01T12:00",
+        ] {
+            let error = parse_since(text, now).unwrap_err().to_string();
+            assert!(
+                error.contains("--since") && error.contains("35d"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_days_of_the_period_are_added_up_or_shown_in_their_order() {
+        let days = [("2026-03-01", "7"), ("2026-03-02", "1"), ("2026-03-03", "2")].map(|(day, cost)| {
+            let total = json!({"pages": 500, "refusals": 1, "errors": 0, "bytes": 10, "cost": cost});
+            let status = json!({"total": total, "rows": [{"namespace": "a", "poolNamespace": "b", "total": total}]});
+            serde_json::from_value(json!({"metadata": {}, "spec": {"day": day}, "status": status})).unwrap()
+        });
+        let rows = rows_since(&days, &[], "2026-03-02".parse().unwrap());
+        let csv = |groups: &[Group]| {
+            sheet(&rows, groups)
+                .render(Format::Csv)
+                .split_once('\n')
+                .unwrap()
+                .1
+                .to_owned()
+        };
+        assert_eq!(
+            csv(&[Group::Site, Group::Pool]),
+            "(others),b/(none),1000,2,0,20,3.0,3.0\n"
+        );
+        assert_eq!(
+            csv(&[Group::Day]),
+            "2026-03-02,500,1,0,10,1.0,2.0\n2026-03-03,500,1,0,10,2.0,4.0\n"
+        );
+    }
+}

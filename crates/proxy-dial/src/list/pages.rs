@@ -1,0 +1,95 @@
+//! Recognises an API response that has only a part of the list, by the fields around the list.
+
+use serde_json::{Map, Value};
+
+use super::{Unused, record};
+
+/// The objects that describe the pages. All names here are as [`record::normalize`] writes them.
+const DESCRIPTIONS: &[&str] = &[
+    "cursor",
+    "cursors",
+    "info",
+    "links",
+    "meta",
+    "metadata",
+    "page",
+    "pageinfo",
+    "pager",
+    "pages",
+    "pagination",
+    "paging",
+    "resultinfo",
+];
+
+/// What the responses in a file say about the whole list. A file may have all pages, one after another.
+#[derive(Default)]
+pub(super) struct Pages {
+    responses: usize,
+    /// The list has at least so many pages.
+    pages: usize,
+    /// The list has at least so many proxies.
+    total: usize,
+    refers_to_other_page: bool,
+}
+
+impl Pages {
+    /// Reads an object that contains the list.
+    pub(super) fn read(&mut self, envelope: &Map<String, Value>) {
+        for (name, value) in envelope {
+            let name = record::normalize(name);
+            if let Some(inner) = value.as_object().filter(|_| DESCRIPTIONS.contains(&&*name)) {
+                self.read(inner);
+            }
+            let number = value
+                .as_str()
+                .map_or_else(|| value.to_string().parse(), str::parse);
+            let number: usize = number.unwrap_or(0);
+            match &*name {
+                "next" | "nextpage" | "nextpageurl" | "nexturl" | "nextlink" | "nextcursor"
+                | "nexttoken" | "nextpagetoken" | "hasmore" | "hasnext" | "hasnextpage" => {
+                    self.refers_to_other_page |= is_set(value);
+                },
+                "prev" | "previous" | "prevpage" | "previouspage" | "prevpageurl"
+                | "haspreviouspage" | "offset" => {
+                    self.refers_to_other_page |= self.responses == 0 && is_set(value);
+                },
+                "page" | "currentpage" | "pages" | "lastpage" | "totalpages" | "pagecount" => {
+                    self.pages = self.pages.max(number);
+                },
+                "count" | "listcount" | "total" | "totalcount" | "totalelements"
+                | "totalentries" | "totalitems" | "totalproxies" | "totalrecords"
+                | "totalresults" => {
+                    self.total = self.total.max(number);
+                },
+                _ => {},
+            }
+        }
+    }
+
+    pub(super) fn end_response(&mut self) {
+        self.responses += 1;
+    }
+
+    /// Checks that the entries that were found are the whole list.
+    pub(super) fn check(&self, found: usize) -> Result<(), Unused> {
+        let total = self.total;
+        if total > found {
+            Err(Unused::Partial { found, total })
+        } else if self.refers_to_other_page || self.pages > self.responses {
+            Err(Unused::Paginated)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Whether a value is none of those with which APIs say "no".
+pub(super) fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Array(_) => false,
+        Value::Bool(value) => *value,
+        Value::Number(_) => *value != 0,
+        Value::String(text) => !["", "0", "false"].contains(&text.as_str()),
+        Value::Object(fields) => fields.values().any(is_set),
+    }
+}

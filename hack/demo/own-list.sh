@@ -1,0 +1,94 @@
+#!/usr/bin/env bash
+# Runs the system on this machine with the proxies in the file LIST. PRICE_PER_GB, PROBE_URL and DEFAULT_SCHEME are optional.
+#
+#   own-list.sh         starts what is not running, and creates or updates the pool
+#   own-list.sh stop    stops everything, and keeps the data
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+# The plain demo deletes its own folder at each start.
+readonly dir=.demo-list programs_dir=.demo-list/bin
+. hack/lib/local-system.sh
+. hack/demo/demo-build.sh
+
+# Only the user names proxies here, so they may be in the user's own network.
+readonly own_networks=10.0.0.0/8,100.64.0.0/10,127.0.0.0/8,172.16.0.0/12,192.168.0.0/16,::1/128,fc00::/7
+
+is_running() {
+    (check_processes && use_control_plane) >/dev/null 2>&1
+}
+
+stop_after_failure() {
+    show_logs
+    printf '\n%sThe demo has not started.%s Its logs are in %s.\n' "$red" "$plain" "$dir/logs" >&2
+    stop_processes
+}
+
+start_system() {
+    stop_processes
+    start_built_control_plane --protect-data
+    ensure_namespace crawlers
+    kubectl config set-context --current --namespace=crawlers
+    start_operator --no-leader-elect --allow-proxy-cidrs "$own_networks"
+    start_lease_apiserver
+}
+
+# The user's own Python stays first on the PATH, because it has the packages of the spider.
+write_env_file() {
+    cat >"$dir/env" <<END
+# Source this file to use your proxies: it sets up kubectl, its plugins and the Python package crawl_leases.
+export KUBECONFIG=$(printf %q "$KUBECONFIG")
+export PATH=$(printf %q "$PWD/$bin"):\$PATH
+export PYTHONPATH=$(printf %q "$PWD/clients/python/src")\${PYTHONPATH:+:\$PYTHONPATH}
+END
+    mkdir -p .demo
+    cp "$dir/env" .demo/env
+}
+
+create_pool() {
+    "$bin/kubectl-px" pool create vendor --from-file="$list" ${PRICE_PER_GB:+"--price-per-gb=$PRICE_PER_GB"} \
+        ${PROBE_URL:+"--probe-url=$PROBE_URL"} ${DEFAULT_SCHEME:+"--default-scheme=$DEFAULT_SCHEME"} "$@"
+}
+
+if [ "${1:-}" = stop ]; then
+    stop_processes
+    [ ! -d "$dir/cluster" ] || echo "Your list, its passwords and what was learned stay in $dir until you delete that folder."
+    exit 0
+fi
+
+list=${LIST:-}
+list=${list/#\~\//$HOME/}
+# The value is not shown, because somebody may have put a proxy or a vendor's link there.
+if [ ! -f "$list" ] || [ ! -r "$list" ]; then
+    fail "LIST must name a readable file, as in: make demo LIST=proxies.txt. A relative path begins in $PWD."
+fi
+
+require_tools
+mkdir -p "$dir/logs" "$dir/pids"
+chmod 700 "$dir"
+build_programs
+problems=$(create_pool --dry-run=client 2>&1) || fail "${problems#error: }"
+
+if ! is_running; then
+    step "Start Kubernetes, the operator and the lease server on loopback"
+    trap stop_after_failure EXIT
+    start_system >"$dir/logs/setup.log"
+    trap - EXIT
+fi
+use_control_plane
+write_env_file
+
+step "Put your proxies into the pool vendor, and test them"
+create_pool --namespace=crawlers || fail "the pool is not ready. Correct the list, or add PROBE_URL=https://… with a page that" \
+    "your proxies may request, and repeat the command. The servers run until make demo-stop."
+
+step "Your turn: docs/your-list.md goes on from here. Add these lines to the settings.py of your Scrapy project"
+cat <<END
+    DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
+    CRAWL_LEASES_POOL = "vendor"
+
+    source .demo/env                    # lets scrapy and kubectl in this shell find the pool
+    kubectl px connect --pool vendor    # serves other programs at http://-:x@127.0.0.1:3128
+    kubectl px top --by site,pool       # shows requests, traffic and cost
+    make demo-stop                      # stops everything, and keeps what was learned
+END

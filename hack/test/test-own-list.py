@@ -1,0 +1,293 @@
+#!/usr/bin/env python3
+"""Follows docs/your-list.md and docs/crawl-openly.md, with a project from `scrapy startproject`.
+
+The vendor's proxies are tinyproxy servers that allow only port 443. Everything but pip runs in a network namespace, in
+which the site and the default probe URL are on loopback. The demo runs in a copy of its scripts, so that the test
+cannot touch a user's own `.demo-list`. Start this with the Python of hack/setup/python.sh, after `cargo build`.
+"""
+
+import base64
+import json
+import os
+import re
+import shlex
+import shutil
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+from runner import REPOSITORY, TARGET
+
+PASSWORD = "s3cret-of-the-vendor"
+#: The last one is in the user's own network.
+EXITS = ["127.8.0.1", "127.8.0.2", "10.8.0.3"]
+HOSTS = ["shop.example.com", "www.gstatic.com"]
+PAGES = 20
+#: Only a broken test takes this long.
+DEADLINE_SECONDS = 600
+DAY_SECONDS = 86_400
+DEMO = "make -C ~/proxy-operator demo"
+ENV = "source ~/proxy-operator/.demo/env\n"
+SPIDER = f"""
+import scrapy
+
+class Shop(scrapy.Spider):
+    name = "shop"
+    start_urls = [f"https://shop.example.com/{{page}}" for page in range({PAGES})]
+
+    def parse(self, response):
+        yield {{"url": response.url, "exit": response.text}}
+"""
+
+
+class Blocks:
+    """The code blocks of the pages. The test must take each of them."""
+
+    def __init__(self) -> None:
+        text = "".join((REPOSITORY / "docs" / page).read_text() for page in ["your-list.md", "crawl-openly.md"])
+        self.left: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+
+    def take(self, beginning: str) -> str:
+        (block,) = (block for block in self.left if block.startswith(beginning))
+        self.left.remove(block)
+        return block
+
+
+class Site(BaseHTTPRequestHandler):
+    """Answers with the visitor's address. The shop allows each address one page in `spacing` seconds."""
+
+    spacing = 0.0
+    last_page: dict[str, float] = {}
+
+    def do_GET(self) -> None:
+        visitor, status = self.client_address[0], 200
+        if self.path[1:].isdigit():
+            if time.monotonic() - self.last_page.get(visitor, 0) < self.spacing:
+                status = 429
+            else:
+                self.last_page[visitor] = time.monotonic()
+        self.send_response(status)
+        self.send_header("Content-Type", "text/plain")
+        self.send_header("Content-Length", str(len(visitor)))
+        self.end_headers()
+        self.wfile.write(visitor.encode())
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+def run(script: str, *, fails: bool = False) -> str:
+    """Returns both outputs, which must never have the password."""
+    print(f"$ {script}", flush=True)
+    command = ["timeout", str(DEADLINE_SECONDS), "bash", "-euo", "pipefail", "-c", script]
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    print(done.stdout, flush=True)
+    assert bool(done.returncode) == fails, f"the status is {done.returncode}"
+    assert PASSWORD not in done.stdout
+    return done.stdout
+
+
+def get(what: str) -> Any:
+    return json.loads(run(f"{ENV}kubectl get {what} -o json"))
+
+
+def wait_for(what: str, holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not holds():
+        assert time.monotonic() < deadline, f"timeout: {what}"
+        time.sleep(1)
+
+
+def append(path: Path, text: str) -> None:
+    path.write_text(path.read_text() + text)
+
+
+def check_items(output: str) -> None:
+    items = [json.loads(line) for line in output.splitlines() if line.startswith('{"url"')]
+    assert len({item["url"] for item in items}) == PAGES
+    assert {item["exit"] for item in items} <= set(EXITS)
+
+
+def prepare(home: Path) -> None:
+    """Creates the clone and the project. `~/image` stands for the image, with the packages of the Dockerfile."""
+    blocks, clone = Blocks(), home / "proxy-operator"
+    for folder in ["hack", "config", "clients/python", "testing/devcluster/pinned"]:
+        shutil.copytree(REPOSITORY / folder, clone / folder, ignore=shutil.ignore_patterns(".*", "__pycache__"))
+    shutil.copy(REPOSITORY / "Makefile", clone)
+    run(f"cd {home}; scrapy startproject project; python3 -m venv image")
+    os.chdir(home / "project")
+    Path("project/spiders/shop.py").write_text(SPIDER)
+    (copy,) = re.findall("^cp .*", blocks.take("kubectl create namespace"), re.MULTILINE)
+    (install,) = re.findall("^RUN (pip [^&]*)", blocks.take("FROM"), re.MULTILINE)
+    run(f"(HOME={home}; {copy}); {home}/image/bin/{install}")
+
+
+def start_internet(stack: ExitStack) -> None:
+    home = Path.home()
+    assert home.name.startswith("own-list-"), "only main() may pass --isolated"
+    (home / "hosts").write_text(f"127.0.0.1 localhost {' '.join(HOSTS)}\n")
+    run(f"""ip link set lo up; ip address add {EXITS[-1]}/32 dev lo
+        mount --bind ~/hosts /etc/hosts; mount -t tmpfs tmpfs /var/run
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ~/site.key -out ~/site.crt \
+            -subj /CN=site -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{",DNS:".join(HOSTS)}""")
+    os.environ["SSL_CERT_FILE"] = os.environ["CURL_CA_BUNDLE"] = str(home / "site.crt")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(home / "site.crt", home / "site.key")
+    site = ThreadingHTTPServer(("127.0.0.1", 443), Site)
+    site.socket = tls.wrap_socket(site.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=site.serve_forever, daemon=True).start()
+    for address in EXITS:
+        config = home / f"{address}.conf"
+        config.write_text(f"Listen {address}\nBind {address}\nPort 8888\nConnectPort 443\nBasicAuth me {PASSWORD}\n")
+        stack.callback(subprocess.Popen(["tinyproxy", "-d", "-c", config], stdout=subprocess.DEVNULL).kill)
+    (home / "proxies.txt").write_text("".join(f"{address}:8888:me:{PASSWORD}\r\n" for address in EXITS))
+
+
+def bad_input_starts_nothing(_: Blocks) -> None:
+    (Path.home() / "bad list.txt").write_text(f"# May\n{EXITS[0]}:88888:me:{PASSWORD}\n")
+    assert "line 2: its port" in run(f"{DEMO} LIST='~/bad list.txt'", fails=True)
+    assert "LIST must name" in run(f"{DEMO} LIST=missing.txt", fails=True)
+    assert "LIST must name" in run(f"{DEMO} PRICE_PER_GB=4", fails=True)
+    assert "price" in run(f"{DEMO} LIST=~/proxies.txt PRICE_PER_GB=cheap", fails=True)
+    run("test ! -e ~/proxy-operator/.demo-list/cluster")
+
+
+def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
+    append(Path("project/settings.py"), blocks.take("DOWNLOADER_MIDDLEWARES"))
+    assert "3 of 3 proxies work" in run(blocks.take("make"))
+    check_items(Path("pages.jsonl").read_text())
+    output = run(f"{ENV}trap 'kill $!; wait' EXIT\n" + blocks.take("kubectl px connect").rstrip() + " >~/exit")
+    assert (Path.home() / "exit").read_text() in EXITS, output
+
+
+def only_the_user_can_read_the_passwords(_: Blocks) -> None:
+    data = Path.home() / "proxy-operator/.demo-list"
+    assert data.stat().st_mode & 0o077 == 0
+    assert not [log for log in data.rglob("*.log") if PASSWORD in log.read_text()]
+    (pid,) = re.findall(r"(\d+) etcd", (data / "cluster/pids").read_text())
+    client, peer = re.findall(r"--listen-\w+-urls=([^\0]+)", Path(f"/proc/{pid}/cmdline").read_text())
+    for url in client, peer:
+        request = f"cd {data}/cluster/pki; curl -sS --fail --cacert etcd-ca.crt {url}/version"
+        run(f"{request} --cert etcd-client.crt --key etcd-client.key")
+        run(request, fails=True)
+
+
+def the_tokens_last_for_a_year(_: Blocks) -> None:
+    for server in "operator", "lease-apiserver":
+        config = (Path.home() / f"proxy-operator/.demo-list/{server}.kubeconfig").read_text()
+        (claims,) = re.findall(r"token: [\w-]+\.([\w-]+)", config)
+        assert json.loads(base64.urlsafe_b64decode(claims + "=="))["exp"] > time.time() + 365 * DAY_SECONDS
+
+
+def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) -> None:
+    def rates() -> list[object]:
+        return [site.get("status", {}).get("learnedRequestsPerSecond") for site in get("proxysites")["items"]]
+
+    append(Path("project/settings.py"), blocks.take("DOWNLOAD_DELAY"))
+    Site.spacing = 0.5
+    wait_for("a learned rate", lambda: run(f"{ENV}scrapy crawl shop -L INFO") and any(rates()))
+    Site.spacing = 0
+    run(ENV + blocks.take("kubectl get proxysites"))
+    run(f"{ENV}kubectl px cool {get('proxies')['items'][0]['metadata']['name']} --site example.net --for 24h")
+    top = ENV + blocks.take("kubectl px top")
+    output = run(top)
+    (usage,) = re.findall(r"^example\.com +vendor .*", output, re.MULTILINE)
+    assert "COST" in output
+
+    run(f"{DEMO}-stop")
+    run(f"{ENV}kubectl get proxies", fails=True)
+    # The plain demo has deleted its old data when it finds that it has no programs.
+    assert "has no program" in run(f"{DEMO} DEMO_PROGRAMS=missing", fails=True)
+    run(f"{DEMO} LIST=~/proxies.txt")
+    assert any(rates())
+    assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
+    assert usage in run(top)
+    assert get("proxypool vendor")["spec"]["pricePerGB"] == "4.00"
+
+
+def the_job_crawls_with_its_service_account(blocks: Blocks) -> None:
+    Path("job.yaml").write_text(blocks.take("apiVersion"))
+    run(f"{ENV}docker() {{ :; }}\n" + blocks.take("kubectl create namespace"))
+    wait_for("the pod of the Job", lambda: get("pods -n shop")["items"])
+    pod = get("pods -n shop")["items"][0]
+    (entrypoint,) = re.findall("^ENTRYPOINT (.*)", blocks.take("FROM"), re.MULTILINE)
+    command = shlex.join(json.loads(entrypoint) + pod["spec"]["containers"][0]["args"])
+    output = run(f"""{ENV}account=/var/run/secrets/kubernetes.io/serviceaccount
+        mkdir -p $account; echo shop >$account/namespace; cp ~/proxy-operator/.demo-list/cluster/pki/ca.crt $account
+        kubectl create token -n shop {pod["spec"]["serviceAccountName"]} >$account/token \
+            --bound-object-kind=Pod --bound-object-name={pod["metadata"]["name"]}
+        server=$(kubectl config view -o jsonpath='{{.clusters[0].cluster.server}}')
+        env -i HOME=/nonexistent PATH=~/image/bin KUBERNETES_SERVICE_HOST=127.0.0.1 \
+            KUBERNETES_SERVICE_PORT=${{server##*:}} {command}""")
+    check_items(output)
+
+
+def the_commands_for_open_crawls_work(blocks: Blocks) -> None:
+    run(ENV + blocks.take("kubectl apply --server-side") + blocks.take("kubectl get proxies "))
+
+
+def a_failed_probe_names_its_url_and_another_url_helps_without_a_restart(_: Blocks) -> None:
+    pids = run("cat ~/proxy-operator/.demo-list/pids/*")
+    run(f"{ENV}kubectl delete proxypool vendor --cascade=foreground")
+    output = run(f"{DEMO} LIST=~/proxies.txt PROBE_URL=https://shop.example.com:8443/", fails=True)
+    assert "the probe requested https://shop.example.com:8443/; healthCheck.probeUrl" in output
+    assert "PROBE_URL=" in output
+    assert "3 of 3 proxies work" in run(f"{DEMO} LIST=~/proxies.txt PROBE_URL=https://shop.example.com/")
+    assert run("cat ~/proxy-operator/.demo-list/pids/*") == pids
+
+
+STEPS: list[Callable[[Blocks], None]] = [
+    bad_input_starts_nothing,
+    the_spider_and_curl_use_the_list,
+    only_the_user_can_read_the_passwords,
+    the_tokens_last_for_a_year,
+    rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo,
+    the_job_crawls_with_its_service_account,
+    the_commands_for_open_crawls_work,
+    a_failed_probe_names_its_url_and_another_url_helps_without_a_restart,
+]
+
+
+def follow_pages() -> None:
+    blocks = Blocks()
+    with ExitStack() as stack:
+        start_internet(stack)
+        stack.callback(run, f"{DEMO}-stop")
+        for step in STEPS:
+            print(f"==> {step.__name__}")
+            step(blocks)
+    assert not blocks.left, f"the test does not use {blocks.left}"
+    print(f"{len(STEPS)} passed, 0 failed, 0 skipped")
+
+
+def main() -> None:
+    os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "proxy-operator"
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PROXY_OPERATOR_CACHE": os.environ.get("PROXY_OPERATOR_CACHE") or str(cache),
+        "KUBEBUILDER_ASSETS": os.environ.get("KUBEBUILDER_ASSETS", ""),
+        "DEMO_PROGRAMS": str((TARGET / "debug").resolve()),
+    }
+    # The plain demo could not download this in the namespace.
+    run(f"{REPOSITORY}/hack/setup/python.sh requests")
+    user = ["--map-user=0", "--map-group=0"] if os.geteuid() else []
+    command = ["unshare", *user, "--net", "--mount", sys.executable, __file__, "--isolated"]
+    with tempfile.TemporaryDirectory(prefix="own-list-") as home:
+        prepare(Path(home))
+        sys.exit(subprocess.call(command, env={**environment, "HOME": home}))
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] == ["--isolated"]:
+        follow_pages()
+    else:
+        main()
