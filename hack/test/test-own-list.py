@@ -30,7 +30,8 @@ PASSWORD = "s3cret-of-the-vendor"
 #: The last one is in the user's own network.
 EXITS = ["127.8.0.1", "127.8.0.2", "10.8.0.3"]
 HOSTS = ["shop.example.com", "www.gstatic.com"]
-PAGES = 20
+#: Enough for the middleware to name the setting that holds the crawl back.
+PAGES = 60
 #: Only a broken test takes this long.
 DEADLINE_SECONDS = 600
 DAY_SECONDS = 86_400
@@ -69,7 +70,9 @@ class Site(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         visitor, status = self.client_address[0], 200
-        if self.path[1:].isdigit():
+        if self.path == "/generate_204":
+            visitor, status = "", 204
+        elif self.path[1:].isdigit():
             if time.monotonic() - self.last_page.get(visitor, 0) < self.spacing:
                 status = 429
             else:
@@ -162,7 +165,9 @@ def bad_input_starts_nothing(_: Blocks) -> None:
 
 def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
     append(Path("project/settings.py"), blocks.take("DOWNLOADER_MIDDLEWARES"))
-    assert "3 of 3 proxies work" in run(blocks.take("make"))
+    output = run(blocks.take("make"))
+    assert "3 of 3 proxies work" in output
+    assert "limited by DOWNLOAD_DELAY" in output
     check_items(Path("pages.jsonl").read_text())
     output = run(f"{ENV}trap 'kill $!; wait' EXIT\n" + blocks.take("kubectl px connect").rstrip() + " >~/exit")
     assert (Path.home() / "exit").read_text() in EXITS, output
@@ -175,7 +180,7 @@ def only_the_user_can_read_the_passwords(_: Blocks) -> None:
     (pid,) = re.findall(r"(\d+) etcd", (data / "cluster/pids").read_text())
     client, peer = re.findall(r"--listen-\w+-urls=([^\0]+)", Path(f"/proc/{pid}/cmdline").read_text())
     for url in client, peer:
-        request = f"cd {data}/cluster/pki; curl -sS --fail --cacert etcd-ca.crt {url}/version"
+        request = f"cd {data}/cluster/pki; curl -sS --fail --http1.1 --cacert etcd-ca.crt {url}/version"
         run(f"{request} --cert etcd-client.crt --key etcd-client.key")
         run(request, fails=True)
 
@@ -199,7 +204,7 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     run(f"{ENV}kubectl px cool {get('proxies')['items'][0]['metadata']['name']} --site example.net --for 24h")
     top = ENV + blocks.take("kubectl px top")
     output = run(top)
-    (usage,) = re.findall(r"^example\.com +vendor .*", output, re.MULTILINE)
+    (usage,) = re.findall(r"^example\.com +crawlers/vendor .*", output, re.MULTILINE)
     assert "COST" in output
 
     run(f"{DEMO}-stop")

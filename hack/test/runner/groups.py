@@ -47,6 +47,7 @@ GROUPS: Groups = {
         ],
         OPERATOR + "proxy_servers::microsocks": [debian("microsocks")],
         OPERATOR + "cloud_init::.*_denies_private_addresses": NETWORK_NAMESPACES,
+        "^own-list$": [debian("tinyproxy"), *NETWORK_NAMESPACES],
         PYTHON + ".*nginx": [debian("nginx")],
         PYTHON + ".*haproxy": [debian("haproxy")],
     },
