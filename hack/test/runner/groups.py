@@ -90,6 +90,7 @@ GROUPS: Groups = {
     "more-crawls": {
         PYTHON + "test_(false_bans|redirects|scrapy_settings|vendor_list)::": [],
         OPERATOR + "forwarder::rotation::": [],
+        OPERATOR + "listed_pools::create_command::a_list_becomes": [],
     },
     # Each of these tests starts a control plane, because it stops a server or changes the whole cluster. The main
     # scenarios of admission and of backups do so too, but run in `make test`.
