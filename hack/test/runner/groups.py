@@ -84,11 +84,13 @@ GROUPS: Groups = {
         OPERATOR + "crash_(calls|two_clouds)::": [],
         LEASES + "control_plane::replicas::kills::": [],
         PYTHON + r"test_outage::": [],
+        PYTHON + "test_fallback::test_a_budget_holds": [],
         PYTHON + r"\w+::test_a_(hostile_site_and_a_restart|ceiling_holds_while|lease_serves_in_an_outage)": [],
     },
     # Crawls of sites with unusual behaviour. They need much processor time.
     "more-crawls": {
         PYTHON + "test_(false_bans|redirects|scrapy_settings|vendor_list)::": [],
+        PYTHON + r"test_fallback::(test_a_crawl_returns|.*\[(one|unpaced)\])": [],
         OPERATOR + "forwarder::rotation::": [],
         OPERATOR + "listed_pools::create_command::a_list_becomes": [],
     },

@@ -41,7 +41,9 @@ def _metered(request: httpx.Request, meter: Meter) -> httpx.Request:
     if "transfer-encoding" not in request.headers:
         return request
     stream = _MeteredStream(request.stream, meter)
-    return httpx.Request(request.method, request.url, headers=request.headers, stream=stream, extensions=request.extensions)
+    return httpx.Request(
+        request.method, request.url, headers=request.headers, stream=stream, extensions=request.extensions
+    )
 
 
 def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> None:

@@ -21,7 +21,6 @@ from crawling.usage import usage
 from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 
 from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
-from crawl_leases._kube.api import Api
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 
 PAGES = 5
 #: It has about 10 kB when it is compressed, and seven times as much before.
-TEXT = "".join(f'<li class="product in-stock on-sale">{random.Random(n).random():.12f}</li>\n' for n in range(1100))
+TEXT = "".join(f'<li class="product in-stock on-sale">{random.Random(n).random():.12f}</li>\n' for n in range(1300))
 GZIP, CHUNKED = {"Content-Encoding": "gzip"}, {"Transfer-Encoding": "chunked"}
 PACKED = gzip.compress(TEXT.encode(), 6)
 RESPONSES = {

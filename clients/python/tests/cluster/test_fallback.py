@@ -30,12 +30,15 @@ _numbers = itertools.count()
 
 
 @contextmanager
-def two_pools(web, *, gateway=False, **spec):
+def two_pools(web, *, gateway=False, exits=4, **spec):
     """Their names are new, so that no earlier test has spent their budget."""
     number = next(_numbers)
     cheap, dear = f"cheap-{number}", f"dear-{number}"
     members = {"maxLeases": 8} | ({"exit": {"mode": "Rotating"}} if gateway else {})
-    wanted = {dear: ([web.rotating] if gateway else web.static[4:], members), cheap: (web.static[:4], {"maxLeases": 8})}
+    wanted = {
+        dear: ([web.rotating] if gateway else web.static[4:], members),
+        cheap: (web.static[:exits], {"maxLeases": 8}),
+    }
     with pools(web, wanted, {cheap: {"fallbackPools": [dear]}, dear: {"pricePerGB": PRICE, **spec}}):
         yield SimpleNamespace(cheap=cheap, dear=dear)
 
@@ -75,7 +78,6 @@ def test_a_spider_pays_only_for_the_closed_site_and_a_restart_keeps_the_sums(web
     spider = crawl(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap)
     assert spider.parsed == set(urls) and "giving up" not in spider.log
     assert spider.log.count(f"has come through pool {pool.dear}") == 1
-    wait_for("the closed pool", lambda: closed_pools(shop) == [pool.cheap])
     with killed("lease-apiserver", gently=True):
         pass
     rows = json.loads(kubectl("px", "top", "--since=2d", "--by=site,pool", "-o", "json"))
@@ -83,24 +85,36 @@ def test_a_spider_pays_only_for_the_closed_site_and_a_restart_keeps_the_sums(web
     assert (paid["site"], paid["pool"], paid["pages"]) == (shop.host, f"{namespace()}/{pool.dear}", 40)
     assert paid["cost"] == pytest.approx(true_cost(shop), rel=0.15)
     assert usage(shop)["refusals"] == sum(visit.was_refused for visit in shop.visits)
-    assert closed_pools(shop) == [pool.cheap] and paid_paths(other) == []
+    assert paid_paths(other) == []
 
 
-@pytest.mark.parametrize(("gateway", "options"), [(True, {}), (False, {"pace": False}), (False, {"session": "me"})])
-def test_a_second_crawler_goes_straight_to_the_fallback_pool(web, shop, gateway, options):
+def wait_for_move(session, site):
+    def needs_one_request():
+        earlier = len(site.visits)
+        assert session.get(f"{site.http}/{earlier}").ok
+        return len(site.visits) == earlier + 1
+
+    wait_for("the move of the crawler", needs_one_request)
+
+
+@pytest.mark.parametrize(
+    ("kind", "pace"), [({"gateway": True}, True), ({}, False), ({"exits": 1}, True)], ids=["gateway", "unpaced", "one"]
+)
+def test_a_second_crawler_goes_straight_to_the_fallback_pool(web, shop, kind, pace):
     close(shop)
-    with two_pools(web, gateway=gateway) as pool:
-        with LeaseSession(pool.cheap, **options) as session:
-
-            def needs_one_request():
-                earlier = len(shop.visits)
-                assert session.get(f"{shop.http}/{earlier}").ok
-                return len(shop.visits) == earlier + 1
-
-            wait_for("the move of the first crawler", needs_one_request)
+    with two_pools(web, **kind) as pool:
+        with LeaseSession(pool.cheap, pace=pace) as session:
+            wait_for_move(session, shop)
         shop.visits.clear()
         with LeaseSession(pool.cheap) as second:
             assert second.get(shop.http).ok and len(shop.visits) == 1
+
+
+def test_an_account_keeps_the_exit_through_which_its_first_page_came(shop, pool):
+    close(shop)
+    with LeaseSession(pool.cheap, session="me") as session:
+        wait_for_move(session, shop)
+    assert len(set(shop.addresses()) - set(CHEAP)) == 1
 
 
 def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
@@ -136,11 +150,16 @@ def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
     shop.delay, urls, renewal_seconds = 0.5, pages(shop.https, 120), 5
     settings = {"CRAWL_LEASES_TTL": 3 * renewal_seconds, "CONCURRENT_REQUESTS": 2}
     cost_per_second = 2 / shop.delay * len(PAGE[2]) / 1e6
-    with two_pools(web, budgetPerDay="1") as pool, Run(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap, **settings) as spider:
+    with (
+        two_pools(web, budgetPerDay="1") as pool,
+        Run(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap, **settings) as spider,
+    ):
+        wait_for("the closed pool", lambda: closed_pools(shop))
         wait_for("half of the budget", lambda: usage(shop)["cost"] > 0.5)
         with killed("lease-apiserver"):
             pass
         wait_for("the reason", lambda: "budgetPerDay" in spider.log)
+        assert closed_pools(shop) == [pool.cheap]
         assert 0.85 < true_cost(shop) < 1 + (renewal_seconds + UNSAVED_SECONDS) * cost_per_second
         with LeaseSession(pool.cheap, wait=5) as session, pytest.raises(NoProxyAvailable, match="budgetPerDay"):
             session.get(shop.http)
@@ -154,6 +173,7 @@ def test_a_crawl_returns_when_its_site_opens(shop, pool):
     shop.delay = 0.5
     with Crawler("requests", shop.http, pool=pool.cheap, ttl=15) as crawler:
         wait_for("the closed pool", lambda: closed_pools(shop))
+        wait_for("the move", lambda: all(visit.address not in CHEAP for visit in shop.visits[-100:]))
         shop.policy = lambda visit: None
         wait_for("the trial", lambda: not closed_pools(shop), timeout=180)
         wait_for("the return", lambda: all(visit.address in CHEAP for visit in shop.visits[-100:]))

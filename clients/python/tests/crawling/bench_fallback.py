@@ -86,13 +86,13 @@ class FallbackBench(Bench):
             site.page, site.refusal_delay = PAGE, REFUSAL_SECONDS
             with self._crawler(case.client.partition("-alone")[0], case.kind, url) as crawler:
                 watched = self._watch(case.kind, limit, [crawler])
-        time.sleep(PAGE_SECONDS)
+                sent, served = site.bytes.copy(), [hit for hit in limit.hits if hit.at < time.time() - PAGE_SECONDS]
         hits = limit.hits
-        cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in site.bytes.items())
+        cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in sent.items())
         paid = [hit.at for hit, visit in zip(hits, site.visits, strict=True) if visit.address not in CHEAP_EXITS]
         return Result(
             _good_pages(watched.hits) / watched.seconds,
-            cost / 1e6 / max(1, _good_pages(hits)),
+            cost / 1e6 / max(1, _good_pages(served)),
             watched.lost,
             usage(site)["bytes"] / site.bytes.total(),
             max(paid, default=hits[0].at) - hits[0].at,
@@ -112,7 +112,10 @@ def _good_pages(hits) -> int:
 def all_cases() -> Iterator[Case]:
     for name, site in SITES.items():
         for exits in (10, 100):
-            case, kind = partial(Case, f"{name}-{exits}", measure=FallbackBench.measure, load=0.04), replace(site, exits=exits)
+            case, kind = (
+                partial(Case, f"{name}-{exits}", measure=FallbackBench.measure, load=0.04),
+                replace(site, exits=exits),
+            )
             for client in ("scrapy", "requests", "fetch"):
                 yield case(client, kind)
                 if kind.reference == "cheap" or (name, exits) == ("closed", 10):
@@ -127,9 +130,14 @@ def report(cases: list[Case], results: dict[str, Result]) -> str:
     for case in (case for case in cases if case.name in results):
         ours, (least, most) = results[case.name], case.kind.goals
         goals = []
-        if alone := results.get(f"{'closed-10' if case.kind.reference == 'expensive' else case.site}/{case.client}-alone"):
+        if alone := results.get(
+            f"{'closed-10' if case.kind.reference == 'expensive' else case.site}/{case.client}-alone"
+        ):
             peer = f"the {case.kind.reference} pool"
-            goals = [("pages", ours.rate, alone.rate, peer, ">=", least), ("cost", ours.cost, alone.cost, peer, "<=", most)]
+            goals = [
+                ("pages", ours.rate, alone.rate, peer, ">=", least),
+                ("cost", ours.cost, alone.cost, peer, "<=", most),
+            ]
         elif not case.kind.reference:
             goals = [("return", ours.last_paid - OPENS_AT, 60, "a minute", "<=", 20)]
         notes = []
@@ -140,7 +148,9 @@ def report(cases: list[Case], results: dict[str, Result]) -> str:
             comparisons.append(names | {"ours": value, "peer": reference, "ratio": ratio, "met": is_met})
             notes.append(f"{unit}: {ratio:.2f} times {peer}{'' if is_met else ' (not met)'}")
         counted = f"{100 * ours.counted:.0f} %" if ours.counted else ""
-        lines.append(f"| {case.name} | {ours.rate:.2f} | {ours.cost:.4f} | {ours.lost} | {counted} | {'; '.join(notes)} |")
+        lines.append(
+            f"| {case.name} | {ours.rate:.2f} | {ours.cost:.4f} | {ours.lost} | {counted} | {'; '.join(notes)} |"
+        )
     RESULTS.mkdir(parents=True, exist_ok=True)
     (RESULTS / "fallback.json").write_text(json.dumps(comparisons, indent=2))
     (RESULTS / "fallback.md").write_text(table := "\n".join([*lines, ""]))

@@ -176,7 +176,9 @@ class Adapter(Generic[Request, Response, Transport]):
                 is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
                 may_repeat = self._retries > 0 and is_safe and can_resend
                 may_retry = may_repeat and page.retries < self._retries
-                evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry, may_repeat=may_repeat)
+                evidence, control_request = page.observe(
+                    use, method, outcome, may_retry=may_retry, may_repeat=may_repeat
+                )
                 control = None
                 if control_request is not None and await self._result(_background.submit(crawl.leases.wait_turn(use))):
                     control_response, control = await self._send(crawl, use, control_request, url)

@@ -36,7 +36,7 @@ class Detour(Generic[R]):
         #: The pools that the present detour has left to try. Without any, the page uses its ordinary leases.
         self.pools: list[str] = []
         self._unusable: set[str] = set()
-        #: The failed attempts in the cheapest pool that the page has had.
+        #: The failed attempts through ordinary leases that have a next pool.
         self._causes: list[FailedAttempt] = []
         #: Whether the page is given up if this detour fails, and whether it has made one before.
         self._is_last = self._has_started = False
@@ -67,9 +67,7 @@ class Detour(Generic[R]):
     def note_failure(self, failure: FailedAttempt) -> bool:
         """Returns whether a detour is possible."""
         if failure.use.exit.next_pools:
-            causes = [*self._causes, failure]
-            most = max(len(cause.use.exit.next_pools) for cause in causes)
-            self._causes = list({it.use.exit: it for it in causes if len(it.use.exit.next_pools) == most}.values())
+            self._causes.append(failure)
         return bool(self._causes and self._next_pools()) and (self._page.wanted.session is None or self._is_silent())
 
     def start_if_due(self, failure: FailedAttempt, *, is_last: bool) -> None:
@@ -109,8 +107,7 @@ class Detour(Generic[R]):
         is_proven = self._cause.use.started > site.rescued_since.setdefault(self._cause.use.exit.pool, now)
         if page.wanted.session is not None or (is_proven and now > site.detour_reported_at + REPORT_SECONDS):
             site.detour_reported_at = now
-            for cause in self._causes:
-                page.crawl.leases.replace_soon(cause.use, {"result": "OK", "fallbackWorked": True})
+            page.crawl.leases.report_fallback_soon(page.wanted, self._cause.use.exit.pool)
 
     def fail(self, use: Use, outcome: Outcome, *, may_repeat: bool) -> bool:
         """Returns whether to try again."""
@@ -132,7 +129,8 @@ class Detour(Generic[R]):
 
     @property
     def _cause(self) -> FailedAttempt:
-        return max(self._causes, key=lambda cause: cause.at)
+        """The last failed attempt in the cheapest pool that the page has had."""
+        return max(self._causes, key=lambda cause: (len(cause.use.exit.next_pools), cause.at))
 
     def _next_pools(self) -> list[str]:
         return [pool for pool in self._cause.use.exit.next_pools if pool not in self._unusable]

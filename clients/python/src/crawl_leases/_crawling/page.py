@@ -154,7 +154,9 @@ class Page(Attempts[R]):
             with self.crawl.lock:
                 self.crawl.remember(self.key, GoodPage(self.url, request))
 
-    def observe(self, use: Use, method: str, outcome: Outcome, *, may_retry: bool, may_repeat: bool = False) -> tuple[Evidence, R | None]:
+    def observe(
+        self, use: Use, method: str, outcome: Outcome, *, may_retry: bool, may_repeat: bool = False
+    ) -> tuple[Evidence, R | None]:
         """Also returns the control request to send through the same lease, if one is needed and possible.
 
         `may_repeat` says that the request could be sent again if it had a retry left.
@@ -202,11 +204,10 @@ class Page(Attempts[R]):
                 counted, tries_again = self._fail(use, evidence, control)
             _update_history(use, evidence, control)
             self.site.attempts.append(evidence.outcome.result in REFUSALS)
-            stays = tries_again and not self.detour.pools
             for failure in self.failures:
-                failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if stays else 0
+                failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if tries_again else 0
             # A suspected exit keeps its lease, so that the next pages can test it.
-            ends_retries = (is_cleared or self._was_retried) and not stays and not self.site.record.has_open_case
+            ends_retries = (is_cleared or self._was_retried) and not tries_again and not self.site.record.has_open_case
         for result, name in COUNTED_AS.items():
             if others := requests.count(name) - (result == counted):
                 self.crawl.leases.count_soon(use, **{name: others})

@@ -209,7 +209,7 @@ class Holding:
         name, spec = used.lease_name, {**report, "binding": used.binding}
         if spec.get("httpStatus", 200) not in HTTP_STATUS:
             del spec["httpStatus"]
-        if spec.pop("inTraffic", True) and used.has_full_counts:
+        if used.has_full_counts:
             spec["inTraffic"] = True
         if bound := self._bound_to(used):
             if bound.counts["bytes"] or used.has_full_counts:
@@ -287,6 +287,11 @@ class Holding:
                 bound.counts[name] += count
         return None
 
+    def add_reported(self, used: Exit, counts: Mapping[str, int]) -> None:
+        """Counts the request for which the exit is about to be replaced. An older server counts the report."""
+        if used.has_full_counts:
+            self.add_counts(used, counts)
+
     def count(
         self, result: str | None, used: Exit, started: float, ended: float, size: int, host: str | None = None
     ) -> asyncio.Task[Any] | None:
@@ -320,7 +325,8 @@ class Holding:
                 # If the API server does not answer, it is better to keep the exit.
                 await self._api.get(self._name)
                 log.info("lease %s gets another exit after %d errors", self._name, MAX_ERRORS)
-                self.start_replace(used, {"result": result, "inTraffic": False})
+                self.add_reported(used, unreported)
+                self.start_replace(used, {"result": result})
                 return
             await self._api.report(self._name, {"result": result, "binding": used.binding})
             unreported = {}

@@ -228,6 +228,8 @@ class _Lease:
     def _replace(self, result: str, **details: float | None) -> "Future[Exit]":
         self._caller().end_request(monotonic())
         self._open_turns.acquire(blocking=False)
+        if result == "OK":
+            _background.call(self._held().add_reported, self._used(), {"ok": 1})
         given = {key: value for key, value in details.items() if value is not None}
         return _background.submit(self._held().replace(self._used(), {"result": result, **given}))
 
@@ -256,7 +258,9 @@ class Proxy(_Lease):
         self._count_refusal(bytes)
         _background.wait(self._replace("Banned", httpStatus=status))
 
-    def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None, bytes: int = 0) -> None:
+    def rate_limited(
+        self, retry_after: float | str | None = None, *, status: int | None = None, bytes: int = 0
+    ) -> None:
         """The site wants fewer requests. `retry_after` may be the header of the answer.
 
         Returns after a pause, with the same exit. If the site refuses it again and another one is free, or without a
@@ -269,7 +273,7 @@ class Proxy(_Lease):
 
     def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
-        _background.wait(self._replace("OK", inTraffic=False))
+        _background.wait(self._replace("OK"))
 
     def _take_turn(self, caller: _Caller, name: str) -> Exit:
         holding, now = self._held(), monotonic()
@@ -323,7 +327,9 @@ class AsyncProxy(_Lease):
         self._count_refusal(bytes)
         await asyncio.wrap_future(self._replace("Banned", httpStatus=status))
 
-    async def rate_limited(self, retry_after: float | str | None = None, *, status: int | None = None, bytes: int = 0) -> None:
+    async def rate_limited(
+        self, retry_after: float | str | None = None, *, status: int | None = None, bytes: int = 0
+    ) -> None:
         """The site wants fewer requests. `retry_after` may be the header of the answer.
 
         Continues on another exit. With `pace=True`, it returns after a pause instead, with the same exit.
@@ -334,7 +340,7 @@ class AsyncProxy(_Lease):
 
     async def rotate(self) -> None:
         """Continues on another exit, although nothing is wrong with this one. Counts as `ok()`."""
-        await asyncio.wrap_future(self._replace("OK", inTraffic=False))
+        await asyncio.wrap_future(self._replace("OK"))
 
     async def ready(self) -> None:
         """Waits while the lease gets another proxy. With `pace=True`, it also takes the turn for one request."""

@@ -161,6 +161,19 @@ class LeaseManager:
         """Reports on the exit, and gets another one."""
         _background.call(self._replace, use, report)
 
+    def report_fallback_soon(self, wanted: Wanted, pool: str | None) -> None:
+        """Replaces the exits of this pool whose last request has failed. The page's own exits may be gone by now."""
+
+        def report(leases: LeaseSet) -> None:
+            for member in leases.ready:
+                if member.exit.pool == pool and member.history.has_failed:
+                    self._replace(
+                        Use(leases, member, member.exit, member.history), {"result": "OK", "fallbackWorked": True}
+                    )
+
+        if leases := self._sets.get(wanted):
+            _background.call(report, leases)
+
     # --- Requests ------------------------------------------------------------------------------
 
     def _enqueue(self, wanted: Wanted, waiter: Waiter) -> None:
@@ -314,7 +327,11 @@ class LeaseManager:
                     continue
                 if leases.waiters and (member.holding.is_changing or member.history.is_leaving or member.turn > now):
                     continue
-                rivals = [blocked for other, blocked in needy if other is not leases and (_compete(other, leases) or other.may_get(member.exit.pool))]
+                rivals = [
+                    blocked
+                    for other, blocked in needy
+                    if other is not leases and (_compete(other, leases) or other.may_get(member.exit.pool))
+                ]
                 if leases.waiters:
                     # Only retries wait, for another exit. They get their turn first.
                     limit = 2 * EXPLAIN_AFTER if any(rivals) else math.inf
