@@ -48,6 +48,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
         let (is_renewed, answer) = post(team, &format!("/{site}/renew"), &renewal);
         assert!(is_renewed, "{answer}");
     }
+    run("apply --server-side -f config/rbac/users.yaml");
     for (user, team, role) in [
         ("tenant", "costs-team", "crawl-leaser"),
         ("neighbour", "costs", "crawl-leaser"),

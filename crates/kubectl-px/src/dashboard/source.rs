@@ -79,23 +79,29 @@ pub(super) struct Part<K> {
 }
 
 /// A result that all open pages share.
-pub(super) struct Cached<T>(Mutex<Option<(Duration, Rc<T>)>>);
+pub(super) struct Cached<T> {
+    last: Mutex<Option<(Duration, Rc<T>)>>,
+    min_reuse: Duration,
+}
 
 impl<T> Cached<T> {
     pub(super) fn new() -> Self {
-        Self(Mutex::new(None))
+        Self {
+            last: Mutex::new(None),
+            min_reuse: MIN_REUSE,
+        }
     }
 
     /// Awaits `read` only if the last result is too old.
     pub(super) async fn get(&self, clock: &dyn Clock, read: impl Future<Output = T>) -> Rc<T> {
-        let mut last = self.0.lock().await;
+        let mut last = self.last.lock().await;
         let started = clock.elapsed();
         if let Some((_, value)) = last.as_ref().filter(|(until, _)| started < *until) {
             return Rc::clone(value);
         }
         let value = Rc::new(read.await);
         let ended = clock.elapsed();
-        let reuse = (ended.saturating_sub(started) * REUSE_FACTOR).clamp(MIN_REUSE, MAX_REUSE);
+        let reuse = (ended.saturating_sub(started) * REUSE_FACTOR).clamp(self.min_reuse, MAX_REUSE);
         *last = Some((ended + reuse, Rc::clone(&value)));
         value
     }
@@ -130,6 +136,12 @@ where
             is_optional: true,
             ..Self::all()
         }
+    }
+
+    /// For a resource that is large and changes slowly.
+    pub(super) fn read_seldom(mut self) -> Self {
+        self.last.min_reuse = MAX_REUSE;
+        self
     }
 
     pub(super) fn with_fields(selector: &str) -> Self {

@@ -18,8 +18,8 @@ pub(super) struct Usage {
 impl Usage {
     pub(super) fn new() -> Self {
         Self {
-            leased: Source::optional(),
-            owned: Source::optional(),
+            leased: Source::optional().read_seldom(),
+            owned: Source::optional().read_seldom(),
         }
     }
 
