@@ -11,7 +11,7 @@ use super::output::{DryRun, OutputFormat, render_lease, render_object};
 use super::proxy_environment::NoProxyFlags;
 use crate::error::Error;
 use crate::session::KubeFlags;
-use crate::terminal::{print, print_to_stderr};
+use crate::terminal::{print, print_to_stderr, print_warning};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -124,6 +124,15 @@ impl CreateLease {
                 return Ok(ExitCode::from(130));
             },
         };
+        let serving = lease.object.data["status"]["pool"].as_str();
+        if let (Some(asked), Some(serving)) = (&pool, serving)
+            && asked.name != serving
+        {
+            print_warning(&format!(
+                "the site refuses pool {}, so this proxy is from the fallback pool {serving}, which may cost more",
+                asked.name
+            ));
+        }
         let host = session.server_host.as_deref();
         print(&render_lease(
             &lease,

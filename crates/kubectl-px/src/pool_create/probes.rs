@@ -11,6 +11,7 @@ use crawl_api::text::single_line;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
 use proxy_dial::list::ListedEndpoint;
+use runtime_kit::plural::count;
 use tokio::time::{Instant, sleep};
 
 use crate::doctor::Scope;
@@ -61,6 +62,14 @@ pub(super) async fn report(
     print(&describe_failures(&failing))?;
     if working.len() >= total {
         return Ok(());
+    }
+    let failed = failing.iter().filter(|it| has_health(it, "False")).count();
+    let open = total.saturating_sub(working.len() + failed);
+    if open > 0 {
+        print(&format!(
+            "The probes of {} have no result yet.\n",
+            count(open, "proxy")
+        ))?;
     }
     let pool: ProxyPool = session.get(name).await?;
     if let Some(list) = pool

@@ -203,3 +203,19 @@ async fn an_unreachable_server_and_wrong_flags_end_with_status_1() {
     assert!(help.stdout.contains("Examples:") && help.stdout.contains("kubectl create lease"));
     assert!(help.stdout.contains("The object is a proxylease"));
 }
+
+#[tokio::test]
+async fn a_proxy_from_a_fallback_pool_comes_with_a_warning() {
+    let fake = FakeLeaseApi::start(Behaviour::default()).await;
+    let arguments = ["shop-0", "--pool", "eu", "-o", "url"];
+    fake.create(&arguments).await;
+    for (pool, warns) in [("eu", false), ("residential", true)] {
+        fake.api.lock().leases[0]["status"]["pool"] = json!(pool);
+        let done = fake.create(&arguments).await;
+        assert_eq!(done.stdout, format!("{URL}\n"));
+        assert_eq!(
+            done.stderr.contains(&format!("fallback pool {pool}")),
+            warns
+        );
+    }
+}
