@@ -15,7 +15,7 @@ readonly dir=.demo-list programs_dir=.demo-list/bin
 readonly own_networks=10.0.0.0/8,100.64.0.0/10,127.0.0.0/8,172.16.0.0/12,192.168.0.0/16,::1/128,fc00::/7
 
 is_running() {
-    (check_processes && use_control_plane) >/dev/null 2>&1
+    (check_processes && "$bin/kubectl" --kubeconfig "$dir/cluster/kubeconfig" get --raw "/apis/$group/$api_version") >/dev/null 2>&1
 }
 
 stop_after_failure() {

@@ -202,7 +202,8 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     Site.spacing = 0
     run(ENV + blocks.take("kubectl get proxysites"))
     run(f"{ENV}kubectl px cool {get('proxies')['items'][0]['metadata']['name']} --site example.net --for 24h")
-    top = ENV + blocks.take("kubectl px top")
+    # The day may end during the test.
+    top = ENV + blocks.take("kubectl px top").rstrip() + " --since 2d"
     output = run(top)
     (usage,) = re.findall(r"^example\.com +crawlers/vendor .*", output, re.MULTILINE)
     assert "COST" in output
@@ -216,6 +217,12 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
     assert usage in run(top)
     assert get("proxypool vendor")["spec"]["pricePerGB"] == "4.00"
+
+
+def the_demo_starts_again_after_a_crash(_: Blocks) -> None:
+    run("cd ~/proxy-operator/.demo-list; kill -KILL $(cat pids/* cluster/pid)")
+    assert "3 of 3 proxies work" in run(f"{DEMO} LIST=~/proxies.txt")
+    assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
 
 
 def the_job_crawls_with_its_service_account(blocks: Blocks) -> None:
@@ -255,6 +262,7 @@ STEPS: list[Callable[[Blocks], None]] = [
     only_the_user_can_read_the_passwords,
     the_tokens_last_for_a_year,
     rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo,
+    the_demo_starts_again_after_a_crash,
     the_job_crawls_with_its_service_account,
     the_commands_for_open_crawls_work,
     a_failed_probe_names_its_url_and_another_url_helps_without_a_restart,
