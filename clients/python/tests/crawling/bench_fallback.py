@@ -4,6 +4,7 @@ import json
 import math
 import os
 import re
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -22,7 +23,7 @@ CHEAP_PRICE, EXPENSIVE_PRICE = 0.15, 4.0
 PAGE, PAGE_SECONDS, REFUSAL_SECONDS = (200, {}, b"x" * 100_000), 4, 0.2
 #: The site `reopens` is closed between these seconds of its crawl.
 CLOSES_AT, OPENS_AT = 20, 240
-DEFAULT_CASES = r"-10/|^(?!down|reopens).*-100/scrapy"
+DEFAULT_CASES = r"-10/|^closed-100/|^(?!down|reopens).*-100/scrapy"
 
 
 class Closed(Limit):
@@ -86,7 +87,11 @@ class FallbackBench(Bench):
             site.page, site.refusal_delay = PAGE, REFUSAL_SECONDS
             with self._crawler(case.client.partition("-alone")[0], case.kind, url) as crawler:
                 watched = self._watch(case.kind, limit, [crawler])
-                sent, served = site.bytes.copy(), [hit for hit in limit.hits if hit.at < time.time() - PAGE_SECONDS]
+                # The pages that are on their way arrive, and no new ones begin.
+                crawler.process.send_signal(signal.SIGSTOP)
+                time.sleep(PAGE_SECONDS + 1)
+                sent, served = site.bytes.copy(), limit.hits
+                crawler.process.send_signal(signal.SIGCONT)
         hits = limit.hits
         cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in sent.items())
         paid = [hit.at for hit, visit in zip(hits, site.visits, strict=True) if visit.address not in CHEAP_EXITS]
@@ -113,7 +118,7 @@ def all_cases() -> Iterator[Case]:
     for name, site in SITES.items():
         for exits in (10, 100):
             case, kind = (
-                partial(Case, f"{name}-{exits}", measure=FallbackBench.measure, load=0.04),
+                partial(Case, f"{name}-{exits}", measure=FallbackBench.measure, load=0.07),
                 replace(site, exits=exits),
             )
             for client in ("scrapy", "requests", "fetch"):

@@ -51,7 +51,10 @@ class Advice:
         names = []
         if slot.delay:
             names.append("AUTOTHROTTLE_ENABLED" if settings.getbool("AUTOTHROTTLE_ENABLED") else "DOWNLOAD_DELAY")
-        if use.leases.waiters and use.member.requests >= slot.concurrency:
+        # The leases of a rotating gateway share one slot, so their requests wait there.
+        if len(slot.transferring) >= slot.concurrency or (
+            use.leases.waiters and use.member.requests >= slot.concurrency
+        ):
             names.append("CONCURRENT_REQUESTS_PER_DOMAIN")
         if not names:
             return None if use.leases.waiters else f"CONCURRENT_REQUESTS = {settings['CONCURRENT_REQUESTS']}"
