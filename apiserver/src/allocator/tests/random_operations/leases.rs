@@ -50,6 +50,7 @@ impl Driver {
         let schemes = [Scheme::Http, Scheme::Https, Scheme::Socks5];
         let number = self.rng.random_range(2..=3);
         LeaseConstraints {
+            pools: Vec::new(),
             candidates,
             target: self.pick(&TARGETS).unwrap().map(Into::into),
             schemes: schemes[..number].iter().collect(),
