@@ -217,8 +217,9 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
     let present = if status.leases == 0 {
         Some("Nobody has a lease for the site now.".to_owned())
     } else {
-        // The rate of leases that keep no pace is unknown.
-        (status.leases > status.unpaced_leases).then(|| {
+        // The rate of leases that keep no pace is unknown, and a closed pool alone starts no paced reports.
+        let has_reports = status.closed_pools.is_empty() || status.successes + status.refusals > 0;
+        (has_reports && status.leases > status.unpaced_leases).then(|| {
             format!(
                 "Crawlers send {} now, and the site refuses {}% of them.",
                 per_second(rounded(status.requests_per_second.0)),

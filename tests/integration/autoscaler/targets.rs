@@ -29,9 +29,17 @@ fn apply(environment: &Environment, objects: &[Value]) {
     let file = cluster.dir().join(format!("{namespace}-objects.json"));
     let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
     std::fs::write(&file, list.to_string()).unwrap();
+    // To validate a List, kubectl downloads the whole OpenAPI v2 document, which a busy server cannot send in time.
     kubectl(
         cluster,
-        &["apply", "-n", namespace, "-f", file.to_str().unwrap()],
+        &[
+            "apply",
+            "--validate=false",
+            "-n",
+            namespace,
+            "-f",
+            file.to_str().unwrap(),
+        ],
     );
 }
 

@@ -129,7 +129,19 @@ impl State {
         self.move_waiters();
         let mut states: HashMap<_, _> = self.sites.states(self.now).into_iter().collect();
         for (site, closures) in self.closed_pools.closures(self.times()) {
-            states.entry(site).or_default().closed_pools = closures;
+            let state = states.entry(site).or_insert_with_key(|site| {
+                let leases = self.leases.for_target(&site.domain);
+                let own: Vec<_> = leases
+                    .filter(|it| it.proxy.is_some() && it.key.namespace == site.namespace)
+                    .collect();
+                let unpaced_leases = own.iter().filter(|it| !it.keeps_pace).count();
+                SiteState {
+                    leases: own.len(),
+                    unpaced_leases,
+                    ..SiteState::default()
+                }
+            });
+            state.closed_pools = closures;
         }
         states.into_iter().collect()
     }

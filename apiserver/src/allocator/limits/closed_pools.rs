@@ -64,7 +64,7 @@ impl Breaker {
         if let Some(cause) = self
             .closure
             .map(|it| it.cause)
-            .or(proof.filter(|_| is_lasting))
+            .or_else(|| proof.filter(|_| is_lasting))
         {
             self.close(cause, times);
         }

@@ -120,7 +120,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
             None => self.lease_of_same_request(ctx, &lease).await?,
         };
         if let Some(existing) = existing {
-            return self.repeat_create(ctx, lease, existing).await;
+            return Box::pin(self.repeat_create(ctx, lease, existing)).await;
         }
         let constraints = self.constraints(ctx, &mut lease).await?;
         let holder = self.assign_holder(&ctx.user, &mut lease).await?;
@@ -185,7 +185,7 @@ impl LeaseStrategy {
                         return Err(ApiError::already_exists(self.resource(), &name));
                     }
                     if let Some(first) = self.leases.get_latest(&ctx.namespace, &name).await? {
-                        return self.repeat_create(ctx, lease, first).await;
+                        return Box::pin(self.repeat_create(ctx, lease, first)).await;
                     }
                     // The existing lease was just deleted, and the allocator does not know it yet.
                     tokio::task::yield_now().await;

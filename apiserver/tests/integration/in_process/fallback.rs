@@ -143,7 +143,9 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
 async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
     let server = closed().await;
     server
-        .site_with("crawlers", |it| it["closedPools"][0]["cause"] == "Refused")
+        .site_with("crawlers", |it| {
+            it["closedPools"][0]["cause"] == "Refused" && it["leases"] == 1
+        })
         .await;
     let server = with_pools(server.restarted(Duration::from_mins(1)).await, 4);
     assert_eq!(renew(&server, "a").await, "dear");

@@ -104,6 +104,13 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
 
 
+def test_a_refused_exit_does_not_use_up_the_last_attempt_of_a_page(shop):
+    """The site refuses the page twice, and then the control request."""
+    shop.policy = lambda visit: (403 if 2 <= len(shop.visits) <= 4 else 200, {}, "page")
+    with LeaseSession("one", retries=1) as session:
+        assert [session.get(url).status_code for url in pages(shop.http, 2)] == [200, 200]
+
+
 @each_library
 @pytest.mark.parametrize("pool", ["rotating", "sessions"])
 def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):

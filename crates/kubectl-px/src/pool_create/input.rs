@@ -29,7 +29,10 @@ pub(super) fn read_list(
     let refuse = |cause: &str| Error::Usage(format!("--from-file {} {cause}", path.display()));
     let mut file = Vec::new();
     File::open(path)
-        .and_then(|open| open.take(MAX_BYTES as u64 + 1).read_to_end(&mut file))
+        .and_then(|open| {
+            open.take(u64::try_from(MAX_BYTES + 1).unwrap_or(u64::MAX))
+                .read_to_end(&mut file)
+        })
         .map_err(|error| refuse(&format!("cannot be read: {error}")))?;
     if file.len() > MAX_BYTES {
         return Err(refuse(

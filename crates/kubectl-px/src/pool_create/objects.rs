@@ -75,7 +75,7 @@ impl Object {
                     .get(MANAGED_BY)
                     .is_some_and(|by| by == MANAGER) =>
             {
-                self.existing = Some(found)
+                self.existing = Some(found);
             },
             Ok(_) => {
                 return Err(Error::Usage(format!(

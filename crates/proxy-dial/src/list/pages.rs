@@ -26,7 +26,7 @@ const DESCRIPTIONS: &[&str] = &[
 pub(super) struct Pages {
     responses: usize,
     /// The list has at least so many pages.
-    pages: usize,
+    last_page: usize,
     /// The list has at least so many proxies.
     total: usize,
     refers_to_other_page: bool,
@@ -54,7 +54,7 @@ impl Pages {
                     self.refers_to_other_page |= self.responses == 0 && is_set(value);
                 },
                 "page" | "currentpage" | "pages" | "lastpage" | "totalpages" | "pagecount" => {
-                    self.pages = self.pages.max(number);
+                    self.last_page = self.last_page.max(number);
                 },
                 "count" | "listcount" | "total" | "totalcount" | "totalelements"
                 | "totalentries" | "totalitems" | "totalproxies" | "totalrecords"
@@ -75,7 +75,7 @@ impl Pages {
         let total = self.total;
         if total > found {
             Err(Unused::Partial { found, total })
-        } else if self.refers_to_other_page || self.pages > self.responses {
+        } else if self.refers_to_other_page || self.last_page > self.responses {
             Err(Unused::Paginated)
         } else {
             Ok(())

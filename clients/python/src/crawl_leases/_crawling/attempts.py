@@ -32,6 +32,8 @@ class Attempts(Generic[R]):
         self.is_robots_txt = path == "/robots.txt"
         #: Without those that only wait for the end of a rate limit or of an outage.
         self.retries = retries
+        #: Whether the request could be sent again if it had a retry left.
+        self.may_repeat = False
         #: Whether its retry should come before new pages, because an exit gets more requests until it has decided.
         self.is_urgent = False
         #: The seconds for which the program wants to wait for an exit that the site accepts.

@@ -38,7 +38,6 @@ class Page(Attempts[R]):
         self._paced_host = self.hostname if by_host else None
         self._refusals, self._unpaced = RefusalRule(self), UnpacedRule(self)
         self.detour = Detour(self)
-        self._may_repeat = False
         #: An exit that the next attempt avoids without blaming it.
         self._avoided_exit: str | None = None
         self._was_retried = retries > 0
@@ -161,7 +160,7 @@ class Page(Attempts[R]):
 
         `may_repeat` says that the request could be sent again if it had a retry left.
         """
-        self._may_repeat = may_repeat
+        self.may_repeat = may_repeat
         with self.crawl.lock:
             if outcome.result == Result.OK and outcome.redirect is None:
                 evidence = Evidence(outcome, is_last_attempt=not may_retry)
@@ -222,7 +221,7 @@ class Page(Attempts[R]):
             self.crawl.leases.count_soon(use, **{outcome.counted_as: 1})
         with self.crawl.lock:
             if outcome.result != Result.OK:
-                tries_again = self.detour.fail(use, outcome, may_repeat=self._may_repeat)
+                tries_again = self.detour.fail(use, outcome, may_repeat=self.may_repeat)
             elif outcome.is_served:
                 self.detour.succeed()
             _update_history(use, evidence, None)
@@ -235,7 +234,7 @@ class Page(Attempts[R]):
         failure = FailedAttempt(use, evidence, control.result if control else None, monotonic())
         if failure.control == Result.OK:
             self.detour.note_success(use)
-        self.has_fallback = self.detour.note_failure(failure) and self._may_repeat
+        self.has_fallback = self.detour.note_failure(failure) and self.may_repeat
         if not _pauses(use, outcome):
             verdict, tries_again = self._unpaced.fail(failure)
         else:

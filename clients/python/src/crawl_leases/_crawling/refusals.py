@@ -57,9 +57,12 @@ class RefusalRule(Generic[R]):
             verdict, reason = Verdict.PAUSED_EXIT, "another page is refused, too"
             self._pause_exit(failure, control)
             # Its own patience may have passed in a queue, so the page then only uses up its retries.
-            page.retries += failure.evidence.may_have_effect or failure.at > self._first_failure + PATIENCE
+            uses_retry = failure.evidence.may_have_effect or failure.at > self._first_failure + PATIENCE
+            page.retries += uses_retry
+            # An attempt that uses up no retry cannot be the last one.
+            has_attempt = not failure.evidence.is_last_attempt or (page.may_repeat and not uses_retry)
             patience = PATIENCE if outcome.result == Result.RATE_LIMITED else min(PATIENCE, page.patience)
-            tries_again = failure.at < page.site.refused_since + patience and not failure.evidence.is_last_attempt
+            tries_again = failure.at < page.site.refused_since + patience and has_attempt
         else:
             verdict, reason, tries_again = self._strike(failure)
         page.failures.append(failure)
