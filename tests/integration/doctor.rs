@@ -154,7 +154,13 @@ async fn a_full_pool_is_not_broken_and_dry_runs_leave_no_trace(px: &Plugin) {
     let leases: Vec<_> = (0..5).map(lease).collect();
     let leases = json!({"apiVersion": "v1", "kind": "List", "items": leases});
     std::fs::write(&file, leases.to_string()).unwrap();
-    let create = ["create", "-n=fleet", "-f", file.to_str().unwrap()];
+    let create = [
+        "create",
+        "--validate=false",
+        "-n=fleet",
+        "-f",
+        file.to_str().unwrap(),
+    ];
     kubectl(px.env.cluster, &create);
     let demand = || {
         px.kubectl("get leasedemand eu -n fleet -o jsonpath={.status.active},{.status.waiting},{.status.denied}")

@@ -75,6 +75,7 @@ export class Turns<R extends { url: string; method: string }> {
     // If this report is lost, the forwarder forgets the turn by itself. That is no reason to lose the page.
     const finish = (report = {}) => this.forwarder.turn({ id: turn.id, browser, ...report }).catch(() => {});
     let restarts = 0;
+    let fallbackDeadline = Infinity;
     let page: Attempt<T> | undefined;
     try {
       do {
@@ -93,7 +94,10 @@ export class Turns<R extends { url: string; method: string }> {
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         turn = await this.forwarder.turn(fields, signal).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
-          if (!error.causes.includes("FallbackPool")) restarts++;
+          if (error.causes.includes("FallbackPool")) {
+            fallbackDeadline = Math.min(fallbackDeadline, performance.now() + 1000 * (this.options.wait ?? Infinity));
+            if (performance.now() >= fallbackDeadline) throw error;
+          } else restarts++;
           if (!retry || restarts > MAX_RESTARTS) return { ...turn, action: "Stop" as const };
           return this.#take(host, signal, error.reason === "UnknownTurn" ? undefined : error);
         });

@@ -65,6 +65,8 @@ pub(crate) struct Keeper {
     expires: parking_lot::Mutex<Duration>,
     pub(crate) state: watch::Sender<LeaseState>,
     pub(crate) traffic: Counters,
+    /// The last proxy that the lease has had, if its server reads the counts in a report.
+    counted_binding: parking_lot::Mutex<Option<LeaseBinding>>,
     pub(crate) inference: parking_lot::Mutex<Inference>,
     pub(crate) in_contact: AtomicBool,
     renew_now: Notify,
@@ -92,6 +94,7 @@ impl Keeper {
             uid: lease.uid().map(str::to_owned),
             state: watch::Sender::new(state_of(lease, grant)),
             traffic: Counters::default(),
+            counted_binding: parking_lot::Mutex::default(),
             inference: parking_lot::Mutex::default(),
             in_contact: AtomicBool::new(true),
             renew_now: Notify::new(),
@@ -130,20 +133,36 @@ impl Keeper {
                 None => Ok(()),
             }
         };
-        let renewal = async {
-            match self.traffic.take() {
-                Some(traffic) => self
-                    .client
-                    .renew_with_counts(&self.name, Some(traffic))
-                    .await
-                    .map(drop),
-                None => Ok(()),
-            }
-        };
         // Only statistics are lost if these fail.
-        let last = Box::pin(async { Ok(tokio::join!(report, renewal)) });
+        let last = Box::pin(async {
+            Ok(tokio::join!(
+                report,
+                self.send_last_counts(released.is_some())
+            ))
+        });
         drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
         self.client.try_release(&self.name, uid).await;
+    }
+
+    /// A renewal would be refused if the lease has lost its proxy, so a report carries the counts then.
+    async fn send_last_counts(&self, has_proxy: bool) -> Result<(), Error> {
+        let (traffic, binding) = (self.traffic.take(), self.counted_binding.lock().take());
+        if traffic.is_none() {
+            Ok(())
+        } else if has_proxy || binding.is_none() {
+            self.client
+                .renew_with_counts(&self.name, traffic)
+                .await
+                .map(drop)
+        } else {
+            let spec = LeaseReportSpec {
+                binding,
+                traffic,
+                in_traffic: Some(true),
+                ..LeaseReportSpec::default()
+            };
+            self.client.report(&self.name, spec).await.map(drop)
+        }
     }
 
     /// Sends a report about a proxy that the lease has or had.
@@ -359,6 +378,9 @@ impl Keeper {
                     && new.grant().is_none_or(|new| new.binding != old.binding)
                 {
                     pacer.close();
+                }
+                if let Some(old) = state.grant().filter(|it| it.pool.is_some()) {
+                    *self.counted_binding.lock() = Some(old.binding.clone());
                 }
                 *state = new;
                 true

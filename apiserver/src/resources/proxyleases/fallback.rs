@@ -125,7 +125,16 @@ impl LeaseStrategy {
                 .counted_exit(&binding.proxy_uid, &binding.exit),
         );
         let is_refusal = refusal.is_some();
-        self.observe(binding, success_in(report).into_iter().chain(refusal));
+        // A refused tunnel counts as a success too. So mostly good requests keep a pool open, but pass no trial.
+        let is_mostly_good = report
+            .traffic
+            .is_some_and(|it| i64::from(it.traffic.ok) > i64::from(it.refusals.max(1)));
+        let stays_open =
+            (is_mostly_good && !self.is_pool_refused(binding)).then_some(Observation::Success);
+        self.observe(
+            binding,
+            success_in(report).or(stays_open).into_iter().chain(refusal),
+        );
         is_refusal && self.is_pool_refused(binding)
     }
 

@@ -97,7 +97,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
             TxnExtras::with_hook(PendingRenewal {
                 strategy: Arc::clone(strategy),
                 renewal: Some((key, renewed_at.0, elapsed + ttl)),
-                has_success: counts.traffic.ok > 0,
+                has_response: counts.traffic.ok > 0 || counts.refusals > 0,
             })
         };
         Ok(SubresourceWrite {
@@ -198,7 +198,7 @@ struct PendingRenewal {
     strategy: Arc<LeaseStrategy>,
     /// The lease, when it was renewed, and the monotonic time at which it expires.
     renewal: Option<(LeaseKey, Timestamp, Duration)>,
-    has_success: bool,
+    has_response: bool,
 }
 
 impl CommitHook for PendingRenewal {
@@ -209,7 +209,7 @@ impl CommitHook for PendingRenewal {
         let strategy = &self.strategy;
         let allocator = &strategy.allocator;
         allocator.confirm_renewal(&key.uid, renewed_at, expires_at);
-        if self.has_success {
+        if self.has_response {
             allocator.report_success(&key.uid, renewed_at);
         }
     }

@@ -257,3 +257,17 @@ async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
     add_pool(&server, "cheap", 0, json!({}));
     assert_eq!(renew(&server, "a").await, "cheap");
 }
+
+#[tokio::test]
+async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
+    for (tunnels, pool) in [(1, "dear"), (5, "cheap")] {
+        let server = with_pools(Server::start().await, 100);
+        crawl(&server, "a").await;
+        let ban = json!({"result": "Banned", "then": "Replace", "traffic": {"ok": tunnels, "refusals": 1}});
+        for _ in 0..16 {
+            assert_eq!(pool_of(&server, "a").await, "cheap");
+            server.report_status("a", &ban).await;
+        }
+        assert_eq!(pool_of(&server, "a").await, pool);
+    }
+}

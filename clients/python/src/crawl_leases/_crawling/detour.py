@@ -105,7 +105,7 @@ class Detour(Generic[R]):
             return
         # An outage may have ended during the first detour. Only a refusal after it shows that the pool is the cause.
         is_proven = self._cause.use.started > site.rescued_since.setdefault(self._cause.use.exit.pool, now)
-        if page.wanted.session is not None or (is_proven and now > site.detour_reported_at + REPORT_SECONDS):
+        if is_proven and (page.wanted.session is not None or now > site.detour_reported_at + REPORT_SECONDS):
             site.detour_reported_at = now
             page.crawl.leases.report_fallback_soon(page.wanted, self._cause.use.exit.pool)
 

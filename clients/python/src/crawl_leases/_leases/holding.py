@@ -32,6 +32,8 @@ log = logging.getLogger("crawl_leases")
 RENEW_AFTER = 1 / 3
 #: Seconds between attempts after a failure that says nothing about the time.
 RETRY_SECONDS = 5.0
+#: The longest time between two attempts. An owner may raise a budget, or end a cooldown, before the announced time.
+MAX_RETRY_SECONDS = 60.0
 #: A replacement takes a moment, even if the caller does not want to wait for a free proxy.
 MIN_REPLACE_SECONDS = 5
 #: After so many errors in a row, the lease gets another exit.
@@ -392,7 +394,7 @@ class Holding:
         self._enter(Changing(previous), change())
 
     async def _recover(self, failure: LeaseError) -> None:
-        await asyncio.sleep(max(RETRY_SECONDS, getattr(failure, "retry_after", 0)))
+        await asyncio.sleep(min(max(RETRY_SECONDS, getattr(failure, "retry_after", 0)), MAX_RETRY_SECONDS))
         log.warning("lease %s has no proxy, and tries again: %s", self._name, failure)
         self._change(self._create_lease)
 

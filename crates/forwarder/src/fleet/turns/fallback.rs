@@ -73,7 +73,7 @@ impl Attempts {
         for pool in grant.fallback_pools.iter().filter(|_| is_due) {
             if self.try_pool(pool).await? {
                 // The first page that comes may only show that an outage has ended.
-                if seems_closed(self) && (has_worked || has_session) {
+                if seems_closed(self) && has_worked {
                     self.report_fallback(refused).await;
                 }
                 return None;
