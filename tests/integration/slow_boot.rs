@@ -53,7 +53,7 @@ impl Boot {
         env.set_flag("--providers-config", file.to_str().unwrap());
         let spec = json!({
             "replicas": 3, "placements": [{"pricePerHour": "0.0042"}], "strategy": {"maxSurge": 3},
-            "template": {"spec": {"provider": "cloud", "healthCheck": check, "drainTimeoutSeconds": 0}},
+            "template": {"spec": {"provider": "cloud", "healthCheck": check}},
         });
         let pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
         create(&env.pools(), &pool).await;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
@@ -109,6 +109,10 @@ async fn run_recipe(pace: Pace) {
     let kubelet = Kubelet::new(&recipe, &site).await;
     let crawls = async {
         crawl_blocked_site(&recipe, site.address.port()).await;
+        // A worker that is about to end would take a page, and the site would hold it back.
+        recipe.wait_until_all_are_gone().await;
+        let is_idle = async || kubelet.is_idle.load(Ordering::Relaxed);
+        wait("the end of the first worker", is_idle).await;
         crawl(&recipe, &site, pace).await;
     };
     tokio::select! {
@@ -360,6 +364,7 @@ struct Kubelet {
     site_ca: PathBuf,
     logs: Mutex<Vec<PathBuf>>,
     python: PathBuf,
+    is_idle: AtomicBool,
 }
 
 impl Kubelet {
@@ -376,6 +381,7 @@ impl Kubelet {
             site_ca,
             logs: Mutex::default(),
             python: python_folder(),
+            is_idle: AtomicBool::new(true),
         }
     }
 
@@ -400,6 +406,7 @@ impl Kubelet {
                     entry.insert(self.start(pod));
                 }
             }
+            self.is_idle.store(running.is_empty(), Ordering::Relaxed);
         }
     }
 

@@ -160,8 +160,16 @@ impl Run {
                 self.simulation.expire();
             },
             3 if self.rng.random_bool(0.3) => self.change_block(),
+            4 if self.rng.random_bool(0.2) => self.change_budget(),
             _ => self.create(),
         }
+    }
+
+    fn change_budget(&mut self) {
+        let namespace = self.pick(&["crawlers", "fleet", "others", "others"]);
+        let spent = BTreeSet::from([(namespace.into(), testing::pool())]);
+        let until = self.simulation.now() + Duration::from_hours(24);
+        self.simulation.allocator.set_spent_budgets(spent, until);
     }
 
     fn change_block(&mut self) {

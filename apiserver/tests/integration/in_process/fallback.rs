@@ -129,10 +129,9 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
         next_pool(&server, &Caller::named("guest"), json!({})).await,
         "cheap"
     );
-    let (path, body) = (
-        LEASES.replace("crawlers", "others"),
-        of_cheap("b", json!({})),
-    );
+    let path = LEASES.replace("crawlers", "others");
+    let mut body = of_cheap("b", json!({}));
+    body["metadata"]["namespace"] = json!("others");
     let (_, made) = server
         .call(&CRAWLER, "POST", &path, "application/json", Some(&body))
         .await;

@@ -236,7 +236,7 @@ async fn a_report_names_target_and_binding_also_from_inside_a_tunnel_but_not_fro
     let head = ask_again(&mut control, "POST /report?httpStatus=403 HTTP/1.1\r\n\r\n").await;
     assert_status(&head, "200");
     let expected = json!({"result": "Banned", "target": "shop.example", "httpStatus": 403, "then": "Replace",
-        "binding": {"proxyUID": "u", "token": 1}});
+        "binding": {"proxyUID": "u", "token": 1}, "inTraffic": true});
     assert_eq!(forwarder.fake.api.lock().reports, [expected]);
     assert_eq!(tunnel.read(&mut [0]).await.unwrap(), 0);
     assert_eq!(
