@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease::denial::EndedBy;
+use crawl_api::lease::denial::{EndedBy, Reason};
 use crawl_api::site::ClosingCause;
 
 use super::State;
@@ -78,7 +78,7 @@ impl State {
             .is_some_and(|chosen| cheaper.any(|pool| pool == chosen))
     }
 
-    /// Whether waiting could get a lease a proxy of this pool. An empty pool may grow.
+    /// Whether waiting could get a lease a proxy of this pool. An empty pool may grow, and a cordoned one is switched off.
     pub(crate) fn can_ever_serve(&mut self, request: &LeaseRequest, pool: &PoolKey) -> bool {
         let request = request.in_pool(pool);
         let lease = self.session_facts(&request);
@@ -87,8 +87,8 @@ impl State {
             .members(pool)
             .map(|it| self.proxies.check(&lease, it.id).err())
             .peekable();
-        reasons.peek().is_none()
-            || reasons.any(|reason| reason.is_none_or(|it| it.ended_by() != EndedBy::Nothing))
+        let may_end = |it: Reason| it.ended_by() != EndedBy::Nothing && it != Reason::Cordoned;
+        reasons.peek().is_none() || reasons.any(|reason| reason.is_none_or(may_end))
     }
 
     /// Returns whether the pool has been closed or opened.

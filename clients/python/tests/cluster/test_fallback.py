@@ -137,11 +137,24 @@ def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch
     with two_pools(web, budgetPerDay="0.01") as pool:
         with LeaseSession(pool.dear) as session:
             session.get(shop.http)
+        with LeaseSession(pool.cheap, wait=6) as session, pytest.raises(NoProxyAvailable):
+            session.get(shop.http)
+        caplog.clear()
         with ThreadPoolExecutor() as threads, LeaseSession(pool.cheap) as session:
             waiting = threads.submit(session.get, shop.http)
             wait_for("the reason", lambda: "budgetPerDay" in caplog.text)
             shop.policy = lambda visit: None
             assert waiting.result(90).ok and len(paid_paths(shop)) == 1
+
+
+def test_a_forbidden_page_stops_waiting_when_its_fallback_pool_is_cordoned(shop, pool, monkeypatch):
+    monkeypatch.setattr("crawl_leases._crawling.detour.WAIT_SECONDS", 2)
+    shop.policy = lambda visit: FORBIDDEN if visit.path == "/forbidden" else None
+    with LeaseSession(pool.cheap, ttl=15, wait=60) as session:
+        assert session.get(shop.http).ok
+        kubectl("px", "cordon", "--pool", pool.dear)
+        assert session.get(f"{shop.http}/forbidden").status_code == 403
+        assert session.get(shop.http).ok
 
 
 @pytest.mark.alone

@@ -227,7 +227,7 @@ class Adapter(Generic[Request, Response, Transport]):
 
     async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:
         patience = page.patience
-        deadline = monotonic() + patience
+        deadline = monotonic() + patience - (page.detour.waited if page.detour.pools else 0)
 
         def gives_up() -> bool:
             nonlocal deadline

@@ -43,6 +43,8 @@ class Detour(Generic[R]):
         #: The exit of each failed attempt in the present pool.
         self._exits: list[str] = []
         self._waits_since = math.inf
+        #: The seconds of its earlier waits for a fallback pool, which have ended without a lease.
+        self.waited = 0.0
 
     @property
     def wanted(self) -> Wanted:
@@ -66,6 +68,8 @@ class Detour(Generic[R]):
 
     def note_failure(self, failure: FailedAttempt) -> bool:
         """Returns whether a detour is possible."""
+        offered = failure.use.exit.fallback_pools
+        self._causes = [cause for cause in self._causes if cause.use.exit.fallback_pools == offered]
         if failure.use.exit.next_pools:
             self._causes.append(failure)
         return bool(self._causes and self._next_pools()) and (self._page.wanted.session is None or self._is_silent())
@@ -90,6 +94,7 @@ class Detour(Generic[R]):
         """No lease has come. An error means that none will."""
         if error is None:
             self.pools = []
+            self.waited += max(0.0, monotonic() - self._waits_since)
         else:
             self._page.site.warn("%s cannot fall back to pool %s: %s", self._page.hostname, self.pools[0], error)
             self._unusable.add(self._leave_pool())
@@ -112,7 +117,7 @@ class Detour(Generic[R]):
     def fail(self, use: Use, outcome: Outcome, *, may_repeat: bool) -> bool:
         """Returns whether to try again."""
         page, pool = self._page, self.pools[0]
-        page.failed_at, self._waits_since = monotonic(), math.inf
+        page.failed_at, self._waits_since, self.waited = monotonic(), math.inf, 0.0
         self._exits.append(use.exit.name)
         is_hopeful = pool in page.site.rescuers or (outcome.result == Result.BANNED and self._is_silent())
         tries = HOPEFUL_TRIES if is_hopeful else TRIES
