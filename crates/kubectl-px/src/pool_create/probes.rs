@@ -8,7 +8,6 @@ use crawl_api::names::LABEL_POOL;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
 use proxy_dial::list::ListedEndpoint;
 use runtime_kit::plural::count;
@@ -35,18 +34,15 @@ pub(super) async fn report(
         timeout.as_secs()
     ));
     let (start, total) = (Instant::now(), listed.len());
-    let addresses: HashSet<_> = listed
-        .iter()
-        .map(|it| (it.endpoint.host.clone(), it.endpoint.port))
-        .collect();
+    // The port of a line can depend on a default scheme that an earlier run has stored.
+    let hosts: HashSet<_> = listed.iter().map(|it| &it.endpoint.host).collect();
     let of_pool = ListParams::default().labels(&format!("{LABEL_POOL}={name}"));
     let members = loop {
         sleep(POLL).await;
         let mut members = session.list::<Proxy>(&of_pool).await?.readable;
         members.retain(|member| {
             let endpoint = member.spec.endpoint.clone();
-            !member.is_unlisted()
-                && endpoint.is_some_and(|it| addresses.contains(&(it.host, it.port)))
+            !member.is_unlisted() && endpoint.is_some_and(|it| hosts.contains(&it.host))
         });
         let is_settled = |member: &Proxy| {
             has_health(member, "True") || (!is_reconfigured && has_health(member, "False"))
@@ -60,8 +56,8 @@ pub(super) async fn report(
         members.into_iter().partition(|it| has_health(it, "True"));
     print(&format!("{} of {total} proxies work.\n", working.len()))?;
     print(&describe_failures(&failing))?;
-    if working.len() >= total {
-        return Ok(());
+    if is_reconfigured {
+        print_to_stderr("A proxy that worked before counts as working until its next probes fail.");
     }
     let failed = failing.iter().filter(|it| has_health(it, "False")).count();
     let open = total.saturating_sub(working.len() + failed);
@@ -82,6 +78,9 @@ pub(super) async fn report(
             single_line(&list.message)
         ))?;
     }
+    if working.len() >= total {
+        return Ok(());
+    }
     let doctor = Scope::of_pool(&pool).doctor_command();
     if working.is_empty() {
         return Err(Error::Usage(format!(
@@ -101,16 +100,10 @@ fn has_health(member: &Proxy, status: &str) -> bool {
 fn describe_failures(failing: &[Proxy]) -> String {
     let mut groups = BTreeMap::new();
     for member in failing {
-        if let (
-            Some(Condition {
-                reason, message, ..
-            }),
-            Some(endpoint),
-        ) = (member.condition(c::READY), &member.spec.endpoint)
-        {
+        if let (Some(ready), Some(endpoint)) = (member.condition(c::READY), &member.spec.endpoint) {
             groups
-                .entry(reason)
-                .or_insert((0_usize, endpoint, message))
+                .entry(&ready.reason)
+                .or_insert((0_usize, endpoint, &ready.message))
                 .0 += 1;
         }
     }

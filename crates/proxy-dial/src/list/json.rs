@@ -66,6 +66,9 @@ fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unu
         }
     }
     if let Some(inner) = inner {
+        if object.get("error").is_some_and(is_set) && inner.as_array().is_some_and(Vec::is_empty) {
+            return Err(Unused::ErrorMessage);
+        }
         pages.read(object);
         return unwrap_list(inner, pages);
     }

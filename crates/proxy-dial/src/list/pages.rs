@@ -46,8 +46,14 @@ impl Pages {
             let number: usize = number.unwrap_or(0);
             match &*name {
                 "next" | "nextpage" | "nextpageurl" | "nexturl" | "nextlink" | "nextcursor"
-                | "nexttoken" | "nextpagetoken" | "hasmore" | "hasnext" | "hasnextpage" => {
+                | "nexttoken" | "nextpagetoken" | "hasmore" | "hasnext" | "hasnextpage"
+                | "nextoffset" | "continuationtoken" | "odatanextlink" => {
                     self.refers_to_other_page |= is_set(value);
+                },
+                "links" => {
+                    let mut links = value.as_array().into_iter().flatten();
+                    self.refers_to_other_page |=
+                        links.any(|it| it["rel"] == "next" && is_set(&it["href"]));
                 },
                 "prev" | "previous" | "prevpage" | "previouspage" | "prevpageurl"
                 | "haspreviouspage" | "offset" => {

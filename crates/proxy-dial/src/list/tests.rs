@@ -191,6 +191,10 @@ fn an_invalid_or_ambiguous_line_is_refused_with_its_number_and_cause() {
             r#"{"next": "?page=2", "results": ["a.example:80"]}"#,
             Unused::Paginated,
         ),
+        (
+            r#"{"error": "invalid key", "data": []}"#,
+            Unused::ErrorMessage,
+        ),
         ("<p>a.example:80</p>", Unused::FileType("HTML or XML")),
     ] {
         let number = file.lines().count();
@@ -278,6 +282,13 @@ fn one_page_is_never_taken_for_the_whole_list() {
         (r#""meta": {"pagination": {"totalCount": "10"}}"#, partial),
         (r#""count": 1, "total_pages": 2"#, Unused::Paginated),
         (r#""page": 2"#, Unused::Paginated),
+        (r#""next_offset": 100"#, Unused::Paginated),
+        (r#""continuationToken": "x""#, Unused::Paginated),
+        (r#""@odata.nextLink": "?skip=1""#, Unused::Paginated),
+        (
+            r#""links": [{"rel": "next", "href": "?page=2"}]"#,
+            Unused::Paginated,
+        ),
         (r#""next": null, "previous": "?page=1""#, Unused::Paginated),
         (
             r#""_links": {"next": {"href": "?page=2"}}"#,
