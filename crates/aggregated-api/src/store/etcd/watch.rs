@@ -38,6 +38,8 @@ struct Watcher {
     ended: bool,
     /// Delay before the next attempt to connect.
     retry_delay: Duration,
+    /// The value of `after` when an event last came without its previous record.
+    incomplete_after: Option<Revision>,
 }
 
 struct Connection {
@@ -67,6 +69,7 @@ pub(super) fn stream(
         first_batch_sent: false,
         ended: false,
         retry_delay: RETRY_DELAYS.0,
+        incomplete_after: None,
     };
     futures::stream::unfold(watcher, |mut watcher| async move {
         if watcher.ended {
@@ -271,7 +274,14 @@ impl Watcher {
         let pending = std::mem::take(&mut connection.pending);
         let mut events = Vec::with_capacity(pending.len());
         for event in pending {
-            let event = self.event(event)?;
+            let event = match self.event(event) {
+                // etcd starts a watch before it notes `prev_kv`, so a busy one can send the first events without it.
+                Err(Error::Compacted { .. }) if self.incomplete_after != Some(self.after) => {
+                    (self.incomplete_after, self.connection) = (Some(self.after), None);
+                    return Ok(None);
+                },
+                event => event?,
+            };
             if event.revision > self.after {
                 events.push(event);
             }
