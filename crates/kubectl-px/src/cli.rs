@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{Arg, Command, CommandFactory, Parser};
+use clap::{Arg, Args as _, Command, CommandFactory, Parser};
 
 use crate::autoscaler::AutoscalerCommand;
 use crate::completion;
@@ -22,7 +22,7 @@ use crate::lease::report::Report;
 use crate::lease::rotate::Rotate;
 use crate::pool_create::CreatePool;
 use crate::resume::Resume;
-use crate::session::GLOBAL_FLAGS;
+use crate::session::{GLOBAL_FLAGS, KubeFlags};
 use crate::terminal::{exit_code, print};
 use crate::top::Top;
 use crate::version::Version;
@@ -379,11 +379,21 @@ fn with_kubectl_help(command: Command) -> Command {
     // As a part of the template, the examples are never wrapped. A wrapped command could not be pasted.
     let examples = command.get_after_help().map(|text| format!("{text}\n\n"));
     let examples = examples.unwrap_or_default();
+    let global = KubeFlags::augment_args(Command::default());
     command
         .help_template(format!("{{about}}\n\n{examples}{HELP_TEMPLATE_END}"))
         .mut_args(|flag| {
-            let is_global = flag.get_help_heading() == Some(GLOBAL_FLAGS);
-            flag.hide_short_help(is_global).hide_long_help(is_global)
+            if flag.get_help_heading() != Some(GLOBAL_FLAGS) {
+                flag
+            } else if global
+                .get_arguments()
+                .any(|it| it.get_id() == flag.get_id())
+            {
+                flag.hide_short_help(true).hide_long_help(true)
+            } else {
+                // clap also gives the heading to the flags that are declared after the global ones.
+                flag.help_heading(None::<&str>)
+            }
         })
         .mut_subcommands(with_kubectl_help)
 }

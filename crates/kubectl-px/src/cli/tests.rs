@@ -19,6 +19,7 @@ fn help_shows_examples_first_and_no_global_flags() {
     };
     assert!(position("Examples:") < position("Usage:"));
     assert!(position("--namespace") < position("kubectl options"));
+    assert!(position("--timeout <") < position("kubectl options"));
     assert!(!help.contains("--kubeconfig"), "{help}");
 }
 
