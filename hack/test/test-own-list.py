@@ -208,6 +208,7 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     (usage,) = re.findall(r"^example\.com +crawlers/vendor .*", output, re.MULTILINE)
     assert "COST" in output
 
+    run(f"{ENV}kubectl config view --raw --flatten >~/of-running-crawler")
     run(f"{DEMO}-stop")
     run(f"{ENV}kubectl get proxies", fails=True)
     # The plain demo has deleted its old data when it finds that it has no programs.
@@ -216,6 +217,7 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     assert any(rates())
     assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
     assert usage in run(top)
+    run(f"{ENV}kubectl get proxyleases --kubeconfig ~/of-running-crawler")
     assert get("proxypool vendor")["spec"]["pricePerGB"] == "4.00"
 
 

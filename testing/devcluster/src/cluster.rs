@@ -72,7 +72,8 @@ impl Cluster {
         let front_proxy_client = front_proxy_ca.client(crate::FRONT_PROXY_NAME, &[])?;
         let remove = (temporary && !settings::keep_data()).then_some(dir.as_path());
         let group = ProcessGroup::start(&dir.join("logs"), remove)?;
-        let [port, etcd] = [ReservedPort::reserve()?, ReservedPort::reserve()?];
+        let port = ReservedPort::reserve_again(&dir.join("port"))?;
+        let etcd = ReservedPort::reserve()?;
         Ok(Self {
             url: format!("https://127.0.0.1:{}", port.number()),
             etcd_url: options.etcd_url(etcd.number()),

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 
 use crate::error::{Error, Result};
 use crate::settings;
@@ -21,13 +22,24 @@ pub struct ReservedPort {
 
 impl ReservedPort {
     pub fn reserve() -> Result<Self> {
+        Self::reserve_from(rand::random_range(FIRST..=LAST))
+    }
+
+    /// Prefers the port that `file` remembers, so that running clients find a restarted server again.
+    pub(crate) fn reserve_again(file: &Path) -> Result<Self> {
+        let port = match fs::read_to_string(file).unwrap_or_default().parse() {
+            Ok(earlier @ FIRST..=LAST) => Self::reserve_from(earlier)?,
+            _ => Self::reserve()?,
+        };
+        fs::write(file, port.number.to_string()).map_err(Error::file("write", file))?;
+        Ok(port)
+    }
+
+    fn reserve_from(start: u16) -> Result<Self> {
         // In the temporary folder, it would belong to the first user.
         let folder = settings::cache_folder()?.join("ports");
         fs::create_dir_all(&folder).map_err(Error::file("create", &folder))?;
-        let span = LAST - FIRST + 1;
-        let start: u16 = rand::random_range(0..span);
-        for step in 0..span {
-            let number = FIRST + (start + step) % span;
+        for number in (start..=LAST).chain(FIRST..start) {
             let path = folder.join(number.to_string());
             // There are enough other ports.
             let Ok(lock) = File::options()
