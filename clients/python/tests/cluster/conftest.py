@@ -64,6 +64,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     system.is_shared = not runs_alone(item)
 
 
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """Shows a failure at once, because the summary may be twenty minutes away."""
+    if report.failed and "PYTEST_XDIST_WORKER" not in os.environ:
+        print(f"\nFAILED {report.nodeid}\n{report.longreprtext}", flush=True)
+
+
 class Leases:
     """Reads and deletes leases."""
 

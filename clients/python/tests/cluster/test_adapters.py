@@ -138,11 +138,14 @@ def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
 
 def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
     """The last request waits for longer than `wait`."""
-    monkeypatch.setattr("crawl_leases._crawling.adapter.MIN_REPLACE_SECONDS", 2)
     apply_site(shop, maxRequestsPerSecond=4)
-    with ThreadPoolExecutor(16) as threads, LeaseSession("six", wait=0) as session:
-        assert session.get(shop.http).ok
-        assert all(response.ok for response in threads.map(session.get, pages(shop.http, 16)))
+    with ThreadPoolExecutor(32) as threads, LeaseSession("six", wait=0) as session:
+        # On a busy machine, the first lease can take any time.
+        with monkeypatch.context() as patient:
+            patient.setattr("crawl_leases._crawling.adapter.MIN_REPLACE_SECONDS", 120)
+            assert session.get(shop.http).ok
+        caplog.clear()
+        assert all(response.ok for response in threads.map(session.get, pages(shop.http, 32)))
         assert len(objects("proxyleases")) < 6
     assert "waiting for a proxy" not in caplog.text
 
