@@ -109,7 +109,7 @@ async fn run_recipe(pace: Pace) {
     let kubelet = Kubelet::new(&recipe, &site).await;
     let crawls = async {
         crawl_blocked_site(&recipe, site.address.port()).await;
-        // A worker that is about to end would take a page, and the site would hold it back.
+        // Otherwise a terminating worker could request a page, and never exit because the site does not answer yet.
         recipe.wait_until_all_are_gone().await;
         let is_idle = async || kubelet.is_idle.load(Ordering::Relaxed);
         wait("the end of the first worker", is_idle).await;

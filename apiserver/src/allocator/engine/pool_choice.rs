@@ -78,7 +78,7 @@ impl State {
             .is_some_and(|chosen| cheaper.any(|pool| pool == chosen))
     }
 
-    /// Whether waiting could get a lease a proxy of this pool. An empty pool may grow, and a cordoned one is switched off.
+    /// Whether this pool can serve the lease, now or later. An empty pool counts, because it may grow. A cordoned one does not.
     pub(crate) fn can_ever_serve(&mut self, request: &LeaseRequest, pool: &PoolKey) -> bool {
         let request = request.in_pool(pool);
         let lease = self.session_facts(&request);

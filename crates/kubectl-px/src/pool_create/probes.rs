@@ -34,7 +34,7 @@ pub(super) async fn report(
         timeout.as_secs()
     ));
     let (start, total) = (Instant::now(), listed.len());
-    // The port of a line can depend on a default scheme that an earlier run has stored.
+    // Ports are not compared, because the operator may choose another port column if the Secret has a `default-scheme`.
     let hosts: HashSet<_> = listed.iter().map(|it| &it.endpoint.host).collect();
     let of_pool = ListParams::default().labels(&format!("{LABEL_POOL}={name}"));
     let members = loop {

@@ -38,7 +38,7 @@ struct Watcher {
     ended: bool,
     /// Delay before the next attempt to connect.
     retry_delay: Duration,
-    /// The value of `after` when an event last came without its previous record.
+    /// The revision at which the watch was last reopened because `prev_kv` was missing. This prevents endless retries.
     incomplete_after: Option<Revision>,
 }
 
@@ -275,7 +275,7 @@ impl Watcher {
         let mut events = Vec::with_capacity(pending.len());
         for event in pending {
             let event = match self.event(event) {
-                // etcd starts a watch before it notes `prev_kv`, so a busy one can send the first events without it.
+                // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a compaction, so retry once.
                 Err(Error::Compacted { .. }) if self.incomplete_after != Some(self.after) => {
                     (self.incomplete_after, self.connection) = (Some(self.after), None);
                     return Ok(None);
