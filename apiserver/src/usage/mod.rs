@@ -36,6 +36,8 @@ pub struct Usage {
     clock: Arc<dyn Clock>,
     counters: Counters,
     state: Mutex<State>,
+    /// It is held during a save, so that older sums cannot overtake newer ones on their way to the store.
+    saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -79,6 +81,7 @@ impl Usage {
             clock,
             counters,
             state: Mutex::default(),
+            saving: tokio::sync::Mutex::default(),
         });
         metrics::register_budgets(registry, Arc::clone(&usage))?;
         Ok(usage)

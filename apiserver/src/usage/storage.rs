@@ -71,6 +71,7 @@ impl Usage {
 
     /// Writes all changed sums, even if some fail.
     async fn save(&self) -> Result<(), Error> {
+        let _saving = self.saving.lock().await;
         let unsaved = self.state.lock().unsaved.clone();
         let writes: Vec<_> = unsaved.into_iter().map(|key| self.save_day(key)).collect();
         let results = futures::stream::iter(writes).buffer_unordered(CONCURRENT_WRITES);

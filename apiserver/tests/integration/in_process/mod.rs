@@ -219,6 +219,8 @@ impl Server {
         context.cluster.set_quotas_watch(WatchState::Synced);
         let tasks = Supervisor::new();
         context.spawn(&tasks.spawner());
+        // Otherwise the first round of each task would run at whichever later step of the test first has to wait.
+        tokio::task::yield_now().await;
         Self {
             service,
             context,
