@@ -98,7 +98,7 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
         shop.proxy_error = lambda exit: None
         assert fetch(f"{shop.http}/crash", b"payment") == 500
     assert sum(visit.body == b"payment" for visit in shop.visits) == 1
-    assert cooldowns(shop) <= set(shop.addresses()[:1])
+    assert cooldowns(shop) <= {shop.addresses()[0], *(shop.broken if pace else ())}
     wait_for_refusal(shop) if pace else wait_for("the cooldown", lambda: cooldowns(shop))
     assert DIRECT not in shop.addresses()
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)

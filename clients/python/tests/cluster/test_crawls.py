@@ -182,7 +182,7 @@ def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
     assert run.parsed == {url for url, _ in urls}
     assert all(run.results[url]["meta"]["lease_exit_ip"] in run.results[url]["text"] for url in run.parsed)
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
-    assert shop.visits[0].was_refused and cooldowns(shop) <= set(shop.addresses()[:1])
+    assert shop.visits[0].was_refused and cooldowns(shop) <= {shop.addresses()[0], *shop.broken}
 
 
 @pytest.mark.parametrize("context", ["default", "other"])

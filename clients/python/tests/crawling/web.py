@@ -61,6 +61,8 @@ class Site:
     bytes: Counter = field(default_factory=Counter)
     visits: list = field(default_factory=list)
     proxy_errors: int = 0
+    #: The exits whose proxy has failed. They get a cooldown if that lasts until the pauses run out, as on a slow machine.
+    broken: set = field(default_factory=set)
 
     def respond(self, visit):
         self.visits.append(visit)
@@ -182,6 +184,7 @@ class Web:
                 site = self._sites.get((url.hostname, url.port))
                 if site and (status := site.proxy_error(exit)):
                     site.proxy_errors += 1
+                    site.broken.add(exit)
                     _respond(writer, status, {}, "The proxy is broken")
                     continue
                 address = site.host if site else url.hostname
