@@ -67,7 +67,9 @@ pub(crate) enum ProbeFailure {
          addresses and to networks in its flag --allow-proxy-cidrs"
     )]
     AddressNotAllowed,
-    #[error("the proxy rejects the credentials: check the Secret in spec.auth")]
+    #[error(
+        "the proxy rejects the credentials: check them in its list, or the Secret in spec.auth"
+    )]
     ProxyAuth,
     #[error("the TLS handshake with the proxy failed: {0}")]
     ProxyTls(String),
