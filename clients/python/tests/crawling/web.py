@@ -61,7 +61,7 @@ class Site:
     bytes: Counter = field(default_factory=Counter)
     visits: list = field(default_factory=list)
     proxy_errors: int = 0
-    #: The exits whose proxy has failed. They get a cooldown if that lasts until the pauses run out, as on a slow machine.
+    #: The exits whose proxy has failed. They get a cooldown if that lasts until the pauses run out.
     broken: set = field(default_factory=set)
 
     def respond(self, visit):
