@@ -36,7 +36,7 @@ pub struct Usage {
     clock: Arc<dyn Clock>,
     counters: Counters,
     state: Mutex<State>,
-    /// It is held during a save, so that older sums cannot overtake newer ones on their way to the store.
+    /// Allows only one save at a time. Otherwise a slow save could overwrite newer sums with older ones.
     saving: tokio::sync::Mutex<()>,
 }
 

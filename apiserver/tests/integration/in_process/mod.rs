@@ -219,7 +219,7 @@ impl Server {
         context.cluster.set_quotas_watch(WatchState::Synced);
         let tasks = Supervisor::new();
         context.spawn(&tasks.spawner());
-        // Otherwise the first round of each task would run at whichever later step of the test first has to wait.
+        // Let the background tasks start now, and not at a random point in the test.
         tokio::task::yield_now().await;
         Self {
             service,

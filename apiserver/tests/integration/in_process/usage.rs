@@ -271,7 +271,7 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
     let rows = ["1970-01-02 a shop.example 4", "1970-02-05 a shop.example 1"];
     assert_eq!(fleet.costs("a/proxyusages").await, rows);
     for _ in 0..2 {
-        // The last save can meet a regular one.
+        // At shutdown, two saves can run at the same time. They must not both write the record.
         let usage = &fleet.0.context.usage;
         tokio::join!(usage.save_at_stop(), usage.save_at_stop());
         assert_eq!(fleet.writes().await, [1, 1]);
