@@ -15,10 +15,11 @@ fn correlated_reason(verdict: &HealthVerdict) -> Option<&str> {
     failure.map(|failure| failure.reason.as_str())
 }
 
-/// An address that refuses connections.
-async fn closed_port() -> SocketAddr {
-    let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-    listener.unwrap().local_addr().unwrap()
+/// An address that refuses connections. It stays bound, because the server of another test could get a free port.
+fn closed_port() -> SocketAddr {
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    socket.local_addr().unwrap()
 }
 
 #[tokio::test]
@@ -27,7 +28,7 @@ async fn a_failure_that_also_happens_without_the_proxy_is_correlated() {
     let endpoint = harness
         .create_instance("good", None, Behaviour::Normal)
         .await;
-    let url = format!("http://{}/", closed_port().await);
+    let url = format!("http://{}/", closed_port());
     let verdict = harness
         .first_verdict(proxy_with_url("one", endpoint, &url))
         .await;
@@ -74,7 +75,7 @@ async fn one_of_two_targets_may_fail() {
         .await;
     let mut two = proxy("one", endpoint);
     let good = harness.http_target().await;
-    two.health_check.probes = vec![good, format!("http://{}/", closed_port().await)];
+    two.health_check.probes = vec![good, format!("http://{}/", closed_port())];
     let verdict = harness.first_verdict(two).await;
     assert_eq!(verdict.healthy, Some(true));
     for _ in 0..6 {
@@ -91,8 +92,8 @@ async fn a_proxy_is_unhealthy_when_both_targets_fail() {
         .await;
     let mut two = proxy("one", endpoint);
     two.health_check.probes = vec![
-        format!("http://{}/", closed_port().await),
-        format!("http://{}/", closed_port().await),
+        format!("http://{}/", closed_port()),
+        format!("http://{}/", closed_port()),
     ];
     harness.add(two).await;
     harness.clock.advance(Duration::from_secs(1));
@@ -115,7 +116,7 @@ async fn rejected_credentials_are_not_correlated_and_are_retried_after_five_minu
     let endpoint = harness
         .create_instance("locked", Some(auth("s3cret")), Behaviour::Normal)
         .await;
-    let url = format!("http://{}/", closed_port().await);
+    let url = format!("http://{}/", closed_port());
     let mut locked = proxy_with_url("one", endpoint, &url);
     locked.credentials = Some(credentials("wrong"));
     let verdict = harness.first_verdict(locked.clone()).await;

@@ -12,7 +12,9 @@ use crate::health::download::{DownloadError, Downloader, File};
 
 const LIST: &str = "200 OK\r\nContent-Length: 4\r\n\r\nlist";
 
-/// Always gives this response. Returns its address and the requests.
+/// Always gives this response. Returns its address and the requests for `/list`.
+///
+/// The port may have belonged to a server of another test, whose clients still call it.
 async fn serve(ip: &str, response: &str) -> (SocketAddr, UnboundedReceiver<String>) {
     let listener = TcpListener::bind((ip, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -21,8 +23,10 @@ async fn serve(ip: &str, response: &str) -> (SocketAddr, UnboundedReceiver<Strin
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let (mut stream, mut head) = (BufReader::new(stream), String::new());
-            while stream.read_line(&mut head).await.unwrap() > 2 {}
-            record.send(head).ok();
+            while stream.read_line(&mut head).await.unwrap_or(0) > 2 {}
+            if head.starts_with("GET /list") {
+                record.send(head).ok();
+            }
             stream.write_all(response.as_bytes()).await.ok();
         }
     });
@@ -34,7 +38,7 @@ fn redirect(location: &str) -> String {
 }
 
 async fn get(downloader: &Downloader, origin: String) -> Result<File, DownloadError> {
-    let url = format!("{origin}/?key=hunter2").parse().unwrap();
+    let url = format!("{origin}/list?key=hunter2").parse().unwrap();
     downloader
         .get(&url, Some(&"Token hunter2".parse().unwrap()))
         .await
@@ -53,7 +57,7 @@ async fn the_address_rules_hold_for_names_and_redirects() {
     let downloader = allowing("127.0.0.2/32");
     for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
         let direct = format!("http://{host}:{}", private.port());
-        let (vendor, _) = serve("127.0.0.2", &redirect(&direct)).await;
+        let (vendor, _) = serve("127.0.0.2", &redirect(&format!("{direct}/list"))).await;
         for origin in [direct, format!("http://{vendor}")] {
             assert_eq!(
                 get(&downloader, origin).await,
@@ -67,17 +71,14 @@ async fn the_address_rules_hold_for_names_and_redirects() {
 #[tokio::test]
 async fn a_redirect_to_another_server_is_followed_without_the_key() {
     let (storage, mut at_storage) = serve("127.0.0.1", LIST).await;
-    let (vendor, mut at_vendor) = serve("127.0.0.1", &redirect(&format!("http://{storage}"))).await;
+    let (vendor, mut at_vendor) =
+        serve("127.0.0.1", &redirect(&format!("http://{storage}/list"))).await;
     let file = get(&allowing("127.0.0.1/32"), format!("http://{vendor}")).await;
     assert_eq!(file.unwrap().content, b"list");
-    assert!(
-        at_vendor
-            .recv()
-            .await
-            .unwrap()
-            .contains("authorization: Token hunter2")
-    );
-    assert!(!at_storage.recv().await.unwrap().contains("hunter2"));
+    let first = at_vendor.try_recv().unwrap();
+    assert!(first.contains("authorization: Token hunter2"), "{first}");
+    let second = at_storage.try_recv().unwrap();
+    assert!(!second.contains("hunter2"), "{second}");
 }
 
 #[tokio::test]

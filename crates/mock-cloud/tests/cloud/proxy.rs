@@ -155,10 +155,9 @@ async fn socks5_requires_credentials_and_returns_error_codes() {
         }
     }
     let (_, open) = running(&client, &request("two")).await;
-    let closed = {
-        let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await;
-        listener.unwrap().local_addr().unwrap()
-    };
+    let reservation = tokio::net::TcpSocket::new_v4().unwrap();
+    reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let closed = reservation.local_addr().unwrap();
     let mut bind = socks5_request(target);
     bind[1] = 2;
     let mut unknown = socks5_request(target);
