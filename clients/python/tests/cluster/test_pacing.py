@@ -70,6 +70,16 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
     wait_for("a learned rate of about 2", lambda: 1 <= (shown_rate() or 0) <= 3, timeout=30)
 
 
+@NEEDS_NGINX
+def test_no_page_is_lost_while_nginx_refuses_every_second_request(shop):
+    shop.delay, limiter = 0.5, Nginx(1)
+    apply_site(shop, maxRequestsPerSecondPerExit=1.6)
+    with limiter.guarding(shop) as url, Crawler("requests", url, pool="six") as crawler:
+        wait_for("the rate of the site", lambda: 0 < site_status(shop).get("learnedRequestsPerSecond", 0) <= 1)
+        wait_for_pages(limiter, 20)
+        assert crawler.lost == []
+
+
 def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work(shop):
     shop.policy = lambda visit: FORBIDDEN if len(shop.visits) > 20 and visit.address in EXITS[:2] else None
     shop.delay = 0.5

@@ -10,7 +10,8 @@ use crate::destination::Destination;
 
 /// A route asks for spare leases only this soon after a connection, and connections wait at most this long for one.
 const GROWTH_TIME: Duration = Duration::from_secs(1);
-/// A retry waits this much longer for an exit that has not refused its page, and again for one that works.
+/// A retry waits this much longer for an exit that has not refused its page, again for one that works, and again for
+/// one that is rested.
 const RETRY_PATIENCE: Duration = Duration::from_secs(5);
 /// For this long after a refusal, other exits are preferred, so that the retry can show the cause first.
 const DOUBT_TIME: Duration = Duration::from_secs(1);
@@ -117,8 +118,12 @@ pub(super) fn choose_for_retry<'a>(
         } else {
             lease.open_connections
         };
-        let doubts =
-            u32::from(tried.contains(id)) + u32::from(!tried.is_empty() && lease.is_refused());
+        let doubts_about_turn = if tried.is_empty() || lease.is_rested(now) {
+            0
+        } else {
+            1 + u32::from(lease.is_refused())
+        };
+        let doubts = u32::from(tried.contains(id)) + doubts_about_turn;
         let is_in_doubt = lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
         (
             *fitness,

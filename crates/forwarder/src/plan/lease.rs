@@ -125,6 +125,13 @@ impl Lease {
         self.refused_at.is_some() || self.pace.is_some_and(|pace| pace.is_refused)
     }
 
+    /// Whether it keeps a rate, and its next turn follows a refusal that has not made it pause. Above its rate, a limiter
+    /// without a burst accepts only such requests.
+    pub(super) fn is_rested(&self, now: Duration) -> bool {
+        let refusal = self.refused_at.zip(self.pace);
+        refusal.is_some_and(|(at, pace)| !pace.is_refused && now < at + pace.interval)
+    }
+
     pub(super) fn is_emptying(&self) -> bool {
         matches!(self.offer, Some(OfferStep::Emptying { .. }))
     }

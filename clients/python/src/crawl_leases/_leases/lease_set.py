@@ -422,6 +422,9 @@ class LeaseSet:
         if self.wanted.pace and not tried.with_error and not any(member.exit.is_fixed for member in members):
             # A new address of a gateway is as likely to work as one that has had its requests.
             return members
+        # Above its rate, a limiter without a burst accepts only the requests that follow a refusal.
+        if rested := [member for member in members if member.is_rested]:
+            return rested
         # At a slow rate, leases leave their exits after each page, so all retries would queue for the few that stay.
         has_rate = any(member.has_own_rate for member in ready)
         proven = [member for member in members if member.history.has_worked or has_rate]

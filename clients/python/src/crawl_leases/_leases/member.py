@@ -111,5 +111,13 @@ class Member:
         return history.has_worked and not is_open and not any(keeper.is_doubtful for keeper in keepers)
 
     @property
+    def is_rested(self) -> bool:
+        """Whether it keeps a rate, and its next turn follows a refusal that has not made it pause."""
+        if self.pacer is None or self.requests or not (self.history.has_worked and self.history.has_failed):
+            return False
+        has_paused = any(keeper.is_doubtful for keeper in self.pacer.turns.all)
+        return self.pacer.can_pause and 0 < self.rate < math.inf and not has_paused
+
+    @property
     def can_rotate(self) -> bool:
         return self.holding.rotates and self.exit.is_fixed and self.history.requests > 0
