@@ -12,6 +12,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 from subprocess import CalledProcessError
 
 from .bench import RESULTS
@@ -47,6 +48,8 @@ GATEWAYS = {
 #: A page takes so long, and so long behind the real limiters.
 PAGE_SECONDS, SLOW_PAGE_SECONDS = 0.1, 0.5
 CEILING = 20
+#: The share of a core for the reports of many leases, and for the TLS handshakes after their rotations.
+LARGE_LIST_LOAD = 0.35
 #: Without a selection, the peers crawl only some sites, and only Scrapy crawls the real limiters.
 DEFAULT_CASES = (
     r"^(?!real-|tls-.*scrapy).*/(scrapy|requests|mixed)$|^(bans|nginx)/peer"
@@ -188,6 +191,8 @@ class Result:
     seconds: float
     lost: int
     processor_seconds: float
+    #: The share of all cores that was in use. Near 1, the result shows the machine's limit instead of the client's.
+    busy: float = 0
     cooldowns: int | None = None
     learned: float | None = None
     learned_for_all: bool = False
@@ -319,18 +324,23 @@ class Bench(Web):
 
         seconds, earlier = self._seconds * kind.length, len(limit.hits)
         start = wait_for("the first request", lambda: limit.hits[earlier:])[0].at
-        used = processor_seconds()
+        used, idle = processor_seconds(), _idle_seconds()
         time.sleep(max(0, start + seconds / 2 - time.time()))
         if kind.later_rate:
             limit.rate = kind.later_rate
         time.sleep(max(0, start + seconds - time.time()))
-        used = processor_seconds() - used
+        used, idle = processor_seconds() - used, _idle_seconds() - idle
         lost = sum(not limit.forbids(line) for crawler in crawlers for line in crawler.lost)
         # nginx logs a request when it has answered it.
         time.sleep(2 * kind.page_seconds)
         hits = [hit for hit in limit.hits if kind.warm_up <= (hit.at - start) / seconds < 1]
         part = 1 - kind.warm_up
-        return Result(hits, seconds * part, lost, used * part)
+        return Result(hits, seconds * part, lost, used * part, 1 - idle / seconds)
+
+
+def _idle_seconds() -> float:
+    """The mean of all cores."""
+    return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
 
 
 def _with_status(result: Result, site: Site) -> Result:
@@ -352,9 +362,10 @@ def all_cases() -> Iterator[Case]:
                 if kind.allowed and client not in ("peer", "crawlee-list", "fetch-no-reports")
                 else min(100, 16 / kind.page_seconds)
             )
-            yield Case(
-                site, client, kind, Bench.one_crawl, 0.02 + rate * (0.004 if client in ("requests", "fetch") else 0.009)
-            )
+            load = 0.02 + rate * (0.004 if client in ("requests", "fetch") else 0.009)
+            if kind.exits >= 100 and client not in PEERS:
+                load += LARGE_LIST_LOAD
+            yield Case(site, client, kind, Bench.one_crawl, load)
     second = Kind("5 a second, second crawl after a restart", KINDS["bans"].limit, 5, 0.5, goals=(0.9, 0.005))
     yield Case("second", "scrapy", second, Bench.second_crawl, 0.5)
     ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / Kind.exits, goals=(0.85, 0))
@@ -383,10 +394,18 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
                 yield running.pop(future), future
 
 
+def with_pools(bench: Bench, cases: list[Case], cores: float) -> Iterator[tuple[Case, Future[Result]]]:
+    """The largest pool comes last, because its health probes would slow down the other cases."""
+    largest = [case for case in cases if case.kind.exits == len(EXITS)]
+    for part in filter(None, ([case for case in cases if case not in largest], largest)):
+        with pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in part}):
+            yield from side_by_side(bench, part, cores)
+
+
 class Report:
     HEADER = (
         "| site | client | pages a second | of the allowed | refused | pages lost | exits in cooldown | learned rate "
-        "| processor time for a page |\n" + "|---" * 9 + "|"
+        "| processor time for a page | cores in use |\n" + "|---" * 10 + "|"
     )
 
     def __init__(self, cases: list[Case]) -> None:
@@ -427,6 +446,7 @@ class Report:
             "" if result.cooldowns is None else str(result.cooldowns),
             f"{result.learned:.2f}{' for all' * result.learned_for_all}" if result.learned else "",
             f"{1000 * result.processor_seconds / max(1, len(result.hits) - result.refused):.1f} ms",
+            f"{100 * result.busy:.0f} %",
         ]
         return f"| {' | '.join(cells)} |"
 
@@ -471,9 +491,9 @@ def main() -> None:
     # The proxies and sites share one thread, so more cores would not help.
     cores = positive("RATE_LIMIT_BENCH_CORES", min(2, 0.7 * (os.cpu_count() or 1)))
     report, has_failed = Report(cases), False
-    with Bench(seconds) as bench, pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in cases}):
+    with Bench(seconds) as bench:
         print(Report.HEADER, flush=True)
-        for case, future in side_by_side(bench, cases, cores):
+        for case, future in with_pools(bench, cases, cores):
             if error := future.exception():
                 print(f"error: {case.name} has failed", file=sys.stderr)
                 traceback.print_exception(error)
