@@ -102,7 +102,7 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
             return Request(f"{url}/{number}", errback=self.failed, priority=-(number // BACKLOG))
 
         async def start(self):
-            for _ in range(BACKLOG):
+            for _ in range(max(BACKLOG, self.settings.getint("CONCURRENT_REQUESTS"))):
                 yield self.next_page()
 
         def parse(self, response):
