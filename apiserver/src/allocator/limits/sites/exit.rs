@@ -59,6 +59,7 @@ pub(super) struct Pause {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cycle {
     pub(super) run: Stretch,
+    pub(super) refused_at: f64,
     pub(super) wait: f64,
     pub(super) follows_refusal: bool,
 }
@@ -87,6 +88,7 @@ impl Run {
     fn cycle(self, refused_at: f64, wait: f64) -> Cycle {
         Cycle {
             run: Stretch::default().plus(self.successes, refused_at - self.began),
+            refused_at,
             wait,
             follows_refusal: self.follows_refusal,
         }

@@ -343,7 +343,7 @@ impl Learner {
         // A refusal within the first intervals of a slow rate may be one of a request that did not keep it yet.
         let is_early = self
             .lowered_at
-            .is_some_and(|at| now < at + LONG_WAIT_TURNS / per_exit);
+            .is_some_and(|at| last.refused_at < at + LONG_WAIT_TURNS / per_exit);
         let is_searching = is_far_off || is_early || self.learned.rate.is_none();
         // If the exits cannot all keep a rate that one of them has proved, the limit is not one for each address.
         let is_caused = |&mut (at, proved): &mut (f64, f64)| {

@@ -1,10 +1,12 @@
-//! How a ceiling is divided among thousands of leases.
+//! How a ceiling is divided among thousands of leases, and how a large pool learns a rate.
 
 use std::sync::Arc;
 
 use crawl_api::pace::{Pace, PaceReport};
 
+use super::exit::{Cycle, Stretch};
 use super::holder::SiteLease;
+use super::learner::Learner;
 use super::shares::{Held, number};
 use super::site::Site;
 
@@ -112,4 +114,23 @@ fn a_pace_does_not_sort_all_leases_of_its_site() {
     crawl.site.sorted_claims = 0;
     crawl.report(LEASES);
     assert!(crawl.site.sorted_claims <= LEASES);
+}
+
+/// In a large pool, a crawl may return to a refused exit long after its pause.
+#[test]
+fn the_search_goes_on_after_an_early_refusal_that_is_cured_late() {
+    let cycle = |refused_at| Cycle {
+        run: Stretch::default().plus(1.0, 1.0),
+        refused_at,
+        wait: 5.0,
+        follows_refusal: false,
+    };
+    for (refused_at, is_searching) in [(8.0, true), (30.0, false)] {
+        let mut learner = Learner::default();
+        learner.count_cycle(cycle(1.0), f64::MIN, 28.0, 7.0);
+        for _ in 0..2 {
+            learner.count_cycle(cycle(refused_at), 7.5, 28.0, 40.0);
+        }
+        assert_eq!(learner.is_searching(41.0), is_searching, "{refused_at}");
+    }
 }
