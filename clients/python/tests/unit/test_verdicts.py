@@ -41,7 +41,7 @@ class Simulation:
             can_pause=self._pace, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
         )
         facts = {"history": ExitHistory(), "free_at": 0, "is_busy": False, "began": None, "witnessed": False}
-        return SimpleNamespace(number=number, keeper=keeper, pacer=pacer, **facts)
+        return SimpleNamespace(number=number, keeper=keeper, pacer=pacer, rate=float("inf"), **facts)
 
     def run(self, paths, workers=16):
         paths, order = iter(paths), itertools.count()

@@ -4,6 +4,7 @@ The exit is at fault if a control request is refused too, or if the page then co
 the server finds out whether that is a rate limit, a ban or an outage. The caller holds the lock of the crawl.
 """
 
+import math
 from functools import partial
 from time import monotonic
 from typing import Generic
@@ -86,7 +87,7 @@ class RefusalRule(Generic[R]):
         is_cleared = failure.control == Result.OK or evidence.control_has_worked or has_tried_all
         is_bad = self._is_last_strike(evidence) or (is_cleared and self._seems_forbidden(outcome))
         self._strikes += 1
-        page.retries += not (is_bad or outcome.result == Result.RATE_LIMITED)
+        page.retries += not (is_bad or outcome.result == Result.RATE_LIMITED or self._is_excused(failure))
         page.waits_until = failure.at + self._delay(outcome)
         if failure.control is None and self._blames_exit_at_once(use, outcome):
             self._report(failure)
@@ -102,6 +103,12 @@ class RefusalRule(Generic[R]):
         if is_bad and self._strikes > 1:
             return Verdict.BAD_PAGE, "it was refused again and again", False
         return Verdict.UNDECIDED, "the cause may be the page or the exit", not is_bad
+
+    def _is_excused(self, failure: FailedAttempt) -> bool:
+        """Whether the rate seems too high, because the site has also refused a good page since the last attempt."""
+        has_company = 0 < self._page.failed_at < self._page.site.refused_good_page_at
+        may_try_more = self._strikes < RATE_LIMITED_TRIES and not failure.evidence.may_have_effect
+        return has_company and may_try_more and failure.use.member.rate < math.inf
 
     def _blames_exit_at_once(self, use: Use, outcome: Outcome) -> bool:
         """Whether the site names the rate as its reason, or has refused the exit before its last pause."""
