@@ -62,6 +62,18 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
     assert {visit.address for visit in shop.visits[-4:]} == {shop.visits[0].address}
 
 
+def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
+    def returns_to_exit():
+        response = session.get(shop.https, verify=False)
+        assert pools_by_exit.setdefault(response.text, response.raw._pool) is response.raw._pool
+        return len(pools_by_exit) > 2 and shop.visits[-1].address == shop.visits[0].address
+
+    monkeypatch.setattr(adapter, "MAX_ROUTES", 0)
+    pools_by_exit = {}
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+        wait_for("the first exit again", returns_to_exit)
+
+
 def test_a_session_cannot_rotate():
     with pytest.raises(ConfigurationError, match="a session keeps its exit"):
         LeaseSession(POOL, session="account", rotate=True)

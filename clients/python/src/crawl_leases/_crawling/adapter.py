@@ -39,6 +39,8 @@ Transport = TypeVar("Transport")
 MAX_LEASES = 16
 #: The connections of so many exits stay open, besides those of the leases for one site.
 MAX_ROUTES = 32
+#: A crawl of one host keeps those of so many fixed exits, because it returns to them, and a handshake is expensive.
+MAX_ROUTES_OF_ONE_HOST = 128
 
 
 class Options(TypedDict, total=False):
@@ -254,7 +256,7 @@ class Adapter(Generic[Request, Response, Transport]):
     async def _send(
         self, crawl: Crawl[Request], use: Use, request: Request, url: str, *, has_body: bool = True
     ) -> tuple[Response | Exception, Outcome]:
-        route, unused = self._enter_route(use)
+        route, unused = self._enter_route(use, crawl.hosts)
         try:
             for transport in unused:
                 await self._library.close(transport)
@@ -281,7 +283,7 @@ class Adapter(Generic[Request, Response, Transport]):
             await self._discard(response)
             raise
 
-    def _enter_route(self, use: Use) -> tuple[Route[Response, Transport], list[Transport]]:
+    def _enter_route(self, use: Use, hosts: int) -> tuple[Route[Response, Transport], list[Transport]]:
         """Also returns the transports that are no longer kept."""
         with self._lock:
             name = use.route
@@ -290,7 +292,8 @@ class Adapter(Generic[Request, Response, Transport]):
             route.requests += 1
             use.history.is_streaming = partial(self._is_streaming, route)
             unused = []
-            for name, old in list(self._routes.items())[: -(MAX_ROUTES + use.leases.size)]:
+            kept = max(MAX_ROUTES + use.leases.size, MAX_ROUTES_OF_ONE_HOST // hosts if use.exit.is_fixed else 0)
+            for name, old in list(self._routes.items())[:-kept]:
                 if not old.requests and not self._is_streaming(old):
                     unused.append(self._routes.pop(name).transport)
             return route, unused

@@ -122,6 +122,10 @@ class Crawl(Generic[R]):
         self._good: OrderedDict[object, deque[GoodPage[R]]] = OrderedDict()
         self._refused: OrderedDict[str, None] = OrderedDict()
 
+    @property
+    def hosts(self) -> int:
+        return len(self._sites)
+
     def site(self, wanted: Wanted, host: str | None) -> Site:
         key = wanted.pool, host if wanted.pace else wanted.target
         if (site := self._sites.get(key)) is None:
