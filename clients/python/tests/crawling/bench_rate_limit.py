@@ -311,7 +311,8 @@ class Bench(Web):
         if client == "peer-ideal" and kind.rate:
             # The peer chooses exits at random, so it needs many requests in their queues to keep all of them busy.
             delay = 1 / min(kind.rate, kind.later_rate or kind.rate)
-            settings |= {"DOWNLOAD_DELAY": delay, "DOWNLOAD_DELAY_JITTER": 0, "CONCURRENT_REQUESTS": 10 * kind.exits}
+            queued = 100 if kind.exits <= 10 else 1000
+            settings |= {"DOWNLOAD_DELAY": delay, "DOWNLOAD_DELAY_JITTER": 0, "CONCURRENT_REQUESTS": queued}
             if kind.has_tls:
                 # A handshake delays one request, so that the next one comes too soon for a site without a burst.
                 settings |= {"DOWNLOAD_DELAY": 1.02 * delay, "ROTATING_PROXY_BACKOFF_BASE": 1}

@@ -275,3 +275,16 @@ def test_an_exit_that_keeps_getting_an_unknown_status_causes_one_warning(simulat
     simulate(site).run(pages(500))
     (warning,) = caplog.messages
     assert warning.startswith("4 keeps getting status 451") and warning.endswith("add 451 to banned_status")
+
+
+@pytest.mark.parametrize(("rate", "attempts"), [(float("inf"), range(6, 7)), (5, range(7, 17))])
+def test_a_page_gets_up_to_ten_more_attempts_while_a_paced_site_refuses_good_pages(simulate, rate, attempts):
+    def site(crawl, _, path):
+        return 503 if path == "/bad" or (path.endswith("0") and not crawl.requests[path]) else 200
+
+    crawl = simulate(site)
+    for member in crawl._members:
+        member.rate = rate
+    crawl.run([*pages(200), "/bad", *pages(3000, "later")], 4)
+    assert crawl.lost == {"/bad"}
+    assert crawl.requests["/bad"] in attempts

@@ -118,7 +118,8 @@ pub(super) fn choose_for_retry<'a>(
         } else {
             lease.open_connections
         };
-        let doubts_about_turn = if tried.is_empty() || lease.is_rested(now) {
+        let is_other_rested = tried.last() != Some(id) && lease.is_rested(now);
+        let doubts_about_turn = if tried.is_empty() || is_other_rested {
             0
         } else {
             1 + u32::from(lease.is_refused())

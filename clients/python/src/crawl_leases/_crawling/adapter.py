@@ -39,8 +39,8 @@ Transport = TypeVar("Transport")
 MAX_LEASES = 16
 #: The connections of so many exits stay open, besides those of the leases for one site.
 MAX_ROUTES = 32
-#: A crawl of one host keeps those of so many fixed exits, because it returns to them, and a handshake is expensive.
-MAX_ROUTES_OF_ONE_HOST = 128
+#: A crawl of so few hosts returns to its fixed exits, so it keeps so many for each lease, and so many at most.
+FEW_HOSTS, ROUTES_PER_LEASE, MAX_ROUTES_OF_FEW_HOSTS = 2, 8, 128
 
 
 class Options(TypedDict, total=False):
@@ -292,7 +292,9 @@ class Adapter(Generic[Request, Response, Transport]):
             route.requests += 1
             use.history.is_streaming = partial(self._is_streaming, route)
             unused = []
-            kept = max(MAX_ROUTES + use.leases.size, MAX_ROUTES_OF_ONE_HOST // hosts if use.exit.is_fixed else 0)
+            kept = MAX_ROUTES + use.leases.size
+            if hosts <= FEW_HOSTS and use.exit.is_fixed:
+                kept = max(kept, min(ROUTES_PER_LEASE * use.leases.size, MAX_ROUTES_OF_FEW_HOSTS))
             for name, old in list(self._routes.items())[:-kept]:
                 if not old.requests and not self._is_streaming(old):
                     unused.append(self._routes.pop(name).transport)

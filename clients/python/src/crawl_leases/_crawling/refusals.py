@@ -107,8 +107,9 @@ class RefusalRule(Generic[R]):
     def _is_excused(self, failure: FailedAttempt) -> bool:
         """Whether the rate seems too high, because the site has also refused a good page since the last attempt."""
         has_company = 0 < self._page.failed_at < self._page.site.refused_good_page_at
+        may_be_limit = failure.use.member.rate < math.inf and failure.evidence.outcome.status is not None
         may_try_more = self._strikes < RATE_LIMITED_TRIES and not failure.evidence.may_have_effect
-        return has_company and may_try_more and failure.use.member.rate < math.inf
+        return has_company and may_be_limit and may_try_more
 
     def _blames_exit_at_once(self, use: Use, outcome: Outcome) -> bool:
         """Whether the site names the rate as its reason, or has refused the exit before its last pause."""

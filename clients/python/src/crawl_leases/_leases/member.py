@@ -116,7 +116,7 @@ class Member:
         if self.pacer is None or self.requests or not (self.history.has_worked and self.history.has_failed):
             return False
         has_paused = any(keeper.is_doubtful for keeper in self.pacer.turns.all)
-        return self.pacer.can_pause and 0 < self.rate < math.inf and not has_paused
+        return self.pacer.can_pause and 0 < self.rate < math.inf and not (has_paused or self.history.is_leaving)
 
     @property
     def can_rotate(self) -> bool:
