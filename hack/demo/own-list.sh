@@ -87,8 +87,8 @@ cat <<END
     DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
     CRAWL_LEASES_POOL = "vendor"
 
-    source .demo/env                    # lets scrapy and kubectl in this shell find the pool
+    source $(printf %q "$PWD")/.demo/env    # lets scrapy and kubectl in this shell find the pool
     kubectl px connect --pool vendor    # serves other programs at http://-:x@127.0.0.1:3128
     kubectl px top --by site,pool       # shows requests, traffic and cost
-    make demo-stop                      # stops everything, and keeps what was learned
+    make -C $(printf %q "$PWD") demo-stop   # stops everything, and keeps what was learned
 END
