@@ -159,6 +159,15 @@ def listed_pools(lists, size, specs=None):
             administer("DELETE", f"{resources[item['kind']]}/{item['metadata']['name']}", version=item["apiVersion"])
 
 
+def _has_ended(process):
+    """Its ports are free only when its last thread has ended."""
+    try:
+        status = (process / "status").read_text()
+    except OSError:
+        return True
+    return "\nState:\tZ" in status and "\nThreads:\t1\n" in status
+
+
 @contextmanager
 def killed(server, *, gently=False):
     """Kills a server of the test system, and starts it again after the block."""
@@ -172,7 +181,7 @@ def killed(server, *, gently=False):
     # The owner of the cluster ends it by its group, or by the file.
     group = os.getpgid(pid) if os.getsid(pid) == os.getsid(0) and os.getpgid(pid) != pid else 0
     os.kill(pid, signal.SIGTERM if gently else signal.SIGKILL)
-    wait_for("the end of the server", lambda: not (process / "exe").exists())
+    wait_for("the end of the server", lambda: _has_ended(process))
     try:
         yield
     finally:
