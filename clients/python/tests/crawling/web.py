@@ -245,10 +245,11 @@ def _respond(writer, status, headers, text):
     _write(writer, f"HTTP/1.1 {status} Status", {"Content-Type": "text/html", **headers}, body)
 
 
-async def _copy(reader, writer, counts, exit):
+async def _copy(reader, writer, counts=None, exit=None):
     with suppress(OSError):
         while data := await reader.read(65536):
-            counts[exit] += len(data)
+            if counts is not None:
+                counts[exit] += len(data)
             writer.write(data)
     writer.close()
 
