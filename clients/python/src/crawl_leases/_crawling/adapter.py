@@ -39,7 +39,7 @@ Transport = TypeVar("Transport")
 MAX_LEASES = 16
 #: The connections of so many exits stay open, besides those of the leases for one site.
 MAX_ROUTES = 32
-#: A crawl of so few hosts returns to its fixed exits, so it keeps so many for each lease, and so many at most.
+#: A crawl of up to FEW_HOSTS hosts returns to its exits, so it keeps more connections and saves their TLS handshakes.
 FEW_HOSTS, ROUTES_PER_LEASE, MAX_ROUTES_OF_FEW_HOSTS = 2, 8, 128
 
 
