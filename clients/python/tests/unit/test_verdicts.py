@@ -288,3 +288,17 @@ def test_a_page_gets_up_to_ten_more_attempts_while_a_paced_site_refuses_good_pag
     crawl.run([*pages(200), "/bad", *pages(3000, "later")], 4)
     assert crawl.lost == {"/bad"}
     assert crawl.requests["/bad"] in attempts
+
+
+def test_a_page_leaves_an_exit_that_is_banned_just_after_its_control_request(monkeypatch):
+    exits = []
+
+    def site(crawl, exit, path):
+        if path == "/unlucky":
+            exits.append(exit)
+        is_banned = len(exits) > 2 and exit == exits[1]
+        return 429 if is_banned or (path == "/unlucky" and len(exits) <= 2) else 200
+
+    crawl = Simulation(monkeypatch, site, exits=2).run(["/a", "/b", "/unlucky"], workers=1)
+    assert crawl.lost == set()
+    assert crawl.requests["/unlucky"] <= 4

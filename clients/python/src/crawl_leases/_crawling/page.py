@@ -126,9 +126,9 @@ class Page(Attempts[R]):
         if not (self.failures or self._avoided_exit or record.suspects):
             return None
         with self.crawl.lock:
-            exits = {failure.use.exit.name for failure in self.failures}
-            # An exit whose control request has worked is as good as a new one, and needs no further lease.
-            exits -= {failure.use.exit.name for failure in self.failures if _clears_exit(failure)}
+            latest = {failure.use.exit.name: failure for failure in self.failures}
+            # An exit whose control request has just worked is as good as a new one, and needs no further lease.
+            exits = {name for name, failure in latest.items() if not _clears_exit(failure)}
             if record.blackout(monotonic()) != Blackout.NONE and record.wants_fresh_exit:
                 exits |= record.suspects.keys()
         if self._avoided_exit:

@@ -31,6 +31,8 @@ EXPLANATION_SECONDS = 5.0
 HANDOVER_SECONDS = 2.0
 #: The same if its own exits may be broken, and the other one is known to work. A busy server needs some seconds.
 SLOW_HANDOVER_SECONDS = 15.0
+#: Seconds that a retry waits for the pause of an untried exit, while one that it has tried works.
+RETRY_PATIENCE = 5.0
 #: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
 OUTAGE_SECONDS = 3600.0
 #: Unless the user sets a number, a lease takes so many requests at a time if no more leases can be had.
@@ -418,13 +420,15 @@ class LeaseSet:
             if self._expects_better_exit(tried):
                 # Until it comes, a broken one must not use up the retries.
                 members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
+        if members and all(member.paused_until(host) > tried.at + RETRY_PATIENCE for member in members):
+            members = [member for member in ready if member.history.has_worked and not member.has_paused] or members
         members = [member for member in members if not (member.pacer and member.pacer.is_pausing(host))] or members
         if self.wanted.pace and not tried.with_error and not any(member.exit.is_fixed for member in members):
             # A new address of a gateway is as likely to work as one that has had its requests.
             return members
         # Above its rate, a limiter without a burst accepts only the requests that follow a refusal.
-        if rested := [member for member in members if member.is_rested]:
-            return rested
+        if after_refusal := [member for member in members if member.follows_refusal]:
+            return after_refusal
         # At a slow rate, leases leave their exits after each page, so all retries would queue for the few that stay.
         has_rate = any(member.has_own_rate for member in ready)
         proven = [member for member in members if member.history.has_worked or has_rate]

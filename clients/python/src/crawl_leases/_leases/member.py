@@ -76,13 +76,21 @@ class Member:
             return -math.inf
         return math.inf if self.pacer.waiting else self.pacer.turns.turn(host)
 
+    def paused_until(self, host: str | None) -> float:
+        return self.pacer.turns.of(host).paused_until if self.pacer else -math.inf
+
+    @property
+    def has_paused(self) -> bool:
+        """Whether its exit has paused for some host, and has not worked there since."""
+        return self.pacer is not None and any(keeper.is_doubtful for keeper in self.pacer.turns.all)
+
     @property
     def is_plain(self) -> bool:
         """Whether its exit works, and has neither a pace nor a pause."""
         state = self.holding.state
         works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
         keepers = self.pacer.turns.all if self.pacer else ()
-        is_held = any(keeper.pace or keeper.is_doubtful for keeper in keepers)
+        is_held = self.has_paused or any(keeper.pace for keeper in keepers)
         return works and not self.history.has_failed and not is_held
 
     @property
@@ -106,17 +114,15 @@ class Member:
     @property
     def works(self) -> bool:
         """Whether no refusal of its exit is waiting for a verdict."""
-        history, keepers = self.history, self.pacer.turns.all if self.pacer else ()
-        is_open = history.has_failed or monotonic() < history.keep_until
-        return history.has_worked and not is_open and not any(keeper.is_doubtful for keeper in keepers)
+        is_open = self.history.has_failed or monotonic() < self.history.keep_until
+        return self.history.has_worked and not is_open and not self.has_paused
 
     @property
-    def is_rested(self) -> bool:
+    def follows_refusal(self) -> bool:
         """Whether it keeps a rate, and its next turn follows a refusal that has not made it pause."""
         if self.pacer is None or self.requests or not (self.history.has_worked and self.history.has_failed):
             return False
-        has_paused = any(keeper.is_doubtful for keeper in self.pacer.turns.all)
-        return self.pacer.can_pause and 0 < self.rate < math.inf and not (has_paused or self.history.is_leaving)
+        return self.pacer.can_pause and 0 < self.rate < math.inf and not (self.has_paused or self.history.is_leaving)
 
     @property
     def can_rotate(self) -> bool:
