@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use kube::ResourceExt;
 
-use super::setup::{Fleet, site};
+use super::setup::{Fleet, Tunnel, site};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ban_closes_the_tunnels_to_its_site_and_rests_one_exit_however_often_it_is_reported() {
@@ -52,6 +52,22 @@ async fn a_ban_closes_the_tunnels_to_its_site_and_rests_one_exit_however_often_i
         .lines()
         .find_map(|line| line.strip_prefix("Retry-After: "));
     assert!(retry_after.unwrap().parse::<u32>().unwrap() > 60, "{head}");
+}
+
+/// Otherwise a client's retry would go into a tunnel that is about to close.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_tunnels_are_closed_before_a_report_or_a_rotation_is_answered() {
+    let fleet = Fleet::start("forwarder-closes-first", |_| {}).await;
+    let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
+    let user = format!("session=a,site={}", shop.ip());
+    for path in ["/rotate", "/report"] {
+        let mut tunnels = Vec::new();
+        for _ in 0..80 {
+            tunnels.push(forwarder.open(&user, shop).await);
+        }
+        forwarder.post(&user, path).await.unwrap();
+        assert!(tunnels.into_iter().rev().all(Tunnel::is_closed), "{path}");
+    }
 }
 
 /// After two bans the site is paced, so the third exit is granted only once in a minute.

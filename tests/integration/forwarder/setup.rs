@@ -239,6 +239,12 @@ impl Tunnel {
             && self.stream.read_u8().await.is_ok_and(|byte| byte == b'x')
     }
 
+    /// Asks the kernel without waiting, as a client does before it reuses a connection.
+    pub(super) fn is_closed(self) -> bool {
+        let stream = self.stream.into_inner().into_std().unwrap();
+        matches!(stream.peek(&mut [0]), Ok(0))
+    }
+
     pub(super) async fn wait_until_closed(&mut self) {
         let read = timeout(TIMEOUT, self.stream.read_u8()).await;
         assert!(matches!(read, Ok(Err(_))), "the tunnel is open: {read:?}");

@@ -134,6 +134,8 @@ pub(crate) async fn report(
         if let Some(exit) = visited {
             exit.close_tunnels(domain.as_deref());
         }
+        // The forwarder has one thread, so the tunnels close before the client gets its answer and tries again.
+        tokio::task::yield_now().await;
     }
     Ok(json!({
         "exit": visit.exit.name(),
