@@ -11,7 +11,7 @@ use crate::destination::Destination;
 /// A route asks for spare leases only this soon after a connection, and connections wait at most this long for one.
 const GROWTH_TIME: Duration = Duration::from_secs(1);
 /// A retry waits this much longer for an exit that has not refused its page, again for one that works, and again for
-/// one whose next request a strict rate limiter is likely to accept (see `is_rested`).
+/// one whose next request a strict rate limiter is likely to accept (see `follows_refusal`).
 const RETRY_PATIENCE: Duration = Duration::from_secs(5);
 /// For this long after a refusal, other exits are preferred, so that the retry can show the cause first.
 const DOUBT_TIME: Duration = Duration::from_secs(1);
@@ -118,8 +118,8 @@ pub(super) fn choose_for_retry<'a>(
         } else {
             lease.open_connections
         };
-        let is_other_rested = tried.last() != Some(id) && lease.is_rested(now);
-        let doubts_about_turn = if tried.is_empty() || is_other_rested {
+        let is_likely_accepted = tried.last() != Some(id) && lease.follows_refusal(now);
+        let doubts_about_turn = if tried.is_empty() || is_likely_accepted {
             0
         } else {
             1 + u32::from(lease.is_refused())

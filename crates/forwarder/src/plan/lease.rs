@@ -127,7 +127,7 @@ impl Lease {
 
     /// Whether it keeps a rate, and its next turn follows a refusal that has not made it pause. Above its rate, a limiter
     /// without a burst accepts only such requests.
-    pub(super) fn is_rested(&self, now: Duration) -> bool {
+    pub(super) fn follows_refusal(&self, now: Duration) -> bool {
         let refusal = self.refused_at.zip(self.pace);
         refusal.is_some_and(|(at, pace)| !pace.is_refused && now < at + pace.interval)
     }

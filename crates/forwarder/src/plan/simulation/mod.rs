@@ -18,7 +18,9 @@ use rand::RngExt;
 
 use self::server::{Lease, Server};
 use self::world::{Habit, World, pool, settings};
+use super::choice::choose_for_retry;
 use super::{Demand, Settings};
+use crate::destination::Destination;
 
 const SHOP: &str = "shop.example";
 
@@ -415,4 +417,27 @@ fn connections_avoid_an_exit_that_pauses() {
         assert_eq!(count_exits(&world.clients[0].exits), exits);
     }
     world.finish();
+}
+
+#[test]
+fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
+    let mut world = paced_crawl(false);
+    let (state, now) = (&mut world.forwarders[0].state, world.now);
+    let leases: Vec<_> = state.leases.keys().copied().collect();
+    let mut pace = Outlook::default();
+    pace.interval = Duration::from_secs(1);
+    for id in &leases {
+        state.update_pace(*id, Some(pace));
+    }
+    let (own, other) = (leases[2], leases[7]);
+    pace.next_turn = now + pace.interval;
+    for id in [own, other] {
+        state.record_response(id, Some(now));
+        state.update_pace(id, Some(pace));
+    }
+    let route = state.routes.values().next().unwrap();
+    let to = Destination::parse(SHOP, Some(443)).unwrap();
+    let choose = |tried: &[_]| choose_for_retry(state, route, &to, tried, now).unwrap().id;
+    assert_eq!(choose(&[own]), other);
+    assert!(![own, other].contains(&choose(&[])), "a new page waits");
 }
