@@ -90,7 +90,7 @@ impl SiteLimits {
             _ if self.is_budget_spent && self.free == 0 => Some(BUDGET_VERDICT.to_owned()),
             Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites, Some(self.free))),
             Some(domain) if self.notes.is_empty() => Some(format!(
-                "No limit is known for {domain}, because it has no ProxySite."
+                "No rate limit is known for {domain}. If a running crawl is slow, check the crawler's own delay and concurrency."
             )),
             Some(_) | None => None,
         };
@@ -106,6 +106,11 @@ impl SiteLimits {
         let asks_for_more = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
         if asks_for_more && self.free > 0 {
             return Some("This needs no remedy while other proxies are free");
+        }
+        if reason == Reason::AtTargetCapacity && limit(&self.sites).is_none() {
+            return Some(
+                "This is normal while a crawl runs, and crawls take turns. If other leases keep waiting, add proxies, or raise maxLeasesPerTarget",
+            );
         }
         let is_in_vain = limit(&self.sites).is_some_and(|limit| !limit.yields_to_more_exits());
         (asks_for_more && is_in_vain)
@@ -464,6 +469,15 @@ pub(crate) mod tests {
         assert!(limits.explain().conclusions[0].contains("still has room"));
         let remedy = limits.remedy(Reason::AtTargetCapacity).unwrap();
         assert!(remedy.contains("needs no remedy"), "{remedy}");
+    }
+
+    #[test]
+    fn a_crawl_that_holds_all_exits_of_a_site_without_a_limit_is_sent_to_its_own_settings() {
+        let limits = SiteLimits::of(Vec::new());
+        assert!(limits.explain().conclusions[0].contains("own delay"));
+        let remedy = limits.remedy(Reason::AtTargetCapacity).unwrap();
+        assert!(remedy.starts_with("This is normal"), "{remedy}");
+        assert_eq!(limits.remedy(Reason::AtCapacity), None);
     }
 
     #[test]
