@@ -241,7 +241,8 @@ async fn start_operator(cluster: &Cluster) -> Result<(Process, SocketAddr)> {
     let kubeconfig = cluster
         .service_account_kubeconfig(OPERATOR, OPERATOR)
         .await?;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_proxy-operator"));
+    let program = process::program("proxy-operator", env!("CARGO_BIN_EXE_proxy-operator"));
+    let mut command = Command::new(program);
     command
         .args(["--controllers", "autoscalers", "--no-leader-elect"])
         .args(["--bind-address", &admin.to_string()])

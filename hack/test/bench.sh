@@ -12,12 +12,11 @@ targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        autoscale) targets+=(--bin proxy-operator) ;;
         broad-crawl | hostile-site | rate-limit | replicas | fallback)
             in_python+=("$bench")
             continue
             ;;
-        closed-loop | fleet | forwarder | soak)
+        autoscale | closed-loop | fleet | forwarder | soak)
             of_image+=("$bench")
             needs_image=true
             continue
@@ -64,7 +63,7 @@ done
 
 # Always select the same packages. With others, cargo enables other features and compiles the dependencies
 # again.
-for package in lease-apiserver proxy-operator aggregated-api; do
+for package in lease-apiserver aggregated-api; do
     flags+=(--package "$package")
 done
 "$step" "Build release binaries" cargo build "${flags[@]}" --release "${targets[@]}"
