@@ -333,17 +333,18 @@ def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_
         assert crawler.leases.take_soon(new.leases.wanted, tried, lambda: False).result(20).exit == new.exit
 
 
-@pytest.mark.parametrize(("pause", "waits"), [(1, True), (100, False)])
-def test_a_retry_waits_for_an_untried_exit_only_if_its_pause_is_short(pause, waits):
-    with crawler_of(Server(proxies=2), max_leases=2) as crawler:
-        working, paused = crawler.take_all()
+@pytest.mark.parametrize(("others", "pause", "waits"), [(2, 1, True), (2, 100, False), (1, 6, True)])
+def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_work(others, pause, waits):
+    with crawler_of(Server(proxies=others + 1), max_leases=others + 1) as crawler:
+        paused, *working = [crawler.ask().result(20) for _ in range(others + 1)]
         crawler.leases.pause_soon(paused, Refusal(paused.started, monotonic(), 429, pause))
-        for use in (working, paused):
+        for use in (paused, *working):
+            use.history.has_worked = True
             crawler.leases.put_back_soon(use)
         wait_for("the pause", lambda: paused.pauses_in_a_row)
-        tried = _lease_set.Tried({working.exit.name}, (), monotonic(), 0)
+        tried = _lease_set.Tried({use.exit.name for use in working}, (), monotonic(), 0)
         retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False).result(20)
-        assert retry.exit == (paused if waits else working).exit
+        assert (retry.exit == paused.exit) == waits
 
 
 def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplog):

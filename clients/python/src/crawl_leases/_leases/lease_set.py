@@ -31,7 +31,7 @@ EXPLANATION_SECONDS = 5.0
 HANDOVER_SECONDS = 2.0
 #: The same if its own exits may be broken, and the other one is known to work. A busy server needs some seconds.
 SLOW_HANDOVER_SECONDS = 15.0
-#: Seconds that a retry waits for the pause of an untried exit, while one that it has tried works.
+#: Seconds that a retry waits for the pause of an untried exit, if exits that work have refused its page.
 RETRY_PATIENCE = 5.0
 #: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
 OUTAGE_SECONDS = 3600.0
@@ -420,8 +420,9 @@ class LeaseSet:
             if self._expects_better_exit(tried):
                 # Until it comes, a broken one must not use up the retries.
                 members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
-        if members and all(member.paused_until(host) > tried.at + RETRY_PATIENCE for member in members):
-            members = [member for member in ready if member.history.has_worked and not member.has_paused] or members
+        patience = max(tried.at + RETRY_PATIENCE, monotonic())
+        if members and all(member.paused_until(host) > patience for member in members):
+            members = _witnesses(tried, ready) or members
         members = [member for member in members if not (member.pacer and member.pacer.is_pausing(host))] or members
         if self.wanted.pace and not tried.with_error and not any(member.exit.is_fixed for member in members):
             # A new address of a gateway is as likely to work as one that has had its requests.
@@ -574,6 +575,13 @@ class LeaseSet:
 
 def _load(member: Member) -> tuple[int, float]:
     return member.requests, member.last_used
+
+
+def _witnesses(tried: Tried, ready: list[Member]) -> list[Member]:
+    """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
+    refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
+    working = [it for it in refusing if it.history.has_worked and not it.has_paused]
+    return working if len(working) > 1 and monotonic() >= tried.not_before else []
 
 
 def _is_site_blocked(denial: LeaseError | None) -> TypeGuard[NoProxyAvailable]:
