@@ -250,11 +250,26 @@ fn render_checks(endpoint: &str, checks: &Results, warnings: &Results, verbose: 
 }
 
 async fn metrics(State(registry): State<Registry>) -> Response {
-    render_metrics(&registry)
+    render_metrics(registry).await
 }
 
-pub(crate) fn render_metrics(registry: &Registry) -> Response {
-    match TextEncoder::new().encode_to_string(&registry.gather()) {
+/// Returns the metrics in the text format. Scrapes run one at a time and on a thread of their own, so that slow ones do
+/// not hold up other requests.
+///
+/// # Errors
+/// A metric cannot be encoded, or a collector has panicked.
+pub async fn metrics_text(registry: Registry) -> prometheus::Result<String> {
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = TURN.lock().await;
+    let scrape = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        TextEncoder::new().encode_to_string(&registry.gather())
+    });
+    scrape.await.map_err(std::io::Error::from)?
+}
+
+pub(crate) async fn render_metrics(registry: Registry) -> Response {
+    match metrics_text(registry).await {
         Ok(text) => (
             [(
                 header::CONTENT_TYPE,
@@ -312,6 +327,29 @@ mod tests {
         let (address, stop) = (server.address(), CancellationToken::new());
         drop(tokio::spawn(server.serve(stop.clone())));
         (address, stop)
+    }
+
+    #[tokio::test]
+    async fn other_requests_are_answered_during_a_slow_scrape() {
+        let (started, mut has_started) = tokio::sync::mpsc::unbounded_channel();
+        let (answered, was_answered) = std::sync::mpsc::channel();
+        let was_answered = parking_lot::Mutex::new(was_answered);
+        let wait = move || {
+            started.send(()).unwrap();
+            let limit = std::time::Duration::from_secs(50);
+            was_answered.lock().recv_timeout(limit).unwrap_or(0.0)
+        };
+        let gauge = prometheus::PullingGauge::new("answered", "help", Box::new(wait)).unwrap();
+        let registry = Registry::new();
+        registry.register(Box::new(gauge)).unwrap();
+        let (address, _stop) = serve(Health::new(), registry).await;
+
+        let scrape = tokio::spawn(get(address, "/metrics"));
+        has_started.recv().await.unwrap();
+        assert_eq!(get(address, "/healthz").await.0, 200);
+        answered.send(1.0).unwrap();
+        let (_, text) = scrape.await.unwrap();
+        assert!(text.contains("answered 1"), "{text}");
     }
 
     #[tokio::test]

@@ -128,7 +128,7 @@ async fn respond(
         return refuse(StatusCode::UNAUTHORIZED, "a bearer token is required\n");
     };
     match is_allowed(client, token.to_owned()).await {
-        Ok(Some(true)) => render_metrics(&registry),
+        Ok(Some(true)) => render_metrics(registry).await,
         Ok(Some(false)) => refuse(
             StatusCode::FORBIDDEN,
             "the user may not get the path /metrics\n",

@@ -11,7 +11,8 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
-use prometheus::{Registry, TEXT_FORMAT, TextEncoder};
+use prometheus::{Registry, TEXT_FORMAT};
+use runtime_kit::admin::metrics_text;
 use runtime_kit::clock::Clock;
 use serde_json::json;
 
@@ -106,7 +107,7 @@ pub(super) async fn route(
     };
     let info = Arc::clone(&request.info);
     let Some(resource_request) = &info.resource else {
-        return router.other(&request);
+        return router.other(&request).await;
     };
     router.check_started()?;
     if request.parts.method == Method::HEAD && router.kinds.get(resource_request).is_some() {
@@ -116,13 +117,13 @@ pub(super) async fn route(
 }
 
 impl Router {
-    fn other(&self, request: &AuthorizedRequest) -> HandlerResult {
+    async fn other(&self, request: &AuthorizedRequest) -> HandlerResult {
         let (path, method) = (request.info.path.as_str(), &request.parts.method);
         if let Some(response) = self.health.respond(path, &request.info.query) {
             return Ok(response);
         }
         match path {
-            METRICS => self.metrics(),
+            METRICS => self.metrics().await,
             VERSION | "/version/" => {
                 only_get(method)?;
                 Ok(raw_json(StatusCode::OK, &version()))
@@ -154,9 +155,9 @@ impl Router {
         .retry_after(5))
     }
 
-    fn metrics(&self) -> HandlerResult {
-        let text = TextEncoder::new()
-            .encode_to_string(&self.metrics.gather())
+    async fn metrics(&self) -> HandlerResult {
+        let text = metrics_text(self.metrics.clone())
+            .await
             .map_err(|e| ApiError::internal("the metrics cannot be encoded", e))?;
         let mut response = Response::new(text.into());
         response
