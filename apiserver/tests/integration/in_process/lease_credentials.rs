@@ -79,8 +79,7 @@ async fn only_the_holder_and_managers_get_the_credentials() {
 async fn each_lease_on_a_gateway_has_a_session_of_its_own_and_keeps_it() {
     let server = Server::start().await;
     server.secret("a", "p@ss");
-    let session =
-        json!({"usernameTemplate": "{{username}}-session-{{session}}", "alphabet": "xyz"});
+    let session = json!({"usernameTemplate": "{{username}}-session-{{session}}", "alphabet": "xyz", "length": 32});
     let session = serde_json::from_value(session).unwrap();
     server.gateway("a", 1, Some(session)).await;
     let mut sessions = BTreeSet::new();
@@ -91,7 +90,7 @@ async fn each_lease_on_a_gateway_has_a_session_of_its_own_and_keeps_it() {
         let username = credentials["status"]["username"].as_str().unwrap();
         assert!(url(&created).contains(username));
         let session = username.strip_prefix("me-session-").unwrap();
-        assert!(session.len() == 8, "{session}");
+        assert!(session.len() == 32, "{session}");
         sessions.insert(session.to_owned());
     }
     assert_eq!(sessions.len(), 2);
