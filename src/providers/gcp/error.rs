@@ -1,4 +1,4 @@
-//! Classifies Compute Engine's errors. `docs/providers/gcp.md` has the table.
+//! Classifies Compute Engine's errors.
 
 use std::error::Error as _;
 

@@ -1,4 +1,4 @@
-//! Classifies Hetzner Cloud's errors. `docs/providers/hetzner.md` has the table.
+//! Classifies Hetzner Cloud's errors.
 
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
