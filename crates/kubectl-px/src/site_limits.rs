@@ -442,8 +442,9 @@ pub(crate) mod tests {
                 let advice = reason.remedy().to_lowercase();
                 let asks_for_more =
                     advice.contains("add proxies") || advice.contains("more proxies");
-                let is_replaced = limits.remedy(*reason).is_some();
-                assert_eq!(is_replaced, asks_for_more && is_in_vain, "{reason:?}");
+                let remedy = limits.remedy(*reason).unwrap_or_default();
+                let warns = remedy.contains("would not make this crawl faster");
+                assert_eq!(warns, asks_for_more && is_in_vain, "{reason:?}");
             }
         }
     }

@@ -66,7 +66,7 @@ async fn the_tunnels_are_closed_before_a_report_or_a_rotation_is_answered() {
             tunnels.push(forwarder.open(&user, shop).await);
         }
         forwarder.post(&user, path).await.unwrap();
-        assert!(tunnels.into_iter().rev().all(Tunnel::is_closed), "{path}");
+        assert!(tunnels.into_iter().rev().all(Tunnel::was_closed), "{path}");
     }
 }
 

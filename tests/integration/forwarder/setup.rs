@@ -240,7 +240,7 @@ impl Tunnel {
     }
 
     /// Asks the kernel without waiting, as a client does before it reuses a connection.
-    pub(super) fn is_closed(self) -> bool {
+    pub(super) fn was_closed(self) -> bool {
         let stream = self.stream.into_inner().into_std().unwrap();
         matches!(stream.peek(&mut [0]), Ok(0))
     }
