@@ -442,9 +442,12 @@ pub(crate) mod tests {
                 let advice = reason.remedy().to_lowercase();
                 let asks_for_more =
                     advice.contains("add proxies") || advice.contains("more proxies");
-                let remedy = limits.remedy(*reason).unwrap_or_default();
-                let warns = remedy.contains("would not make this crawl faster");
+                let is_normal =
+                    *reason == Reason::AtTargetCapacity && limit(&limits.sites).is_none();
+                let remedy = limits.remedy(*reason);
+                let warns = remedy.is_some_and(|it| it.contains("not make this crawl faster"));
                 assert_eq!(warns, asks_for_more && is_in_vain, "{reason:?}");
+                assert_eq!(remedy.is_some(), warns || is_normal, "{reason:?}");
             }
         }
     }

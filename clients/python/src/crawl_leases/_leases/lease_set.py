@@ -422,7 +422,7 @@ class LeaseSet:
                 members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
         patience = max(tried.at + RETRY_PATIENCE, monotonic())
         if members and all(member.paused_until(host) > patience for member in members):
-            members = _witnesses(tried, ready) or members
+            members = _working_refusers(tried, ready) or members
         members = [member for member in members if not (member.pacer and member.pacer.is_pausing(host))] or members
         if self.wanted.pace and not tried.with_error and not any(member.exit.is_fixed for member in members):
             # A new address of a gateway is as likely to work as one that has had its requests.
@@ -577,7 +577,7 @@ def _load(member: Member) -> tuple[int, float]:
     return member.requests, member.last_used
 
 
-def _witnesses(tried: Tried, ready: list[Member]) -> list[Member]:
+def _working_refusers(tried: Tried, ready: list[Member]) -> list[Member]:
     """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
     refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
     working = [it for it in refusing if it.history.has_worked and not it.has_paused]
