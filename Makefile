@@ -53,7 +53,7 @@ test-crashes: control-plane ## Kill the operator at more moments than `make test
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored crash_
 
 .PHONY: test-autoscaler
-test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (half an hour)
+test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (50 minutes)
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics redis-server prometheus-redis-exporter
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture with_the_documented_times
 
