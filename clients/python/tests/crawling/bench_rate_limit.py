@@ -8,7 +8,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -50,6 +50,8 @@ PAGE_SECONDS, SLOW_PAGE_SECONDS = 0.1, 0.5
 CEILING = 20
 #: The share of a core for the reports of many leases, and for the TLS handshakes after their rotations.
 LARGE_LIST_LOAD = 0.35
+#: A further case starts only if this share of a core would stay idle, as measured for so many seconds.
+SPARE_CORES, SAMPLE_SECONDS = 0.7, 3
 #: Without a selection, the peers crawl only some sites, and only Scrapy crawls the real limiters.
 DEFAULT_CASES = (
     r"^(?!real-|tls-.*scrapy).*/(scrapy|requests|mixed)$|^(bans|nginx)/peer"
@@ -382,19 +384,25 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
     def fits(case: Case) -> bool:
         others = running.values()
         is_disturbed = any(case.disturbs(other) or other.disturbs(case) for other in others)
-        return not others or (not is_disturbed and case.load + sum(other.load for other in others) <= cores)
+        # On a slow machine, the estimates are too low.
+        room = min(cores - sum(other.load for other in others), idle_cores - SPARE_CORES)
+        return not others or (not is_disturbed and case.load <= room)
 
     waiting = sorted(
         cases, key=lambda case: (not case.site.endswith("unlimited"), case.site != "second", -case.kind.length)
     )
     running: dict[Future[Result], Case] = {}
+    idle_cores = 0.0
     with ThreadPoolExecutor(len(cases)) as threads:
         while waiting or running:
             if case := next(filter(fits, waiting), None):
                 waiting.remove(case)
                 running[threads.submit(case.measure, bench, case)] = case
             # The start of Python is expensive, so cases start one after the other.
-            for future in wait(running, 1, FIRST_COMPLETED).done:
+            idle = _idle_seconds()
+            time.sleep(SAMPLE_SECONDS)
+            idle_cores = (_idle_seconds() - idle) * (os.cpu_count() or 1) / SAMPLE_SECONDS
+            for future in [future for future in running if future.done()]:
                 yield running.pop(future), future
 
 
