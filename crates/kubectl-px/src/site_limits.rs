@@ -445,7 +445,8 @@ pub(crate) mod tests {
                 let is_normal =
                     *reason == Reason::AtTargetCapacity && limit(&limits.sites).is_none();
                 let remedy = limits.remedy(*reason);
-                let warns = remedy.is_some_and(|it| it.contains("not make this crawl faster"));
+                let warns =
+                    remedy.is_some_and(|it| it.contains("would not make this crawl faster"));
                 assert_eq!(warns, asks_for_more && is_in_vain, "{reason:?}");
                 assert_eq!(remedy.is_some(), warns || is_normal, "{reason:?}");
             }
