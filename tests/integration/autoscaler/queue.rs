@@ -66,7 +66,7 @@ async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "it takes half an hour; `make test-autoscaler` runs it"]
+#[ignore = "it takes 50 minutes; `make test-autoscaler` runs it"]
 async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
     let pace = Pace {
         scrape_seconds: 60,
