@@ -333,6 +333,20 @@ def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_
         assert crawler.leases.take_soon(new.leases.wanted, tried, lambda: False).result(20).exit == new.exit
 
 
+def test_before_the_first_page_a_retry_waits_for_a_busy_exit_if_the_free_ones_have_failed():
+    with crawler_of(Server(proxies=3), max_leases=3) as crawler:
+        busy, *refused = [crawler.ask().result(20) for _ in range(3)]
+        for use in refused:
+            use.history.has_failed = True
+            crawler.leases.put_back_soon(use)
+        tried = _lease_set.Tried({refused[0].exit.name}, (), monotonic(), 0)
+        assert crawler.leases.take_soon(crawler.wanted, tried, lambda: True).result(20) is None
+        retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False)
+        busy.history.has_worked = True
+        crawler.leases.put_back_soon(busy, "OK")
+        assert retry.result(20).exit == busy.exit
+
+
 @pytest.mark.parametrize(("others", "pause", "waits"), [(2, 1, True), (2, 100, False), (1, 6, True)])
 def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_work(others, pause, waits):
     with crawler_of(Server(proxies=others + 1), max_leases=others + 1) as crawler:

@@ -432,8 +432,9 @@ class LeaseSet:
             return after_refusal
         # At a slow rate, leases leave their exits after each page, so all retries would queue for the few that stay.
         has_rate = any(member.has_own_rate for member in ready)
-        proven = [member for member in members if member.history.has_worked or has_rate]
-        return [member for member in proven if not member.history.has_failed] or proven or members
+        members = [member for member in members if member.history.has_worked or has_rate] or members
+        # Refusals come sooner than pages, so the exits that are free first are often the banned ones.
+        return [member for member in members if not member.history.has_failed] or members
 
     def _must_repeat_exit(self, tried: Tried) -> bool:
         if monotonic() < tried.not_before:
