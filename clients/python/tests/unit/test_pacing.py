@@ -414,3 +414,22 @@ def test_a_block_ends_all_leases_and_fails_the_waiting_requests():
         server.is_blocked = True
         assert [list(taken.exception(20).causes) for taken in waiting] == [["SiteBlocked"]] * 3
         assert list(crawler.ask().exception(20).causes) == ["SiteBlocked"]
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+def test_the_end_of_a_crawl_waits_for_a_slow_server_but_not_for_one_that_is_down(is_down, monkeypatch):
+    monkeypatch.setattr("crawl_leases._leases.holding.RELEASE_PATIENCE", 0)
+    monkeypatch.setattr("crawl_leases._leases.holding.SLOW_RELEASE_PATIENCE", 3600)
+    server, may_answer = Server(), asyncio.Event()
+
+    async def delete(name, patience):
+        await (may_answer.wait() if is_down else asyncio.sleep(0.1))
+        await Server.delete(server, name, patience)
+
+    crawler = Crawler(server, 1, None)
+    crawler.ask().result(20)
+    server.delete, server.outage = delete, ApiError(503, "ServiceUnavailable", "down") if is_down else None
+    _background.submit(crawler.leases.close()).result(20)
+    assert bool(server.leases) == is_down
+    _background.call(may_answer.set)
+    wait_for("the release", lambda: not server.leases)

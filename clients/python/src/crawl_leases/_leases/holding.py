@@ -40,6 +40,8 @@ MIN_REPLACE_SECONDS = 5
 MAX_ERRORS = 3
 #: Seconds that a caller waits for a release. It then continues in the background.
 RELEASE_PATIENCE = 5.0
+#: It waits so much longer for a server that is only slow. Both fit into the 30 seconds that a pod has to stop.
+SLOW_RELEASE_PATIENCE = 15.0
 #: The server accepts reports for so many seconds after the end of a lease.
 REPORT_SECONDS = 600
 #: If the offer of an exit gets no answer within so many seconds, requests go on through that exit.
@@ -164,7 +166,7 @@ class Holding:
 
     async def release(self) -> None:
         if releasing := self.start_release():
-            await wait_for_releases({releasing})
+            await wait_for_releases(self._api, {releasing})
 
     @property
     def is_changing(self) -> bool:
@@ -612,8 +614,12 @@ class Holding:
         return self._api.outage or ApiUnreachable("no response from the API server")
 
 
-async def wait_for_releases(releases: set[asyncio.Task[Any]]) -> None:
-    if releases and (await asyncio.wait(releases, timeout=RELEASE_PATIENCE))[1]:
+async def wait_for_releases(api: Api, releases: set[asyncio.Task[Any]]) -> None:
+    if releases:
+        _, releases = await asyncio.wait(releases, timeout=RELEASE_PATIENCE)
+    if releases and api.outage is None:
+        _, releases = await asyncio.wait(releases, timeout=SLOW_RELEASE_PATIENCE)
+    if releases:
         log.warning(
             "the API server has not confirmed all releases and reports. They are repeated while this process runs; "
             "otherwise the leases end after their TTL"

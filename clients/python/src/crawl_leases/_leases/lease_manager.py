@@ -107,7 +107,7 @@ class LeaseManager:
             self._collect_counts()
             while self._sets:
                 self._sets.popitem()[1].close()
-        await wait_for_releases(self._unsent | self._counting)
+        await wait_for_releases(self.api, self._unsent | self._counting)
 
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
         """Why there are no more leases, if that is known."""
