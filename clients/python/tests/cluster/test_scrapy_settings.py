@@ -2,9 +2,11 @@
 
 import signal
 
+import pytest
 from crawling.proxy_sites import apply_site
 from crawling.run import MIDDLEWARE, Run, crawl, pages
 from crawling.system import pools, wait_for
+from crawling.web import EXITS, FORBIDDEN
 
 
 def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
@@ -62,3 +64,19 @@ def test_the_log_names_a_limiting_setting_and_a_crawl_delay_without_a_ceiling(we
     assert run.log.count("limited by DOWNLOAD_DELAY = 0.05 and CONCURRENT_REQUESTS_PER_DOMAIN = 1") == 1
     (warning,) = [line for line in run.log.splitlines() if "has a Crawl-delay" in line]
     assert f"{shop.host} " in warning and "maxRequestsPerSecond to 0.25" in warning
+
+
+def test_the_log_names_a_limiting_setting_although_the_site_refuses_some_exits(shop, tmp_path):
+    shop.policy = lambda visit: FORBIDDEN if visit.address in EXITS[:2] else None
+    # The leases of the second crawl know from their start that the site has refused requests.
+    for name in ("first", "second"):
+        (folder := tmp_path / name).mkdir()
+        run = crawl(folder, pages(shop.http, 80), DOWNLOAD_DELAY=0.2, CONCURRENT_REQUESTS_PER_DOMAIN=1)
+        assert run.log.count("is limited by DOWNLOAD_DELAY = 0.2") == 1, name
+
+
+@pytest.mark.parametrize(("ceiling", "delay", "lines"), [(100, 0.05, 1), (5, 0.01, 0)])
+def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path, ceiling, delay, lines):
+    apply_site(shop, maxRequestsPerSecondPerExit=ceiling)
+    run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_MAX=2, DOWNLOAD_DELAY=delay)
+    assert run.log.count("is limited by") == lines

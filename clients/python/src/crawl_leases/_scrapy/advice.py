@@ -1,6 +1,7 @@
 """Tells the user, once, that a crawl is slower than it could be, or faster than a site has asked for."""
 
 import logging
+import math
 from collections import Counter
 from typing import Any
 
@@ -37,16 +38,20 @@ class Advice:
                 "apply to each exit. To obey it, set maxRequestsPerSecond to %.3g in the ProxySite of this site",
                 *(host, delay, 1 / delay),
             )
-        if not self._has_named_limit and use.member.is_plain and (limit := self._limit(request, use)):
+        if not self._has_named_limit and use.member.works and (limit := self._limit(request, use)):
             self._held_back[limit] += 1
             if self._held_back[limit] == HELD_BACK_REQUESTS:
                 self._has_named_limit = True
-                log.info("%s has shown no rate limit. The speed of this crawl is limited by %s", host, limit)
+                log.info("The speed at which %s is crawled is limited by %s", host, limit)
 
     def _limit(self, request: Request, use: Use) -> str | None:
         downloader, settings = self._crawler.engine.downloader, self._crawler.settings
         slot = downloader.slots.get(request.meta[SLOT])
         if slot is None or not (use.leases.waiters or downloader.needs_backout()):
+            return None
+        # The settings leave so many seconds between two requests. If the rate leaves more, it is the limit.
+        seconds = max(slot.delay, use.history.page_seconds / slot.concurrency)
+        if use.member.rate < math.inf and use.member.rate * seconds <= 1:
             return None
         names = []
         if slot.delay:
