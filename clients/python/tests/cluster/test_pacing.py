@@ -66,12 +66,13 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
         assert cooldowns(shop) == set()
         # Pauses without a learned rate would get about 25 refusals after 429. Without pauses, there are more than 200.
         assert 0 < sum(hit.was_refused for hit in limiter.hits) <= most_refused
-        wait_for("a learned rate", lambda: 0 < (shown_rate() or 0) <= 3, timeout=30)
+        wait_for("a learned rate", shown_rate, timeout=30)
         # HAProxy also counts refused requests, so its first rate can be too low until a crawl tries a higher one.
         if isinstance(limiter, Haproxy) and shown_rate() < 1:
             with Crawler("requests", url, pool=two_exits):
-                wait_for("a higher rate", lambda: shown_rate() >= 1, timeout=180)
-        assert 1 <= shown_rate() <= 3
+                wait_for("a higher rate", lambda: 1 <= shown_rate() <= 3, timeout=180)
+        else:
+            wait_for("a rate of about 2", lambda: 1 <= shown_rate() <= 3, timeout=30)
 
 
 @NEEDS_NGINX

@@ -71,7 +71,7 @@ def test_the_log_names_a_limiting_setting_although_the_site_refuses_some_exits(s
     # The leases of the second crawl know from their start that the site has refused requests.
     for name in ("first", "second"):
         (folder := tmp_path / name).mkdir()
-        run = crawl(folder, pages(shop.http, 80), DOWNLOAD_DELAY=0.2, CONCURRENT_REQUESTS_PER_DOMAIN=1)
+        run = crawl(folder, pages(shop.http, 150), DOWNLOAD_DELAY=0.2, CONCURRENT_REQUESTS_PER_DOMAIN=1)
         assert run.log.count("is limited by DOWNLOAD_DELAY = 0.2") == 1, name
 
 

@@ -42,16 +42,12 @@ class Advice:
             self._held_back[limit] += 1
             if self._held_back[limit] == HELD_BACK_REQUESTS:
                 self._has_named_limit = True
-                log.info("The speed at which %s is crawled is limited by %s", host, limit)
+                log.info("The crawl of %s is limited by %s", host, limit)
 
     def _limit(self, request: Request, use: Use) -> str | None:
         downloader, settings = self._crawler.engine.downloader, self._crawler.settings
         slot = downloader.slots.get(request.meta[SLOT])
         if slot is None or not (use.leases.waiters or downloader.needs_backout()):
-            return None
-        # The settings leave so many seconds between two requests. If the rate leaves more, it is the limit.
-        seconds = max(slot.delay, use.history.page_seconds / slot.concurrency)
-        if use.member.rate < math.inf and use.member.rate * seconds <= 1:
             return None
         names = []
         if slot.delay:
@@ -63,6 +59,10 @@ class Advice:
             names.append("CONCURRENT_REQUESTS_PER_DOMAIN")
         if not names:
             return None if use.leases.waiters else f"CONCURRENT_REQUESTS = {settings['CONCURRENT_REQUESTS']}"
+        # These settings are the limit only if they leave a longer gap between requests than the rate does.
+        seconds = max(slot.delay, use.history.page_seconds / slot.concurrency)
+        if use.member.rate < math.inf and use.member.rate * seconds <= 1:
+            return None
         if request.meta[SLOT] in downloader.per_slot_settings:
             return "DOWNLOAD_SLOTS, for each exit"
         return " and ".join(f"{name} = {settings[name]}" for name in names) + ", for each exit"
