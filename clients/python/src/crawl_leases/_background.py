@@ -1,22 +1,67 @@
-"""An event loop in a thread of its own. It renews leases also while the crawler is busy."""
+"""An event loop in a thread of its own. It renews leases also while the crawler is busy.
 
+Whatever the crawler shares with that loop must use the `Future` and the `lock` of this module, which work under gevent.
+"""
+
+import _thread
 import asyncio
+import concurrent.futures
 import os
+import selectors
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, TypeVar
+
+from . import _gevent
 
 T = TypeVar("T")
 
-_lock = threading.Lock()
+_lock = _thread.RLock()
 _loop: asyncio.AbstractEventLoop | None = None
 _tasks: set[asyncio.Task[Any]] = set()
 
 
-def submit(coroutine: Coroutine[Any, Any, T]) -> "Future[T]":
+class Future(concurrent.futures.Future[T]):
+    """A result that comes from another thread. A greenlet that waits for it lets the others run."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        if _gevent.is_active():
+            self._condition = threading.Condition(_thread.RLock())
+
+    def result(self, timeout: float | None = None) -> T:
+        if not self.done() and _gevent.is_active():
+            _gevent.wait_until_done(self, timeout)
+            timeout = 0
+        return super().result(timeout)
+
+
+def lock() -> AbstractContextManager[object]:
+    """Returns a new reentrant lock."""
+    return _gevent.RLock() if _gevent.is_active() else threading.RLock()
+
+
+def submit(coroutine: Coroutine[Any, Any, T]) -> Future[T]:
     """Runs a coroutine in the background loop. To cancel the future cancels the coroutine."""
-    return asyncio.run_coroutine_threadsafe(coroutine, loop())
+    future: Future[T] = Future()
+
+    def start() -> None:
+        task = keep_running(coroutine)
+        task.add_done_callback(finish)
+        future.add_done_callback(lambda _: future.cancelled() and call(task.cancel))
+
+    def finish(task: asyncio.Task[T]) -> None:
+        if task.cancelled():
+            future.cancel()
+        if future.set_running_or_notify_cancel():
+            _complete(future, task.result)
+        elif not task.cancelled():
+            task.exception()  # Otherwise asyncio would log it.
+
+    call(start)
+    return future
 
 
 def call(function: Callable[..., object], *arguments: object) -> None:
@@ -24,7 +69,7 @@ def call(function: Callable[..., object], *arguments: object) -> None:
     loop().call_soon_threadsafe(function, *arguments)
 
 
-def wait(future: "Future[T]") -> T:
+def wait(future: concurrent.futures.Future[T]) -> T:
     try:
         return future.result()
     except BaseException:
@@ -37,8 +82,8 @@ def loop() -> asyncio.AbstractEventLoop:
     global _loop
     with _lock:
         if _loop is None:
-            _loop = asyncio.new_event_loop()
-            threading.Thread(target=_loop.run_forever, name="crawl-leases", daemon=True).start()
+            _loop = _Loop(_selector())
+            _start_thread(_loop.run_forever)
         return _loop
 
 
@@ -51,10 +96,59 @@ def keep_running(coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
     return task
 
 
+def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
+    """Like `asyncio.to_thread`, whose threads are greenlets under gevent, and are gone when leases end at exit."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+    try:
+        _start_thread(partial(_complete, future, function))
+    except RuntimeError:
+        # Python 3.12 starts no threads at exit.
+        _complete(future, function)
+    return asyncio.wrap_future(future)
+
+
+def _complete(future: Future[T], function: Callable[[], T]) -> None:
+    try:
+        result = function()
+    except BaseException as error:
+        future.set_exception(error)
+    else:
+        future.set_result(result)
+
+
+def _start_thread(function: Callable[[], object]) -> None:
+    if _gevent.is_active():
+        _gevent.original("_thread", "start_new_thread")(function, ())
+    else:
+        threading.Thread(target=function, name="crawl-leases", daemon=True).start()
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
+        return await in_thread(partial(_gevent.original("socket", "getaddrinfo"), *arguments, **options))
+
+
+def _selector() -> selectors.BaseSelector:
+    """gevent may patch the program at any time. Its sockets and the locks of logging then need its loop to run."""
+
+    def select_with_gevent(timeout: float | None = None) -> Any:
+        if _gevent.is_active():
+            _gevent.wait_until_readable(selector.fileno(), timeout)
+            timeout = 0
+        return select(timeout)
+
+    selector: Any = _gevent.original("selectors", "DefaultSelector")()
+    # The other kinds of selectors use functions that gevent patches.
+    if hasattr(selector, "fileno"):
+        select, selector.select = selector.select, select_with_gevent
+    return selector  # type: ignore[no-any-return]
+
+
 def _forget_after_fork() -> None:
     """Threads do not survive a fork."""
     global _lock, _loop
-    _lock = threading.Lock()
+    _lock = _thread.RLock()
     _loop = None
     _tasks.clear()
 

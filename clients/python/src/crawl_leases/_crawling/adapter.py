@@ -4,7 +4,6 @@ import asyncio
 import inspect
 import math
 import os
-import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections import OrderedDict
@@ -147,7 +146,7 @@ class Adapter(Generic[Request, Response, Transport]):
         self._wait = math.inf if wait is None else whole_seconds("wait", wait)
         self._ttl = whole_seconds("ttl", ttl)
         self._client = client or Client()
-        self._lock = threading.RLock()
+        self._lock = _background.lock()
         #: By process ID: leases and connections do not survive a fork.
         self._crawls: dict[int, Crawl[Request]] = {}
         self._routes: OrderedDict[str, Route[Response, Transport]] = OrderedDict()

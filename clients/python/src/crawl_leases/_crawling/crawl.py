@@ -5,7 +5,6 @@ It runs in the threads of the crawler. `R` is the type of a request in the adapt
 
 import logging
 import math
-import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -14,6 +13,7 @@ from os.path import commonprefix
 from time import monotonic
 from typing import Generic, TypeVar
 
+from .. import _background
 from .._leases.lease_manager import LeaseManager
 from .._leases.lease_set import Use
 from .._leases.wanted import Wanted
@@ -117,7 +117,7 @@ class Crawl(Generic[R]):
         self.on_verdict = on_verdict
         #: The name by which the user sets the status codes of bans.
         self.banned_status_option = banned_status_option
-        self.lock = threading.RLock()
+        self.lock = _background.lock()
         self._sites: OrderedDict[object, Site] = OrderedDict()
         self._good: OrderedDict[object, deque[GoodPage[R]]] = OrderedDict()
         self._refused: OrderedDict[str, None] = OrderedDict()

@@ -59,7 +59,7 @@ class Page(Attempts[R]):
         """Waits for a lease, if possible with an exit that was not tried. The future may be cancelled at any time."""
         if not self.detour.pools and not self._delay():
             return self.crawl.leases.take_soon(self.wanted, self._tried(), gives_up, self._paced_host)
-        taken: Future[Use | None] = Future()
+        taken: Future[Use | None] = _background.Future()
         has_given_up = False
 
         def deliver(taking: "Future[Use | None]") -> None:

@@ -9,7 +9,6 @@ import atexit
 import logging
 import math
 import os
-import threading
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
@@ -78,7 +77,7 @@ class LeaseManager:
         self._update: asyncio.Handle | None = None
         self._logged_at = -math.inf
         #: It is held to change how many requests use a lease, and to act on that number.
-        self._lock = threading.RLock()
+        self._lock = _background.lock()
         self._has_waiters = False
         #: The successes that threads have put back themselves, with their end and their size.
         self._uncounted: deque[tuple[Use, float, int]] = deque()

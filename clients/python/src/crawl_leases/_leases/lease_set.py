@@ -5,12 +5,12 @@ import math
 import uuid
 from collections import deque
 from collections.abc import Callable, Collection
-from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from time import monotonic
 from typing import Any, Protocol, TypeGuard
 
 from .. import _background
+from .._background import Future
 from .._kube.api import Api, exceeds_quota, is_outage
 from .._kube.reasons import ENDED_BY, EndedBy
 from ..errors import ApiError, LeaseError, NoProxyAvailable
