@@ -1,11 +1,11 @@
-"""The oldest versions of the libraries that the adapters work with. pip checks them only if an extra is named."""
+"""The versions of the libraries that the adapters work with. pip checks them only if an extra is named."""
 
 import re
 from importlib import metadata
 
 from .errors import ConfigurationError
 
-#: The extras of pyproject.toml, with what each of them needs.
+#: The extras of pyproject.toml, with the oldest version of each library that they need.
 NEEDED = {
     "aiohttp": {"aiohttp": "3.12"},
     "crawlee": {"crawlee": "1.11"},
@@ -13,21 +13,35 @@ NEEDED = {
     "requests": {"requests": "2.32"},
     "scrapy": {"scrapy": "2.14", "tldextract": "3.1"},
 }
+#: The first version of a library that is known not to work. Its pre-releases do not work either.
+TOO_NEW = {"aiohttp": "4", "httpx": "1"}
+
+
+class UnsupportedVersion(ConfigurationError, ImportError):
+    """It is an ImportError too, for programs that import an adapter only if they can."""
+
+
+def requirement(library: str, oldest: str) -> str:
+    return f"{library}>={oldest}" + (f",<{TOO_NEW[library]}" if library in TOO_NEW else "")
 
 
 def require(extra: str) -> None:
-    """Raises one error that names each library of this extra that is too old."""
-    too_old = []
-    for library, needed in NEEDED[extra].items():
+    """Raises one error that names each library of this extra that is too old or too new. Call it before the import."""
+    problems, requirements = [], []
+    for library, oldest in NEEDED[extra].items():
         try:
             installed = metadata.version(library)
         except metadata.PackageNotFoundError:
             continue  # A bundled program may have the library without its metadata.
-        if _numbers(installed) < _numbers(needed):
-            too_old.append((f"{library} {needed} or later, but {installed} is installed", f"'{library}>={needed}'"))
-    if too_old:
-        problems, requirements = zip(*too_old, strict=True)
-        raise ConfigurationError(
+        if _numbers(installed) < _numbers(oldest):
+            problems.append(f"{library} {oldest} or later, but {installed} is installed")
+        elif library in TOO_NEW and _numbers(installed) >= _numbers(TOO_NEW[library]):
+            problems.append(f"{library} before version {TOO_NEW[library]}, but {installed} is installed")
+        else:
+            continue
+        requirements.append(f"'{requirement(library, oldest)}'")
+    if problems:
+        raise UnsupportedVersion(
             f"crawl_leases.{extra} needs {', and '.join(problems)}. Run: pip install {' '.join(requirements)}"
         )
 

@@ -9,6 +9,10 @@ from contextlib import asynccontextmanager
 from copy import copy
 from typing import Any, Unpack
 
+from . import _versions
+
+_versions.require("aiohttp")
+
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from yarl import URL
@@ -27,7 +31,6 @@ _Transport = tuple[URL, Exit]
 
 
 class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
-    extra = "aiohttp"
     network_errors = (aiohttp.ClientConnectionError, aiohttp.ClientResponseError, aiohttp.ClientPayloadError)
 
     def __init__(self, options: Options) -> None:

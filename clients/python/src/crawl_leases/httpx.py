@@ -10,11 +10,16 @@ from datetime import timedelta
 from time import monotonic
 from typing import Any, TypeVar, Unpack
 
+from . import _versions
+
+_versions.require("httpx")
+
 import httpx
 
 from ._crawling.adapter import Adapter, Library, Options, run_blocking
 from ._crawling.meter import Meter
 from ._leases.lease_set import Use
+from .errors import ConfigurationError
 
 T = TypeVar("T")
 
@@ -54,7 +59,6 @@ def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> 
 
 
 class _Httpx(Library[httpx.Request, httpx.Response, T]):
-    extra = "httpx"
     network_errors = (httpx.NetworkError, httpx.TimeoutException, httpx.ProxyError, httpx.RemoteProtocolError)
 
     def __init__(self, verify: ssl.SSLContext | bool, http2: bool, options: Options) -> None:
@@ -151,5 +155,10 @@ class AsyncLeaseTransport(httpx.AsyncBaseTransport):
 
 
 async def _fetch(adapter: Adapter[httpx.Request, httpx.Response, Any], request: httpx.Request) -> httpx.Response:
+    if not isinstance(request, httpx.Request):
+        library = type(request).__module__.partition(".")[0]
+        raise ConfigurationError(
+            f"crawl_leases.httpx does not support a client of {library}: use httpx.Client or httpx.AsyncClient"
+        )
     in_memory = isinstance(request.stream, httpx.ByteStream)
     return await adapter.fetch(request, request.method, str(request.url), can_resend=in_memory)

@@ -7,6 +7,10 @@ with LeaseSession("eu") as session:
 from collections.abc import Iterator, Mapping
 from typing import Any, Unpack
 
+from . import _versions
+
+_versions.require("requests")
+
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
@@ -35,7 +39,6 @@ class _MeteredFile:
 
 
 class _Requests(Library[_Request, Response, _Transport]):
-    extra = "requests"
     blocks = True
     network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ChunkedEncodingError)
 

@@ -18,6 +18,10 @@ from time import monotonic
 from typing import Self, TypeVar
 from weakref import WeakSet
 
+from . import _versions
+
+_versions.require("scrapy")
+
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
@@ -28,7 +32,7 @@ from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
 from twisted.internet.defer import Deferred
 
-from . import _background, _versions
+from . import _background
 from ._crawling.crawl import IDEMPOTENT, Crawl, at_least
 from ._crawling.outcome import REFUSALS, Evidence, Outcome, Result
 from ._crawling.page import Page
@@ -67,7 +71,6 @@ class _IgnoredPage(PageRefused, IgnoreRequest):
 
 class LeaseMiddleware:
     def __init__(self, crawler: Crawler) -> None:
-        _versions.require("scrapy")
         settings = crawler.settings
 
         def number(name: str, default: int, minimum: int) -> int:

@@ -1,14 +1,13 @@
-"""Libraries that are older than the extras of the package allow."""
+"""Libraries that are older or newer than the extras of the package allow."""
 
+import importlib
+import sys
 import tomllib
 from pathlib import Path
 
 import pytest
-from scrapy import Spider
-from scrapy.utils.test import get_crawler
 
 from crawl_leases import ConfigurationError, _versions
-from crawl_leases.scrapy import LeaseMiddleware
 
 
 def test_the_extras_ask_for_the_versions_that_are_checked():
@@ -16,11 +15,23 @@ def test_the_extras_ask_for_the_versions_that_are_checked():
         "optional-dependencies"
     ]
     for extra, libraries in _versions.NEEDED.items():
-        assert extras[extra] == [f"{library}>={version}" for library, version in libraries.items()]
+        assert extras[extra] == [_versions.requirement(*library) for library in libraries.items()]
 
 
-def test_old_libraries_cause_one_error_at_the_start(monkeypatch):
-    crawler = get_crawler(Spider)
-    monkeypatch.setattr(_versions.metadata, "version", {"scrapy": "2.9.0", "tldextract": "2.2.3"}.get)
-    with pytest.raises(ConfigurationError, match="2.9.0 is installed.*pip install 'scrapy>=2.14' 'tldextract>=3.1'"):
-        LeaseMiddleware(crawler)
+@pytest.mark.parametrize(
+    ("extra", "installed", "message"),
+    [
+        ("scrapy", {"scrapy": "2.9.0", "tldextract": "2.2.3"}, "2.9.0 is .*install 'scrapy>=2.14' 'tldextract>=3.1'"),
+        ("crawlee", {"crawlee": "0.6.12"}, "crawlee 1.11 or later, but 0.6.12"),
+        ("requests", {"requests": "2.31.0"}, "requests 2.32 or later, but 2.31.0"),
+        ("aiohttp", {"aiohttp": "4.0.0a2.dev0"}, "before version 4, but 4.0.0a2.dev0 .* 'aiohttp>=3.12,<4'"),
+        ("httpx", {"httpx": "1.0.dev6"}, "before version 1, but 1.0.dev6 .* 'httpx>=0.28,<1'"),
+    ],
+)
+def test_other_versions_cause_one_error_before_their_import(monkeypatch, extra, installed, message):
+    monkeypatch.setattr(_versions.metadata, "version", installed.get)
+    monkeypatch.setitem(sys.modules, extra, None)
+    monkeypatch.delitem(sys.modules, f"crawl_leases.{extra}", raising=False)
+    with pytest.raises(ConfigurationError, match=message) as refused:
+        importlib.import_module(f"crawl_leases.{extra}")
+    assert isinstance(refused.value, ImportError)

@@ -15,7 +15,7 @@ from time import monotonic
 from typing import Any, ClassVar, Generic, TypedDict, TypeVar
 from urllib.parse import urlsplit
 
-from .. import _background, _versions
+from .. import _background
 from .._leases.exit import hide_password
 from .._leases.holding import MIN_REPLACE_SECONDS
 from .._leases.lease import Client
@@ -62,8 +62,6 @@ class Options(TypedDict, total=False):
 class Library(ABC, Generic[Request, Response, Transport]):
     """What the loop needs of an HTTP library. A transport has the connections through one exit."""
 
-    #: The name of the library's extra in pyproject.toml.
-    extra: ClassVar[str]
     #: Whether the methods block instead of suspending.
     blocks: ClassVar[bool] = False
     #: No response came.
@@ -124,7 +122,6 @@ class Adapter(Generic[Request, Response, Transport]):
         ttl: float = 300,
         client: Client | None = None,
     ) -> None:
-        _versions.require(library.extra)
         self._library = library
         self._pool = pool
         self._session = session_name(session)
