@@ -1,7 +1,10 @@
 """How the API server is found."""
 
 import json
+import os
 import sys
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -83,3 +86,50 @@ def test_invalid_yaml_is_not_quoted(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="invalid YAML in line 3$") as refused:
         find(tmp_path / "config")
     assert "hunter2" not in str(refused.value)
+
+
+@pytest.fixture
+def pod(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The folder of a ServiceAccount, with a home directory in it. The test does not run as root, who reads all."""
+    user = os.geteuid()
+    os.seteuid(user or 54321)
+    try:
+        with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+            for name in ("namespace", "token", "ca.crt"):
+                Path(folder, name).write_text("crawlers")
+            Path(folder, "home/.kube").mkdir(parents=True)
+            write(Path(folder, "home/.kube/config"), current_context="of-root")
+            monkeypatch.setattr("crawl_leases._kube.cluster.ACCOUNT_FOLDER", Path(folder))
+            monkeypatch.setattr("crawl_leases._kube.cluster.tls_context", lambda ca: None)
+            monkeypatch.setenv("HOME", f"{folder}/home")
+            monkeypatch.delenv("KUBECONFIG", raising=False)
+            yield Path(folder)
+    finally:
+        os.seteuid(user)
+
+
+@pytest.mark.parametrize("locked", ["home", "home/.kube", "home/.kube/config"])
+def test_a_pod_ignores_an_unreadable_kubeconfig_unless_it_is_named(
+    pod: Path, locked: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def assert_refused(**arguments: Any) -> None:
+        with pytest.raises(ConfigurationError, match="home/.kube/config cannot be read: Permission denied"):
+            find(**arguments)
+
+    (pod / locked).chmod(0)
+    assert find().credentials.file == pod / "token"
+    assert_refused(kubeconfig="~/.kube/config")
+    assert_refused(context="of-root")
+    with monkeypatch.context() as named:
+        named.setenv("KUBECONFIG", str(pod / "home/.kube/config"))
+        assert_refused()
+    (pod / "token").unlink()
+    assert_refused()
+
+
+def test_a_pod_needs_no_home_directory(pod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("HOME")
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)
+    assert find().credentials.file == pod / "token"
+    with pytest.raises(ConfigurationError, match="kubeconfig not found: ~/config"):
+        find("~/config")

@@ -12,7 +12,7 @@ from urllib.parse import SplitResult, urlsplit
 from ..errors import ConfigurationError
 from .credentials import Credentials as Credentials
 from .credentials import impersonation
-from .kubeconfig import Kubeconfig, Section
+from .kubeconfig import Kubeconfig, Section, exists
 
 ACCOUNT_FOLDER = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 #: Only these hosts get credentials without TLS.
@@ -53,13 +53,16 @@ class Cluster:
 def find(kubeconfig: str | os.PathLike[str] | None = None, context: str | None = None) -> Cluster:
     """Uses the same places as kubectl: $KUBECONFIG or ~/.kube/config, and then the pod."""
     if kubeconfig is not None:
-        return from_kubeconfig([Path(kubeconfig).expanduser()], context)
+        return from_kubeconfig([_with_home(kubeconfig)], context)
     listed = [Path(path) for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
-    default = Path.home() / ".kube/config"
+    default = _with_home("~/.kube/config")
     paths = listed or [default]
-    if context is None and _is_in_pod() and not Kubeconfig(paths).current_context:
-        return from_pod(ACCOUNT_FOLDER)
-    if listed or context or default.exists():
+    if context is None and _is_in_pod():
+        # A worker that has dropped its privileges often keeps the home directory of root.
+        has_kubeconfig = listed or os.access(default, os.R_OK, effective_ids=os.access in os.supports_effective_ids)
+        if not has_kubeconfig or not Kubeconfig(paths).current_context:
+            return from_pod(ACCOUNT_FOLDER)
+    if listed or context or exists(default):
         return from_kubeconfig(paths, context)
     raise ConfigurationError(
         f"no Kubernetes cluster is configured: KUBECONFIG is not set, and neither {default} nor "
@@ -67,8 +70,13 @@ def find(kubeconfig: str | os.PathLike[str] | None = None, context: str | None =
     )
 
 
+def _with_home(path: str | os.PathLike[str]) -> Path:
+    """Unlike `Path.expanduser`, it raises no error for a user without a home directory."""
+    return Path(os.path.expanduser(path))  # noqa: PTH111
+
+
 def _is_in_pod() -> bool:
-    return (ACCOUNT_FOLDER / "token").exists()
+    return os.access(ACCOUNT_FOLDER / "token", os.F_OK)
 
 
 def _pod_namespace(folder: Path) -> str:
@@ -88,7 +96,7 @@ def from_pod(folder: Path) -> Cluster:
 
 
 def from_kubeconfig(paths: list[Path], context_name: str | None) -> Cluster:
-    if not any(path.exists() for path in paths):
+    if not any(map(exists, paths)):
         raise ConfigurationError(f"kubeconfig not found: {', '.join(map(str, paths))}")
     config = Kubeconfig(paths)
     context_name = context_name or config.current_context

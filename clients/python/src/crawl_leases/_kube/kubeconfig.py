@@ -67,7 +67,7 @@ class Kubeconfig:
     """Of several files, the first one that defines a name counts."""
 
     def __init__(self, paths: list[Path]) -> None:
-        self._files = [_read(path.absolute()) for path in paths if path.exists()]
+        self._files = [_read(path.absolute()) for path in paths if exists(path)]
         self.current_context = next(filter(None, (file.get("current-context", str) for file in self._files)), "")
 
     def entry(self, kind: str, name: str) -> Section:
@@ -78,6 +78,15 @@ class Kubeconfig:
             if found:
                 return Section(file.file, f"{kind}s[{name}].", found[0].get(kind, dict))
         raise ConfigurationError(f"the kubeconfig has no {kind} {name!r}")
+
+
+def exists(path: Path) -> bool:
+    """A kubeconfig in a folder that we may not enter counts as existing, so that reading it names the problem."""
+    try:
+        path.stat()
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError | NotADirectoryError)
+    return True
 
 
 def _read(path: Path) -> Section:
