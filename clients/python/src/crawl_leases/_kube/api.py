@@ -73,9 +73,14 @@ class Api:
         self._cluster = cluster
         self._http = Http(cluster)
         self._path = f"/apis/{GROUP_VERSION}/namespaces/{quote(self.namespace)}/proxyleases"
-        #: Why the last request failed, if the API server is not available.
-        self.outage: LeaseError | None = None
+        self._failure: LeaseError | None = None
         self._last_outage = -math.inf
+
+    @property
+    def outage(self) -> LeaseError | None:
+        """Why requests get no answer at the moment, if the API server or the credential plugin does not give one."""
+        plugin = self._cluster.credentials.plugin
+        return (plugin.delay if plugin else None) or self._failure
 
     async def create(
         self, metadata: Mapping[str, Any], spec: Mapping[str, Any], *, dry_run: bool = False, patience: float = PATIENCE
@@ -155,27 +160,26 @@ class Api:
         while True:
             failure: LeaseError
             try:
-                async with asyncio.timeout(REQUEST_TIMEOUT):
-                    response = await self._http.request(method, self._path + path, content)
+                response = await self._http.request(method, self._path + path, content, seconds=REQUEST_TIMEOUT)
             except ssl.SSLCertVerificationError as error:
                 raise ConfigurationError(f"the certificate of {self._cluster.server} is not trusted: {error}") from None
             except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
                 pause = 0.0
                 failure = ApiUnreachable(f"no answer from {self._cluster.server}: {error!r}")
             else:
-                self.outage = None
+                self._failure = None
                 if response.status < 300:
                     return json.loads(response.body)
                 if response.status == 401 and not token_renewed:
                     token_renewed = True
-                    self._cluster.credentials.renew()
+                    self._cluster.credentials.renew(response.authorized_at)
                     continue
                 failure = refusal(response)
                 is_starting = clock() < self._last_outage + STARTUP_SECONDS and _may_be_starting(failure)
                 if not is_outage(failure) and not is_starting:
                     raise failure
                 pause = seconds(response.headers.get("Retry-After"), 0)
-            self.outage = failure
+            self._failure = failure
             if is_outage(failure):
                 self._last_outage = clock()
             # Random, so that many clients do not come back at the same moment.

@@ -1,6 +1,7 @@
 """Who we are to the API server: tokens, client certificates and impersonation."""
 
 import base64
+import math
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -44,7 +45,7 @@ class Credentials:
             found.certificate_of = user
         # kubectl runs the plugin only if there are no other credentials.
         if user.values.get("exec") is not None and found == cls():
-            found.plugin = ExecPlugin(user.section("exec"), cluster)
+            found.plugin = ExecPlugin.of(user.section("exec"), cluster)
         return found
 
     async def token(self) -> str | None:
@@ -75,10 +76,10 @@ class Credentials:
             return user.data("client-certificate") + b"\n" + user.data("client-key")
         return self.plugin.certificate if self.plugin else b""
 
-    def renew(self) -> None:
-        """The last credentials were refused."""
+    def renew(self, authorized_at: float = math.inf) -> None:
+        """The credentials that a request got at this time were refused."""
         if self.plugin is not None:
-            self.plugin.use_until = 0
+            self.plugin.forget(authorized_at)
 
 
 def impersonation(user: Section) -> list[tuple[str, str]]:

@@ -1,11 +1,13 @@
 """HTTP/1.1 for asyncio: as much as an API server needs, so that this package has no dependencies."""
 
 import asyncio
+import math
 import re
 import ssl
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from time import monotonic
 from urllib.parse import quote, urlsplit
 
 from .cluster import Cluster
@@ -22,6 +24,8 @@ class Response:
     headers: dict[str, str]
     #: It may have the password of a proxy.
     body: bytes = field(repr=False)
+    #: When the request got its credentials.
+    authorized_at: float = math.inf
 
 
 def _number(pattern: bytes, text: bytes, base: int) -> int:
@@ -88,20 +92,22 @@ class Http:
         self._url = urlsplit(cluster.server)
         self._idle: list[Connection] = []
 
-    async def request(self, method: str, path: str, body: bytes = b"") -> Response:
-        request = await self._encode(method, path, body)
-        connection = await self._connect()
-        try:
-            status, headers = await connection.exchange(request)
-            content = b"".join([part async for part in connection.body(headers)])
-        except BaseException:
-            connection.close()
-            raise
+    async def request(self, method: str, path: str, body: bytes = b"", *, seconds: float | None = None) -> Response:
+        """`seconds` limits the time of the server, and not that of a credential plugin, which may wait for a login."""
+        request, authorized_at = await self._encode(method, path, body), monotonic()
+        async with asyncio.timeout(seconds):
+            connection = await self._connect()
+            try:
+                status, headers = await connection.exchange(request)
+                content = b"".join([part async for part in connection.body(headers)])
+            except BaseException:
+                connection.close()
+                raise
         if connection.reusable and len(self._idle) < MAX_IDLE:
             self._idle.append(connection)
         else:
             connection.close()
-        return Response(status, headers, content)
+        return Response(status, headers, content, authorized_at)
 
     async def lines(self, path: str) -> AsyncGenerator[bytes, None]:
         """Yields the lines of a response as they arrive, or nothing if the request is refused."""
