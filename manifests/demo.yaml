@@ -3697,7 +3697,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: mock-cloud
-        image: proxy-operator:0.4.0
+        image: proxy-operator:0.5.0
         imagePullPolicy: IfNotPresent
         command: [mock-cloud]
         args:
@@ -3768,7 +3768,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.4.0
+        image: proxy-operator:0.5.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -3861,7 +3861,7 @@ spec:
       initContainers:
       # The target of health probes. It reports the address that a request comes from.
       - name: echo
-        image: proxy-operator:0.4.0
+        image: proxy-operator:0.5.0
         imagePullPolicy: IfNotPresent
         restartPolicy: Always
         command: [proxy-operator, echo]
@@ -3892,7 +3892,7 @@ spec:
           readOnlyRootFilesystem: true
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.4.0
+        image: proxy-operator:0.5.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:

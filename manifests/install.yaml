@@ -3673,7 +3673,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.4.0
+        image: proxy-operator:0.5.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -3763,7 +3763,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.4.0
+        image: proxy-operator:0.5.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
