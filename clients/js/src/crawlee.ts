@@ -1,19 +1,25 @@
 import type { EventEmitter } from "node:events";
 import { type BrowserPage, isNetworkError, type Navigation, takeTurns } from "./browser.js";
-import { type Client3, type Client4, wrapClient3, wrapClient4 } from "./crawlee-http.js";
+import { type Client3, type Client4, type LeasedClient, wrapClient3, wrapClient4 } from "./crawlee-http.js";
+import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { FATAL_REASONS, LeaseError } from "./forwarder.js";
-import { check, type LeaseOptions } from "./options.js";
+import { check, checkOptions, type LeaseOptions, type SiteResponse } from "./options.js";
 import { openRelay, type Relay } from "./relay.js";
 import { isRefusal, Turns } from "./turns.js";
 
 /** Ten days. Crawlee's own timers get this time, because they would count the wait for a turn. */
 const UNLIMITED_MS = 864_000_000;
 const LOCK_SECONDS = 60;
-const ROBOTS_FILES = 1000;
+/** These crawlers send requests that take no turn or use no proxy. JSDOM, for example, loads frames and styles itself. */
+const UNSUPPORTED = ["AdaptivePlaywrightCrawler", "JSDOMCrawler", "StagehandCrawler"];
+const USE_ANOTHER = "Use CheerioCrawler, HttpCrawler or PlaywrightCrawler of Crawlee 3.18 or 4";
+/** Crawlee takes the link to a spreadsheet for the link to its CSV file. */
+const GOOGLE_SHEET = /^(https:\/\/docs\.google\.com\/spreadsheets\/d\/[\w-]+).*/;
+const leasedPools = new WeakSet<BrowserPool>();
 
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
 interface Context {
-  request: { id: string; method: string; noRetry: boolean };
+  request: { id: string; url: string; method: string; noRetry: boolean; retryCount: number; skipNavigation: boolean };
   response?: { statusCode?: number; status?: number | (() => number) };
   gotoOptions?: { timeout?: unknown };
   extendTimeout?(seconds: number): void;
@@ -23,19 +29,27 @@ interface Options {
   preNavigationHooks?: Hook[];
   postNavigationHooks?: Hook[];
   errorHandler?(context: Context, error: Error): unknown;
+  browserPool?: unknown;
+  ignoreTlsErrors?: boolean;
   launchContext?: { useIncognitoPages?: boolean };
   navigationTimeoutSecs?: number;
   proxyConfiguration?: unknown;
-  respectRobotsTxtFile?: unknown;
+  respectRobotsTxtFile?: boolean | { userAgent?: string };
 }
+type Source = { requestsFromUrl?: unknown; regex?: RegExp };
 interface Crawler {
   httpClient: Client3 | Client4;
   browserPool: BrowserPool;
   requestQueue?: { client: { prolongRequestLock(id: string, options: object): Promise<unknown> } };
+  run(...parameters: unknown[]): Promise<unknown>;
+  addRequests(sources: object, options?: object): Promise<unknown>;
   getRobotsTxtFileForUrl(url: string): Promise<unknown>;
+  _runRequestHandler(context: Context): Promise<void>;
+  runRequestHandler(context: Context): Promise<void>;
   _handleNavigation(context: Context): Promise<void>;
 }
 interface BrowserPool {
+  browserPlugins?: { useIncognitoPages?: boolean }[];
   prePageCreateHooks: ((id: string, controller: unknown, options?: object) => unknown)[];
   postPageCreateHooks: ((page: BrowserPage & EventEmitter) => unknown)[];
   getPageId(page: BrowserPage): string;
@@ -49,28 +63,45 @@ export function leaseCrawler<O, C>(
 ): C {
   const given: Options = crawlerOptions ?? {};
   check(!given.proxyConfiguration, "leave out proxyConfiguration, because the crawler uses the forwarder");
-  check(!/^Adaptive/.test(type.name), `${type.name} is not supported. Use CheerioCrawler or PlaywrightCrawler`);
+  check(type.name !== "BasicCrawler", `BasicCrawler is not supported. ${USE_ANOTHER}`);
+  for (let parent = type; parent; parent = Object.getPrototypeOf(parent))
+    check(!UNSUPPORTED.includes(parent.name), `${parent.name} is not supported. ${USE_ANOTHER}`);
+  checkOptions(options);
   const isBrowser = "_navigationHandler" in type.prototype || "navigationHandler" in type.prototype;
   const timeoutMs = 1000 * (given.navigationTimeoutSecs ?? (isBrowser ? 60 : 30));
-  const launch = isBrowser && { launchContext: { useIncognitoPages: true, ...given.launchContext } };
+  // Crawlee 4 refuses a launchContext beside a pool that the user has built.
+  const launch = isBrowser &&
+    !given.browserPool && { launchContext: { useIncognitoPages: true, ...given.launchContext } };
   check(
     !launch || launch.launchContext.useIncognitoPages,
     "leave out useIncognitoPages: each page needs its own context",
   );
 
-  const crawler = new type({ ...given, ...launch, ...hooks(given, isBrowser, timeoutMs) } as O) as C & Crawler;
+  const get = (url: string) => leased.getFile(url, given.ignoreTlsErrors ?? true);
+  const { respectRobotsTxtFile: respect } = given;
+  const userAgent = typeof respect === "object" ? respect?.userAgent : undefined;
+  const robots = respect ? new RobotsFiles(get, options.rule, userAgent) : undefined;
+  const crawler = new type({ ...given, ...launch, ...hooks(given, isBrowser, timeoutMs, robots) } as O) as C & Crawler;
   const client = crawler.httpClient;
-  if ("stream" in client) {
-    Object.assign(crawler, { httpClient: wrapClient3(client, options, timeoutMs) });
-    allowLongWaits3(crawler);
-  } else crawler.httpClient = wrapClient4(client, options, timeoutMs);
+  check(client, `this ${type.name} has no httpClient, so it is not supported. ${USE_ANOTHER}`);
+  const httpOptions = robots ? { ...options, rule: exceptRobotsTxt(options.rule) } : options;
+  const leased: LeasedClient =
+    "stream" in client
+      ? wrapClient3(client, httpOptions, timeoutMs, isBrowser)
+      : wrapClient4(client, httpOptions, timeoutMs);
+  Object.assign(crawler, { httpClient: leased });
+  if ("stream" in client) allowLongWaits3(crawler);
   if (isBrowser) leasePages(crawler.browserPool, new Turns(options));
-  if (given.respectRobotsTxtFile) leaseRobotsFiles(crawler);
+  if (robots) obeyRobotsFiles(crawler, robots);
+  leaseLists(crawler, get);
+  const run = crawler.run.bind(crawler);
+  // Each request checks this too, but then the whole queue would fail page by page.
+  crawler.run = (...parameters) => leased.checkProxy("https:", "http:").then(() => run(...parameters));
   return crawler;
 }
 
 /** Gives each attempt the navigation's timeout, and keeps Crawlee from retrying a page that the forwarder has given up. */
-function hooks(given: Options, isBrowser: boolean, timeoutMs: number): Options {
+function hooks(given: Options, isBrowser: boolean, timeoutMs: number, robots?: RobotsFiles): Options {
   const navigating = new WeakSet<object>();
   let hasHadResponse = false;
   const first: Hook = (context, options = isBrowser ? context.gotoOptions : undefined) => {
@@ -82,6 +113,7 @@ function hooks(given: Options, isBrowser: boolean, timeoutMs: number): Options {
     context.extendTimeout?.(UNLIMITED_MS / 1000);
     // Crawlee 4 replaces a timeout that equals its own.
     if (options) options.timeout = isBrowser ? timeoutMs + 1 : { request: timeoutMs };
+    return robots?.beforeRequest(context.request);
   };
   const arrived: Hook = ({ request, response }) => {
     const status =
@@ -89,6 +121,7 @@ function hooks(given: Options, isBrowser: boolean, timeoutMs: number): Options {
     if (isRefusal(status ?? 0)) request.noRetry = true;
     navigating.delete(request);
     hasHadResponse = true;
+    return robots?.afterResponse(request, status ?? 0);
   };
   return {
     preNavigationHooks: [first, ...(given.preNavigationHooks ?? []), ({ request }) => void navigating.add(request)],
@@ -119,6 +152,12 @@ function allowLongWaits3(crawler: Crawler): void {
 }
 
 function leasePages(pool: BrowserPool, turns: Turns<Navigation>): void {
+  check(
+    pool.browserPlugins?.every((plugin) => plugin.useIncognitoPages),
+    "browserPool must be a local BrowserPool whose launchContext has useIncognitoPages: each page needs its own context",
+  );
+  check(!leasedPools.has(pool), "another crawler already uses this browserPool. Give each crawler its own");
+  leasedPools.add(pool);
   const relays = new Map<string, Relay>();
   // The lists may come from options that another crawler uses too.
   pool.prePageCreateHooks = [...pool.prePageCreateHooks];
@@ -127,8 +166,8 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>): void {
     check(options, "the browser pool needs useIncognitoPages, because each page has its own exit");
     const relay = await openRelay(turns.forwarder);
     relays.set(id, relay);
-    // Puppeteer reads the second name. Without it, a PuppeteerCrawler would connect directly.
-    Object.assign(options, { proxy: { server: relay.url }, proxyServer: relay.url });
+    // Puppeteer has other names. Without them, it would connect directly, at least to addresses on this machine.
+    Object.assign(options, { proxy: { server: relay.url }, proxyServer: relay.url, proxyBypassList: ["<-loopback>"] });
   });
   pool.postPageCreateHooks.push((page) => {
     const relay = relays.get(pool.getPageId(page)) as Relay;
@@ -145,27 +184,38 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>): void {
   });
 }
 
-/** Crawlee itself would fetch robots.txt without any proxy. */
-function leaseRobotsFiles(crawler: Crawler): void {
-  const files = new Map<string, Promise<unknown>>();
-  const load = async (url: string) => {
-    const { RobotsTxtFile } = await import("@crawlee/utils");
-    const client = crawler.httpClient;
-    const text = await ("stream" in client
-      ? client.sendRequest({ url }).then((got) => (got.statusCode === 200 ? `${got.body}` : ""))
-      : client.sendRequest(new Request(url)).then((got) => (got.ok ? got.text() : "")));
-    return RobotsTxtFile.from(url, text);
+function obeyRobotsFiles(crawler: Crawler, robots: RobotsFiles): void {
+  crawler.getRobotsTxtFileForUrl = (url) => robots.find(url);
+  // A request that skips its navigation runs no hooks, but its handler may fetch the page.
+  const name = "_runRequestHandler" in crawler ? "_runRequestHandler" : "runRequestHandler";
+  const handle = crawler[name].bind(crawler);
+  crawler[name] = async (context) => {
+    if (context.request.skipNavigation) await robots.beforeRequest(context.request);
+    return handle(context);
   };
-  crawler.getRobotsTxtFileForUrl = (page) => {
-    const url = new URL("/robots.txt", page).href;
-    if (files.size >= ROBOTS_FILES) files.clear();
-    const file =
-      files.get(url) ??
-      load(url).catch((error) => {
-        files.delete(url);
-        process.emitWarning(`${url} cannot be read. ${error}`, "LeaseWarning");
-      });
-    files.set(url, file);
-    return file;
+}
+
+/** The queue would download the list of `requestsFromUrl` without a proxy. */
+function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteResponse>): void {
+  async function* withLists(sources: Iterable<Source>) {
+    for await (const source of sources) {
+      if (typeof source?.requestsFromUrl !== "string") {
+        yield source;
+        continue;
+      }
+      const { requestsFromUrl, regex, ...shared } = source;
+      const { status, text } = await get(requestsFromUrl.replace(GOOGLE_SHEET, "$1/gviz/tq?tqx=out:csv"));
+      if (status >= 300) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${status}`);
+      const { extractUrls } = await import("@crawlee/utils");
+      const urls = extractUrls({ string: text, urlRegExp: regex });
+      if (!urls.length) process.emitWarning(`the list ${requestsFromUrl} contains no URL.`, "LeaseWarning");
+      for (const url of urls) yield { url, ...shared };
+    }
+  }
+  const add = crawler.addRequests.bind(crawler);
+  crawler.addRequests = (sources, options) => {
+    // Crawlee has its own error for what is no list.
+    const isList = typeof sources === "object" && (Symbol.iterator in sources || Symbol.asyncIterator in sources);
+    return add(isList ? withLists(sources as Iterable<Source>) : sources, options);
   };
 }

@@ -6,6 +6,8 @@ import { type HttpRequest, redirected } from "./redirects.js";
 import { type Reply, Turns } from "./turns.js";
 
 const IDLE_MS = 5000;
+/** undici 8 would offer HTTP/2, where it repeats some requests by itself, and so without a turn. */
+const HTTP_1 = { allowH2: false };
 /** The codes with which undici rejects a request before it sends anything. */
 const INVALID_REQUEST = /^UND_ERR_(INVALID_ARG|NOT_SUPPORTED|REQ_CONTENT_LENGTH_MISMATCH)$/;
 
@@ -25,6 +27,7 @@ export interface FetchInit extends RequestInit {
 
 /** Returns a `fetch` that sends every request through a leased proxy. It does not have to be closed. */
 export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: FetchOptions = {}) {
+  check("compose" in undici.Dispatcher.prototype, "this version of undici is too old. Install undici 6.21, 7 or 8");
   check(concurrency >= 1, "concurrency must be a number, 1 or more");
   check(timeout > 0 && Number.isFinite(timeout), "timeout must be a number of seconds above 0");
   const turns = new Turns<HttpRequest>(options);
@@ -43,13 +46,13 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
       });
     }
     // Each pool has its own TLS sessions, because a resumed session would show the site that two exits belong together.
-    const startTls = undici.buildConnector({ secureContext, ...tls });
+    const startTls = undici.buildConnector({ secureContext, ...HTTP_1, ...tls });
     const connect: undici.buildConnector.connector = (target, done) =>
       forwarder
         .tunnel(user, `${hostname}:${port || 443}`)
         .then((httpSocket) => startTls({ ...target, httpSocket }, done))
         .catch((error) => done(error, null));
-    return new undici.Pool(origin, { ...timeouts, connect });
+    return new undici.Pool(origin, { ...timeouts, ...HTTP_1, connect });
   }
 
   function poolFor(user: string, url: URL): undici.Dispatcher {

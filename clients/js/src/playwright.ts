@@ -8,6 +8,7 @@ export async function leaseContext(
   options: LeaseOptions = {},
   contextOptions: BrowserContextOptions = {},
 ): Promise<BrowserContext> {
+  check(browser?.newContext, "leaseContext needs a Browser of Playwright. For Puppeteer, use BrowserSession");
   check(!contextOptions.proxy, "leave out proxy, because the context uses the forwarder");
   const session = new BrowserSession(options);
   const context = await browser.newContext({ ...contextOptions, proxy: session.proxy });

@@ -1,7 +1,7 @@
 import { check } from "./options.js";
 import type { Reply } from "./turns.js";
 
-const MAX_REDIRECTS = 20;
+export const MAX_REDIRECTS = 20;
 const REDIRECTS = [301, 302, 303, 307, 308];
 
 export interface HttpRequest {

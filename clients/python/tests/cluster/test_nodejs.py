@@ -125,6 +125,11 @@ def test_mistakes_are_named_with_a_remedy(shop):
         for (const [name, value] of Object.entries({ session: "a,pool=b", wait: -1, concurrency: 0, forwarder: "x:1" }))
             assert.throws(() => leaseFetch({ [name]: value }), new RegExp(`${name} must`));
         assert.throws(() => leaseCrawler(CheerioCrawler, {}, { proxyConfiguration: {} }), /leave out/);
+        for (const name of ["JSDOMCrawler", "StagehandCrawler", "AdaptivePlaywrightCrawler"]) {
+            const Parent = Object.defineProperty(class extends CheerioCrawler {}, "name", { value: name });
+            assert.throws(() => leaseCrawler(class Mine extends Parent {}, {}), new RegExp(`${name} is not supported`));
+        }
+        assert.throws(() => leaseCrawler(class Old {}, {}), /Old has no httpClient.*Crawlee 3.18/);
         await assert.rejects(leaseFetch()(site), { reason: "NoForwarder", message: /kubectl px connect/ });
         await assert.rejects(leaseFetch({ forwarder: site })(site), { reason: "ForwarderTooOld", message: /update/ });
         const crawler = leaseCrawler(CheerioCrawler, { wait: 0 }, { requestHandler() {} });
@@ -293,7 +298,7 @@ def test_fetch_retries_a_broken_transfer_and_crawlee_a_refusal_over_http2(web, f
         });
         await new Promise((resolve) => server.listen(port, host, resolve).unref());
         const [site, texts] = ["https://http2.test", []];
-        assert.match(await (await leaseFetch({ tls })(`${site}/fetch`)).text(), /HTTP/);
+        assert.equal(await (await leaseFetch({ tls })(`${site}/fetch`)).text(), "HTTP/1.");
         const requestHandler = ({ $ }) => void texts.push($.text());
         await leaseCrawler(CheerioCrawler, {}, { requestHandler, maxRequestRetries: 0 }).run([site]);
         assert.deepEqual(texts, ["HTTP/2."]);"""
@@ -327,6 +332,51 @@ def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_
     headers = requests_for(shop, "/home")[0].headers
     assert headers["cookie"] == "user=7" and "Mozilla" in headers["user-agent"]
     assert cooldowns(shop) == set()
+
+
+def test_a_client_that_would_ignore_the_proxy_is_refused(forwarder, shop):
+    text = """
+        import { GotScrapingHttpClient } from "@crawlee/cheerio";
+        const crawler = (httpClient) => leaseCrawler(CheerioCrawler, {}, {
+            httpClient, respectRobotsTxtFile: true, maxRequestRetries: 0, requestHandler() {},
+        });
+        // Crawlee 4 falls back to such a client if impit is missing.
+        class FetchHttpClient {
+            sendRequest = (request, options) => fetch(request, options);
+        }
+        const refused = crawler(new FetchHttpClient());
+        await assert.rejects(refused.run([http]), /FetchHttpClient.*ignores proxies.*@crawlee.impit-client/);
+        await refused.addRequests([`${http}/queued`]);
+
+        const got = new GotScrapingHttpClient();
+        const strip = (request) => (/^https/.test(request.url) ? request : { ...request, proxyUrl: undefined });
+        const onlyHttps = crawler({
+            stream: (request) => got.stream(strip(request)),
+            sendRequest: (request) => got.sendRequest(strip(request)),
+        });
+        const { requestsFinished, requestsFailed } = await onlyHttps.run([https]);
+        assert.deepEqual([requestsFinished, requestsFailed], [1, 1]);"""
+    run(forwarder, CHEERIO + text, http=shop.http, https=shop.https)
+    assert [visit.path for visit in shop.visits] == ["/robots.txt", "/"]
+
+
+def test_lists_and_extra_requests_of_crawlee_use_leases(forwarder, shop):
+    shop.policy = lambda visit: {"/list": (200, {}, f"{shop.http}/1\n{shop.https}/2"), "/gone": (404, {}, "")}.get(
+        visit.path
+    )
+    text = """
+        const labels = [];
+        const crawler = leaseCrawler(CheerioCrawler, {}, {
+            async requestHandler({ request, sendRequest }) {
+                await sendRequest({ url: `${request.url}/extra`, proxyUrl: undefined });
+                labels.push(request.label);
+            },
+        });
+        await assert.rejects(crawler.addRequests([{ requestsFromUrl: `${site}/gone` }]), /answers 404/);
+        await crawler.run([{ requestsFromUrl: `${site}/list`, regex: /http\\S+/g, label: "listed" }]);
+        assert.deepEqual(labels, ["listed", "listed"]);"""
+    run(forwarder, CHEERIO + text, site=shop.https)
+    assert {visit.path for visit in shop.visits} == {"/gone", "/list", "/1", "/2", "/1/extra", "/2/extra"}
 
 
 def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(web, forwarder, shop):

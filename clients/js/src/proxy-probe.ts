@@ -1,0 +1,54 @@
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { check } from "./options.js";
+
+const TIMEOUT_MS = 30_000;
+/** This is 127.0.0.1, spelled so that it matches no entry of `NO_PROXY`. */
+const TARGET_HOST = "[::ffff:127.0.0.1]";
+
+type Send = (url: string, proxyUrl: string, signal: AbortSignal) => Promise<unknown>;
+
+/**
+ * Returns a function that fails unless the client sends requests with one of these protocols through the proxy that
+ * it is given. Clients that ignore a proxy raise no error, so each protocol is tried once on loopback.
+ */
+export function proxyCheck(client: object, send: Send): (...protocols: string[]) => Promise<void> {
+  const results = new Map<string, boolean | Promise<boolean>>();
+  return async (...protocols) => {
+    for (const protocol of protocols) {
+      // `Turns` refuses other protocols.
+      if (!results.has(protocol)) results.set(protocol, !/^https?:$/.test(protocol) || usesProxy(protocol, send));
+      if (await results.get(protocol)) return;
+    }
+    check(
+      false,
+      `Crawlee's HTTP client (${client.constructor?.name}) ignores proxies for ${protocols.join(" and ")} URLs, so ` +
+        "sites would see this machine's address. With Crawlee 4, install @crawlee/impit-client. " +
+        "An httpClient of your own must use the option proxyUrl",
+    );
+  };
+}
+
+/** One server is both the proxy and the site. A request to a proxy is a CONNECT, or has a whole URL. */
+async function usesProxy(protocol: string, send: Send): Promise<boolean> {
+  const server = createServer();
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const { port } = server.address() as AddressInfo;
+  const end = new AbortController();
+  const timer = setTimeout(() => end.abort(), TIMEOUT_MS);
+  return new Promise<boolean>((resolve) => {
+    server.on("connect", (_, socket) => {
+      resolve(true);
+      socket.destroy();
+    });
+    server.on("request", ({ url }) => resolve(!url?.startsWith("/")));
+    const fail = () => resolve(false);
+    end.signal.addEventListener("abort", fail);
+    send(`${protocol}//${TARGET_HOST}:${port}/`, `http://-:x@127.0.0.1:${port}`, end.signal).then(fail, fail);
+  }).finally(() => {
+    clearTimeout(timer);
+    end.abort();
+    server.close().closeAllConnections();
+  });
+}
