@@ -1,0 +1,155 @@
+"""Reads robots.txt for a crawler of Crawlee, as RFC 9309 says. The npm package has the same rules.
+
+Crawlee itself keeps its first result for the whole crawl. It skips every page after a 5xx, and allows every page after
+a ban, a rate limit or a network error.
+"""
+
+import asyncio
+import logging
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any
+
+import impit
+from crawlee import Request
+from crawlee._utils.robots import RobotsTxtFile
+from crawlee.crawlers import AbstractHttpCrawler, BasicCrawlingContext, HttpCrawlingContext
+from crawlee.errors import ContextPipelineInterruptedError
+from crawlee.http_clients import HttpClient
+from yarl import URL
+
+from .errors import LeaseError, PageRefused
+
+log = logging.getLogger("crawl_leases")
+
+MAX_SITES = 1000
+#: RFC 9309 allows a crawler to keep the file for a day.
+MAX_AGE = 86400.0
+#: A file that seems forbidden may still have met a ban, so it is fetched again sooner.
+FORBIDDEN_AGE = 3600.0
+#: The pause before the file is fetched again doubles with each failure.
+FIRST_PAUSE, MAX_PAUSE = 2.0, 30.0
+#: A site that has refused the file so often may forbid just that and its home page, as a storage bucket does. Its pages
+#: are then tried. A read takes only a moment here, so the pauses have to outlast a short ban.
+REFUSALS_BEFORE_TRIAL = 4
+
+
+@dataclass
+class _Site:
+    url: URL
+    expires_at: float
+    file: RobotsTxtFile | None = None
+    error: LeaseError | None = None
+    has_worked: bool = False
+    reads: int = 0
+    #: How many reads have ended with what looks like a ban.
+    refusals: int = 0
+    pause: float = FIRST_PAUSE
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+def obey_robots_txt(crawler: AbstractHttpCrawler[Any, Any, Any], client: HttpClient) -> None:
+    files = _Files(crawler, client)
+    crawler._get_robots_txt_file_for_url = files.find  # type: ignore[method-assign]
+    crawler.pre_navigation_hook(files.before_request)
+    crawler.post_navigation_hook(files.after_response)
+
+
+class _Files:
+    def __init__(self, crawler: AbstractHttpCrawler[Any, Any, Any], client: HttpClient) -> None:
+        self._crawler = crawler
+        self._client = client
+        self._sites: dict[URL, _Site] = {}
+
+    async def find(self, url: str) -> RobotsTxtFile | None:
+        """Crawlee asks this when it queues a page and before it starts one. Without a file, it lets the page pass."""
+        return (await self._site(url)).file
+
+    async def before_request(self, context: BasicCrawlingContext) -> None:
+        """If this raises an error, Crawlee retries the page, or hands it to the handler for failed requests."""
+        await self._obey(await self._site(context.request.url), context.request)
+
+    async def after_response(self, context: HttpCrawlingContext) -> None:
+        """If a ban has just ended, the file can be read now, and the handler must not get a page that it disallows."""
+        site = await self._site(context.request.url)
+        if context.http_response.status_code < 400:
+            site.has_worked = True
+            # An error would make Crawlee send the request again.
+            if context.request.method == "GET":
+                await self._obey(site, context.request)
+
+    async def _obey(self, site: _Site, request: Request) -> None:
+        while not site.file:
+            reads = site.reads
+            async with site.lock:
+                # All pages that wait share one attempt.
+                if site.reads == reads:
+                    await asyncio.sleep(site.pause)
+                    site.pause = min(2 * site.pause, MAX_PAUSE)
+                    await self._read(site)
+            if site.error:
+                raise site.error.with_traceback(None)
+            if not (site.file or site.has_worked) and site.refusals >= REFUSALS_BEFORE_TRIAL:
+                return
+        if not site.file.is_allowed(request.url):
+            log.warning("%s is skipped, because robots.txt has now been read and disallows it", request.url)
+            await self._crawler._handle_skipped_request(request, "robots_txt")
+            raise ContextPipelineInterruptedError
+
+    async def _site(self, page: str) -> _Site:
+        url = URL(page).origin() / "robots.txt"
+        site = self._sites.get(url)
+        if not site or site.expires_at < monotonic():
+            if len(self._sites) >= MAX_SITES:
+                self._sites.clear()
+            site = self._sites[url] = _Site(url, monotonic() + MAX_AGE)
+        if not site.reads:
+            async with site.lock:
+                if not site.reads:
+                    await self._read(site)
+        return site
+
+    async def _read(self, site: _Site) -> None:
+        # The file may be forbidden for everyone, or our exits may be banned. The home page shows which is the case.
+        if site.refusals and not site.has_worked and await self._works(site.url.with_path("/")):
+            site.has_worked = True
+        # A refusal is final only if the site has worked before it.
+        has_worked = site.has_worked
+        try:
+            text = await self._get_unless_banned(site.url)
+            if text is None and not has_worked:
+                log.warning("%s is refused, perhaps because of a ban. It will be fetched again", site.url)
+                site.refusals += 1
+            else:
+                if text is None:
+                    log.warning("%s is forbidden although the site works, so all pages count as allowed", site.url)
+                    site.expires_at = monotonic() + FORBIDDEN_AGE
+                site.file = await RobotsTxtFile.from_content(str(site.url), text or "")
+            site.error = None
+        except Exception as error:
+            message = f"{site.url} cannot be read, so respect_robots_txt_file allows no page of this site for now"
+            log.warning("%s: %r", message, error)
+            site.error = error if isinstance(error, LeaseError) else LeaseError(f"{message}: {error!r}")
+        site.reads += 1
+
+    async def _works(self, url: URL) -> bool:
+        try:
+            return await self._get_unless_banned(url) is not None
+        except Exception:
+            return False
+
+    async def _get_unless_banned(self, url: URL) -> str | None:
+        """Returns None for what looks like a ban, and raises an error after a rate limit or a server error."""
+        request = Request.from_url(str(url))
+        try:
+            response = (await self._client.crawl(request)).http_response
+        except PageRefused:
+            return None
+        except impit.TooManyRedirects:
+            return ""
+        if response.status_code == 429 or 500 <= response.status_code < 600:
+            raise OSError(f"the site answers {response.status_code}")
+        # The client marks a request that it has given up. So the user's own rule and status codes count too.
+        if request.no_retry:
+            return None
+        return (await response.read()).decode("utf-8-sig", "replace") if response.status_code < 300 else ""

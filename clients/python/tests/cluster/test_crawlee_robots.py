@@ -1,0 +1,142 @@
+"""What Crawlee, for Node.js and for Python, makes of a robots.txt that does not come. See RFC 9309, section 2.3.1."""
+
+import asyncio
+import json
+import logging
+
+import pytest
+from crawlee.crawlers import HttpCrawler
+from crawlee.storage_clients import MemoryStorageClient
+from crawlee.storages import RequestQueue
+from crawling.node import connect
+from crawling.system import cooldowns
+from crawling.web import CAPTCHA, DIRECT, FORBIDDEN
+from test_nodejs import CHEERIO, started
+
+from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
+
+RULES = (200, {}, "User-agent: *\nDisallow: /private")
+OUTAGE = (503, {}, "Later")
+
+
+def in_node(urls, on_warning):
+    text = """
+        const print = (...fields) => console.log(JSON.stringify(fields));
+        process.on("warning", ({ message }) => print("warning", message));
+        await leaseCrawler(CheerioCrawler, { rule: ({ text }) => text.includes("captcha") && "Banned" }, {
+            respectRobotsTxtFile: true,
+            maxRequestRetries: 0,
+            minConcurrency: urls.length,
+            requestHandler: ({ request }) => print(request.url, "handled"),
+            onSkippedRequest: ({ url }) => print(url, "skipped"),
+            failedRequestHandler: ({ request }, error) => print(request.url, error.message),
+        }).run(urls);"""
+    results = {}
+    with connect("six") as forwarder, started(forwarder, CHEERIO + text, urls=urls) as process:
+        for key, value in (json.loads(line) for line in process.stdout if line.startswith(b'["')):
+            on_warning(value) if key == "warning" else results.update({key: value})
+    return results
+
+
+def in_python(urls, on_warning):
+    results = {}
+
+    async def captcha(response):
+        return "Banned" if b"captcha" in await response.read() else None
+
+    async def main():
+        storage = MemoryStorageClient()
+        queue = await RequestQueue.open(alias="robots", storage_client=storage)
+        options = {"storage_client": storage, "configure_logging": False, "request_manager": queue}
+        leases = LeaseHttpClient("six", rule=captcha)
+        crawler = lease_crawler(HttpCrawler, leases, respect_robots_txt_file=True, max_request_retries=0, **options)
+
+        @crawler.router.default_handler
+        async def handle(context):
+            results[context.request.url] = "handled"
+
+        @crawler.on_skipped_request
+        async def skip(url, reason):
+            results[url] = "skipped"
+
+        @crawler.failed_request_handler
+        async def fail(context, error):
+            results[context.request.url] = str(error)
+
+        await crawler.run(urls)
+        await queue.drop()
+
+    handler = logging.Handler(logging.WARNING)
+    handler.emit = lambda record: on_warning(record.getMessage())
+    logging.getLogger("crawl_leases").addHandler(handler)
+    try:
+        asyncio.run(main())
+    finally:
+        logging.getLogger("crawl_leases").removeHandler(handler)
+    return results
+
+
+@pytest.fixture(params=[in_node, in_python])
+def crawl(request, shop):
+    """Returns what became of an allowed and a disallowed page, and calls `on_warning` when the file has not come."""
+
+    def crawl(on_warning=lambda: None):
+        urls = [f"{shop.http}/private", f"{shop.http}/public"]
+        results = request.param(urls, lambda text: text.startswith(f"{shop.http}/robots.txt ") and on_warning())
+        assert DIRECT not in shop.addresses()
+        return [results.get(url) for url in urls]
+
+    return crawl
+
+
+def rules(visit):
+    return RULES if visit.path == "/robots.txt" else None
+
+
+def paths(shop):
+    return {visit.path for visit in shop.visits}
+
+
+@pytest.mark.parametrize("trouble", ["outage", "rate-limit", "ban", "captcha", "no-response"])
+def test_pages_wait_until_the_file_can_be_read(crawl, shop, trouble):
+    refusal = {"outage": OUTAGE, "rate-limit": (429, {}, ""), "ban": FORBIDDEN, "captcha": CAPTCHA}.get(trouble)
+    shop.policy = lambda visit: refusal
+    shop.proxy_error = lambda exit: None if refusal else 502
+
+    def recover():
+        shop.policy, shop.proxy_error = rules, lambda exit: None
+
+    assert crawl(recover) == ["skipped", "handled"]
+    assert "/private" not in paths(shop)
+
+
+def test_the_file_is_read_through_the_only_exit_that_is_not_banned(crawl, shop):
+    shop.policy = lambda visit: FORBIDDEN if visit.address in shop.addresses()[:5] else rules(visit)
+    assert crawl() == ["skipped", "handled"]
+    assert "/private" not in paths(shop)
+
+
+def test_pages_fail_with_the_reason_if_the_file_stays_unreachable(crawl, shop):
+    shop.policy = lambda visit: OUTAGE if visit.path == "/robots.txt" else None
+    assert all("robots.txt cannot be read" in result and "503" in result for result in crawl())
+    assert paths(shop) == {"/robots.txt"}
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        pytest.param({"/robots.txt": (404, {}, "Disallow: /")}, id="missing"),
+        pytest.param({"/robots.txt": (302, {"Location": "/robots.txt"}, "")}, id="loop"),
+        pytest.param({"/robots.txt": FORBIDDEN}, id="forbidden"),
+        pytest.param({"/robots.txt": FORBIDDEN, "/": FORBIDDEN}, id="bucket"),
+    ],
+)
+def test_a_site_that_works_and_shows_no_file_is_crawled(crawl, shop, answers):
+    shop.policy = lambda visit: answers.get(visit.path)
+    assert crawl() == ["handled", "handled"]
+    assert cooldowns(shop) == set()
+
+
+def test_the_handler_gets_no_disallowed_page_that_has_shown_the_end_of_a_ban(crawl, shop):
+    shop.policy = lambda visit: rules(visit) if paths(shop) & {"/private", "/public"} else FORBIDDEN
+    assert crawl() == ["skipped", "handled"]
