@@ -4,7 +4,7 @@ A group has regular expressions for the names that `make test-list` prints, each
 belongs to the first group that matches it, or else to `main`. It has the needs of all expressions that match it.
 """
 
-from .needs import debian, ipv6, namespaces, npm_packages, nss_wrapper, pinned, program
+from .needs import debian, ipv6, namespaces, newest_node, npm_packages, nss_wrapper, pinned, program
 from .selection import MAIN, Groups
 
 OPERATOR = "^proxy-operator/integration::"
@@ -24,12 +24,14 @@ GROUPS: Groups = {
     "browsers": {
         PYTHON + "test_dashboard::(?!test_only_the_printed_url)": [CHROMIUM],
         PYTHON + r"\w+::\w*(browser|chromium)": [CHROMIUM],
-        PYTHON + r"test_nodejs::.*-chromium\]": [CHROMIUM],
+        PYTHON + r"test_nodejs(_newest)?::.*-chromium\]": [CHROMIUM],
     },
     # The npm package, and the recipes for Node.js.
     "node": {
         PYTHON + r"\w+::\w*_(in|for)_node": [npm_packages],
-        PYTHON + "test_nodejs::": [npm_packages],
+        PYTHON + "test_nodejs(_newest)?::": [npm_packages],
+        PYTHON + "test_crawlee_robots::.*in_node": [npm_packages],
+        PYTHON + "test_nodejs_newest::": [newest_node],
     },
     # The recipes for Go, Java and Redis.
     "other-clients": {
@@ -89,7 +91,7 @@ GROUPS: Groups = {
     },
     # Crawls of sites with unusual behaviour. They need much processor time.
     "more-crawls": {
-        PYTHON + "test_(false_bans|redirects|scrapy_settings|vendor_list)::": [],
+        PYTHON + "test_(crawlee_robots|false_bans|redirects|scrapy_settings|vendor_list)::": [],
         PYTHON + r"test_fallback::(test_a_crawl_returns|.*\[(one|unpaced)\])": [],
         OPERATOR + "forwarder::rotation::": [],
         OPERATOR + "listed_pools::create_command::a_list_becomes": [],

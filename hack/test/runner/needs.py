@@ -53,6 +53,10 @@ def npm_packages() -> str | None:
     return program("node")() or program("npm")() or set_up(script) or set_up(script, "clients/js")
 
 
+def newest_node() -> str | None:
+    return program("micromamba")() or set_up("hack/setup/node-newest.sh")
+
+
 def ipv6() -> str | None:
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()

@@ -19,7 +19,7 @@ _installing = threading.Lock()
 
 
 @cache
-def _install() -> Path:
+def _install(undici: str | None) -> Path:
     """Installs the packed file into an empty project. Node.js finds the other libraries in the folder above."""
     parent = Path(tempfile.mkdtemp())
     atexit.register(shutil.rmtree, parent)
@@ -33,13 +33,15 @@ def _install() -> Path:
     (project / "package.json").write_text("{}")
     install = ["npm", "install", "--offline", "--no-audit", "--no-fund", *parent.glob("*.tgz")]
     subprocess.run(install, cwd=project, check=True, stdout=subprocess.DEVNULL)
+    if undici:
+        (project / "node_modules/undici").symlink_to(undici)
     return project
 
 
 def write_program(text: str, name: str = "crawler.mjs") -> Path:
-    """Writes a program into a new folder of the project."""
+    """Writes a program into a new folder of the project. TEST_UNDICI may name the folder of another undici."""
     with _installing:
-        file = Path(tempfile.mkdtemp(dir=_install()), name)
+        file = Path(tempfile.mkdtemp(dir=_install(os.environ.get("TEST_UNDICI"))), name)
     file.write_text(text)
     return file
 
