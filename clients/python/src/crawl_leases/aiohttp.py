@@ -55,6 +55,9 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
             await response.read()
         return response
 
+    def request_headers(self, request: _Request) -> Mapping[str, str]:
+        return request[0].headers
+
     def head(self, response: ClientResponse) -> tuple[int, Mapping[str, str]]:
         return response.status, response.headers
 
@@ -112,7 +115,9 @@ class _ProxiedRequest(ClientRequest):
 @asynccontextmanager
 async def lease_session(leases: LeaseMiddleware, **arguments: Any) -> AsyncIterator[aiohttp.ClientSession]:
     """A `ClientSession` with these arguments that uses the leases, and releases them in the end."""
-    arguments = {"timeout": TIMEOUT, "request_class": _ProxiedRequest, **arguments}
+    arguments = {"timeout": TIMEOUT, **arguments}
+    request_class = arguments.get("request_class", ClientRequest)
+    arguments["request_class"] = type(request_class.__name__, (_ProxiedRequest, request_class), {})
     arguments["middlewares"] = (*arguments.get("middlewares", ()), leases)
     try:
         async with aiohttp.ClientSession(**arguments) as session:

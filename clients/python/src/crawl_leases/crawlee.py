@@ -11,14 +11,19 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar, Unpack
 from urllib.parse import unquote, urlsplit
 
+from . import _versions
+
+_versions.require("crawlee")
+
 import impit
-from crawlee import Request
+from crawlee import HttpHeaders, Request
 from crawlee.crawlers import AbstractHttpCrawler
 from crawlee.errors import ProxyError
 from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, ImpitHttpClient
 from crawlee.proxy_configuration import ProxyInfo
 from yarl import URL
 
+from ._crawlee_robots import obey_robots_txt
 from ._crawling.adapter import Adapter, Library, Options
 from ._crawling.crawl import IDEMPOTENT
 from ._crawling.meter import Meter, content_length
@@ -34,17 +39,18 @@ BROWSER_HEADER_BYTES = 400
 USUAL_COMPRESSION = 4
 
 _Transport = tuple[HttpClient, ProxyInfo]
+_Send = Callable[[HttpClient, ProxyInfo], Awaitable[HttpResponse]]
 
 
 class _Request(NamedTuple):
-    send: Callable[[HttpClient, ProxyInfo], Awaitable[HttpResponse]]
+    send: _Send
     method: str
     url: str
     payload: bytes | None
+    headers: Mapping[str, str]
 
 
 class _Crawlee(Library[_Request, HttpResponse, _Transport]):
-    extra = "crawlee"
     network_errors = (ProxyError, TimeoutError, impit.HTTPError)
 
     def __init__(self, arguments: dict[str, Any]) -> None:
@@ -75,6 +81,9 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
         _measure_body(response, headers, meter)
         return response
 
+    def request_headers(self, request: _Request) -> Mapping[str, str]:
+        return HttpHeaders({**(self._arguments.get("headers") or {}), **request.headers})
+
     def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
 
@@ -91,6 +100,18 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
         # Only the inner response has a URL, and impit spells it in its own way.
         parts = attrgetter("scheme", "host", "port", "path", "query")
         return parts(URL(response._response.url)) != parts(URL(url))
+
+
+def _request_of(send: _Send, url: str, arguments: dict[str, Any]) -> _Request:
+    headers = _with_login(url, arguments.get("headers") or {}, arguments)
+    return _Request(send, arguments.get("method", "GET"), url, arguments.get("payload"), headers)
+
+
+def _with_login(url: str, headers: Mapping[str, str], arguments: dict[str, Any]) -> Mapping[str, str]:
+    """Adds the cookies of Crawlee's session and the user in the URL, for which its client makes headers later."""
+    cookies = session.cookies.get_cookie_string(url) if (session := arguments.get("session")) else ""
+    later = {"cookie": cookies, "authorization": urlsplit(url).username}
+    return {**headers, **{name: value for name, value in later.items() if value}}
 
 
 def _measure_body(response: Any, headers: Mapping[str, str], meter: Meter) -> None:
@@ -123,6 +144,8 @@ class LeaseHttpClient(HttpClient):
         **options: Unpack[Options],
     ) -> None:
         super().__init__()
+        if "proxy" in (impit or {}):
+            raise ConfigurationError("LeaseHttpClient chooses the proxy: remove proxy from impit")
         self._timeout = timeout
         self._adapter = Adapter(_Crawlee(impit or {}), pool, **options)
 
@@ -135,7 +158,8 @@ class LeaseHttpClient(HttpClient):
         def end_retries() -> None:
             request.no_retry = True
 
-        sent = _Request(send, request.method, request.url, request.payload)
+        headers = _with_login(request.url, request.headers, arguments)
+        sent = _Request(send, request.method, request.url, request.payload, headers)
         response = await self._adapter.fetch(sent, request.method, request.url, on_give_up=end_retries)
         if response.status_code >= 500 and request.method not in IDEMPOTENT:
             end_retries()
@@ -147,7 +171,7 @@ class LeaseHttpClient(HttpClient):
         async def send(client: HttpClient, proxy: ProxyInfo) -> HttpResponse:
             return await client.send_request(url, proxy_info=proxy, **arguments)
 
-        sent = _Request(send, arguments.get("method", "GET"), url, arguments.get("payload"))
+        sent = _request_of(send, url, arguments)
         return await self._adapter.fetch(sent, sent.method, url)
 
     @asynccontextmanager
@@ -158,7 +182,7 @@ class LeaseHttpClient(HttpClient):
             async def send(client: HttpClient, proxy: ProxyInfo) -> HttpResponse:
                 return await streams.enter_async_context(client.stream(url, proxy_info=proxy, **arguments))
 
-            sent = _Request(send, arguments.get("method", "GET"), url, arguments.get("payload"))
+            sent = _request_of(send, url, arguments)
             yield await self._adapter.fetch(sent, sent.method, url, is_stream=True)
 
     async def cleanup(self) -> None:
@@ -178,4 +202,7 @@ def lease_crawler(kind: type[C], leases: LeaseHttpClient, **arguments: Any) -> C
         )
     # The navigation includes the wait for a proxy.
     arguments = {"navigation_timeout": timedelta(days=365), "retry_on_blocked": False, **arguments}
-    return kind(http_client=leases, **arguments)
+    crawler = kind(http_client=leases, **arguments)
+    if arguments.get("respect_robots_txt_file"):
+        obey_robots_txt(crawler, leases)
+    return crawler

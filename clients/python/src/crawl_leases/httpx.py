@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import timedelta
 from time import monotonic
-from typing import Any, TypeVar, Unpack
+from typing import Any, NoReturn, TypeVar, Unpack
 
 from . import _versions
 
@@ -65,6 +65,9 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         # To load the CAs takes long, so all exits share them.
         self._arguments: dict[str, Any] = {"verify": httpx.create_ssl_context(verify), "http2": http2}
         self._reads_body = options.get("rule") is not None
+
+    def request_headers(self, request: httpx.Request) -> Mapping[str, str]:
+        return request.headers
 
     def head(self, response: httpx.Response) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
@@ -135,6 +138,11 @@ class LeaseTransport(httpx.BaseTransport):
     def close(self) -> None:
         run_blocking(self._adapter.close())
 
+    def _refuse(self, *_: object) -> NoReturn:
+        raise ConfigurationError("httpx.AsyncClient needs AsyncLeaseTransport instead of LeaseTransport")
+
+    __aenter__ = __aexit__ = handle_async_request = _refuse
+
 
 class AsyncLeaseTransport(httpx.AsyncBaseTransport):
     def __init__(
@@ -152,6 +160,11 @@ class AsyncLeaseTransport(httpx.AsyncBaseTransport):
 
     async def aclose(self) -> None:
         await self._adapter.close()
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise ConfigurationError("httpx.Client needs LeaseTransport instead of AsyncLeaseTransport")
+
+    __enter__ = __exit__ = handle_request = _refuse
 
 
 async def _fetch(adapter: Adapter[httpx.Request, httpx.Response, Any], request: httpx.Request) -> httpx.Response:

@@ -65,6 +65,9 @@ class _Requests(Library[_Request, Response, _Transport]):
             _ = response.content  # A body that breaks off is retried, too.
         return response
 
+    def request_headers(self, request: _Request) -> Mapping[str, str]:
+        return request[0].headers
+
     def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
 

@@ -40,6 +40,7 @@ from ._leases.exit import hide_password
 from ._leases.lease import Client
 from ._leases.lease_manager import LeaseManager
 from ._leases.lease_set import Use
+from ._leases.login import LoginSign
 from ._leases.rotation import Policy
 from ._leases.wanted import Wanted, session_name
 from ._scrapy.advice import Advice
@@ -370,7 +371,8 @@ class LeaseMiddleware:
         page, outcome = download.page, evidence.outcome
         assert page is not None
         priority = request.meta.pop(PRIORITY, request.priority)
-        if page.decide(download.use, evidence, control):
+        sign = LoginSign.of(request.method, request.headers, download.response.headers if download.response else {})
+        if page.decide(download.use, evidence, control, sign):
             if download.browser is not None:
                 self._downloads.contexts.close_page(download.browser, request)
             retry = self._reschedule(request, page)

@@ -38,8 +38,9 @@ class Response:
 class Scripted(Library):
     """A request is a function that gets the pool, and returns the status code."""
 
-    extra, blocks, network_errors = "requests", True, ()
+    blocks, network_errors = True, ()
     open = staticmethod(lambda use: use.exit.pool)
+    request_headers = staticmethod(lambda request: {})
     head = staticmethod(lambda response: (response.status, {}))
     was_not_sent = None
 

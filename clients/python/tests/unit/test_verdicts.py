@@ -14,6 +14,7 @@ from crawl_leases._crawling.outcome import StatusCodes
 from crawl_leases._crawling.page import Page
 from crawl_leases._leases.exit import Exit
 from crawl_leases._leases.lease_set import ExitHistory, Use
+from crawl_leases._leases.login import Login
 from crawl_leases._leases.pace import MAX_PAUSE, Gate, Timekeeper
 from crawl_leases._leases.turns import Turns
 
@@ -88,7 +89,8 @@ class Simulation:
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
         exit = Exit("", str(member.number), "", 0)
-        return Use(SimpleNamespace(wanted=self._wanted), member, exit, member.history, member.pacer, self.now)
+        leases = SimpleNamespace(wanted=self._wanted, login=Login(), kept=None)
+        return Use(leases, member, exit, member.history, member.pacer, self.now)
 
     def put_back_soon(self, use, result, **_):
         use.member.is_busy, use.member.free_at = False, max(use.member.free_at, self.now)

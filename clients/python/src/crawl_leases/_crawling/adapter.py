@@ -21,6 +21,7 @@ from .._leases.holding import MIN_REPLACE_SECONDS
 from .._leases.lease import Client
 from .._leases.lease_manager import LeaseManager
 from .._leases.lease_set import Use
+from .._leases.login import LoginSign
 from .._leases.rotation import Policy
 from .._leases.wanted import session_name, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
@@ -75,6 +76,10 @@ class Library(ABC, Generic[Request, Response, Transport]):
 
     @abstractmethod
     async def send(self, transport: Transport, request: Request, meter: Meter) -> Response: ...
+
+    @abstractmethod
+    def request_headers(self, request: Request) -> Mapping[str, str]:
+        """Their names ignore case."""
 
     @abstractmethod
     def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
@@ -185,7 +190,9 @@ class Adapter(Generic[Request, Response, Transport]):
                 page.abandon(use, was_sent=True)
                 await self._discard(response)
                 raise
-            if page.decide(use, evidence, control):
+            headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
+            sign = LoginSign.of(method, self._library.request_headers(request), headers)
+            if page.decide(use, evidence, control, sign):
                 await self._discard(response)
                 continue
             if outcome.result != Result.OK:

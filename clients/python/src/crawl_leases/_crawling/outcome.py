@@ -8,6 +8,7 @@ from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from urllib.parse import urljoin, urlsplit
 
+from .._leases.pace import MAX_PAUSE
 from ..errors import ConfigurationError
 
 MAX_RETRY_AFTER = 86_400
@@ -51,6 +52,11 @@ class Outcome:
     @property
     def is_rate_limit(self) -> bool:
         return self.result == Result.RATE_LIMITED and not self.may_be_outage
+
+    @property
+    def is_overload(self) -> bool:
+        """Whether the site itself has failed or asks for a pause, so that the same exit will probably work again."""
+        return self.is_from_site or (self.result == Result.RATE_LIMITED and (self.retry_after or 0) <= MAX_PAUSE)
 
     @property
     def is_proxy_failure(self) -> bool:

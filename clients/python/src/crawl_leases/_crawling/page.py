@@ -14,6 +14,7 @@ from time import monotonic
 from .. import _background
 from .._leases.holding import COUNTED_AS
 from .._leases.lease_set import HANDOVER_SECONDS, Tried, Use
+from .._leases.login import LoginSign
 from .._leases.wanted import Wanted
 from .attempts import Attempts
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, FailedAttempt, GoodPage, R
@@ -41,6 +42,8 @@ class Page(Attempts[R]):
         #: An exit that the next attempt avoids without blaming it.
         self._avoided_exit: str | None = None
         self._was_retried = retries > 0
+        #: Whether the next attempt goes through the same exit if the crawl may have logged in there.
+        self._may_stay = False
 
     @property
     def is_held_back(self) -> bool:
@@ -109,7 +112,7 @@ class Page(Attempts[R]):
         """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
         log.info("retrying %s, because it was redirected to a page that is refused", self.url)
         self.failures, self._avoided_exit, self.failed_at = [], exit, monotonic()
-        self._was_retried, self.detour = True, Detour(self)
+        self._was_retried, self._may_stay, self.detour = True, False, Detour(self)
         self.retries += 1
 
     def _delay(self) -> float:
@@ -138,7 +141,7 @@ class Page(Attempts[R]):
             for failure in self.failures
             if failure.evidence.outcome.result == Result.ERROR and not failure.evidence.outcome.is_from_site
         }
-        return Tried(exits, with_error, self.failed_at, self.not_before) if exits else None
+        return Tried(exits, with_error, self.failed_at, self.not_before, self._may_stay) if exits else None
 
     def _abandon_result(self, taken: "Future[Use | None]") -> None:
         if taken.exception() is None and (use := taken.result()):
@@ -149,6 +152,8 @@ class Page(Attempts[R]):
     def remember(self, method: str, outcome: Outcome, request: Callable[[], R]) -> None:
         """If the request has worked and is safe to repeat, `request` may later be called to make control requests."""
         is_good = outcome.result == Result.OK and outcome.status == 200 and not self.detour.pools
+        # A page that was refused to the user who has logged in shows only the login form through another exit.
+        is_good &= not any(failure.use.has_login for failure in self.failures)
         if is_good and method in SAFE_METHODS and not self.is_robots_txt:
             with self.crawl.lock:
                 self.crawl.remember(self.key, GoodPage(self.url, request))
@@ -178,7 +183,7 @@ class Page(Attempts[R]):
             self.control = self.crawl.most_similar(self.key, self.url) if is_needed else None
         return evidence, self.control.request() if self.control else None
 
-    def decide(self, use: Use, evidence: Evidence, control: Outcome | None) -> bool:
+    def decide(self, use: Use, evidence: Evidence, control: Outcome | None, sign: LoginSign = LoginSign.NONE) -> bool:
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
         if self.detour.pools:
             return self._decide_on_detour(use, evidence)
@@ -191,6 +196,7 @@ class Page(Attempts[R]):
                 )
                 control = replace(evidence.outcome, result=Result.BANNED)
                 evidence = replace(evidence, outcome=control)
+            _update_login(use, control or evidence.outcome, sign)
             requests = [outcome.counted_as for outcome in (evidence.outcome, control) if outcome]
             # These come first, so that they go with the reports that they cause.
             if refusals := requests.count("refusals"):
@@ -235,10 +241,16 @@ class Page(Attempts[R]):
         if failure.control == Result.OK:
             self.detour.note_success(use)
         self.has_fallback = self.detour.note_failure(failure) and self.may_repeat
+        is_first_error = outcome.result == Result.ERROR and not self._was_retried
         if not _pauses(use, outcome):
             verdict, tries_again = self._unpaced.fail(failure)
         else:
             verdict, tries_again = self._refusals.fail(failure, control)
+        # Another exit would get the login form. So it is tried only after a ban, or if the proxy fails twice.
+        self._may_stay = self.wanted.pace and use.has_login and (outcome.is_overload or is_first_error)
+        if self._may_stay and not (outcome.is_overload or evidence.may_have_effect):
+            # The other exits still get all retries.
+            self.retries = 0
         if self.has_fallback:
             self.detour.start_if_due(failure, is_last=not tries_again)
             tries_again = True
@@ -315,6 +327,15 @@ def _is_refusal(failure: FailedAttempt) -> bool:
 def _clears_exit(failure: FailedAttempt) -> bool:
     is_judged = failure.streaks is not None or failure.use.keeps_pace
     return failure.control == Result.OK and is_judged and failure.evidence.page_was_refused
+
+
+def _update_login(use: Use, last: Outcome, sign: LoginSign) -> None:
+    login = use.leases.login
+    login.observe(sign)
+    if last.result == Result.OK:
+        login.succeed(use.member, use.exit)
+    else:
+        login.fail(use.member, use.started, is_overload=last.is_overload)
 
 
 def _update_history(use: Use, evidence: Evidence, control: Outcome | None) -> None:

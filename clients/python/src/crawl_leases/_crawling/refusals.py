@@ -115,7 +115,9 @@ class RefusalRule(Generic[R]):
         """Whether the site names the rate as its reason, or has refused the exit before its last pause."""
         names_rate = outcome.is_rate_limit and (outcome.retry_after or 0) <= MAX_PAGE_PAUSE
         pauses = use.pauses_in_a_row
-        return (pauses % PAUSES_FOR_CONTROL > 0 if pauses else names_rate) and not self._page.failures
+        # A few forbidden pages in a row must not cost a crawl its login.
+        was_refused = pauses % PAUSES_FOR_CONTROL > 0 and not use.has_login
+        return (was_refused if pauses else names_rate) and not self._page.failures
 
     def _is_without_comparison(self) -> bool:
         """Whether only another exit could show who is at fault."""
@@ -168,5 +170,6 @@ class RefusalRule(Generic[R]):
             is_unexplained=not outcome.is_rate_limit,
             worked_from=page.site.worked_from,
             on_cooldown=partial(page.crawl.on_verdict, Verdict.BANNED_EXIT),
+            may_move=not failure.use.has_login,
         )
         page.crawl.leases.pause_soon(failure.use, refusal)

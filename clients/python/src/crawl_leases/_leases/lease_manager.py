@@ -19,9 +19,10 @@ from weakref import WeakKeyDictionary
 
 from .. import _background
 from .._kube.api import Api, exceeds_quota
-from ..errors import LeaseError
+from ..errors import LeaseError, NoProxyAvailable
 from .holding import wait_for_releases
 from .lease_set import EXPLAIN_AFTER, MAX_PACED, LeaseSet, Tried, Use, Waiter
+from .login import LoginSign
 from .pace import Refusal
 from .rotation import Policy
 from .wanted import Wanted
@@ -32,6 +33,8 @@ log = logging.getLogger("crawl_leases")
 IDLE_SECONDS = 30.0
 #: The same if another site would be faster with the slot. If it has no lease at all, it gets the slot at once.
 WANTED_IDLE_SECONDS = 1.0
+#: The lease of a crawl that has sent a login stays for so many seconds, unless the crawler has more than so many sites.
+LOGIN_IDLE_SECONDS, FEW_SITES = 300.0, 8
 #: After an error, the next request waits at most so many seconds for a new password or another exit.
 ERROR_PAUSE_SECONDS = 2.0
 TICK_SECONDS = 0.25
@@ -41,6 +44,12 @@ FULL_SECONDS = 15.0
 QUEUE_AFTER = 5.0
 #: Seconds between two messages about waiting requests.
 LOG_SECONDS = 30.0
+#: The server does not know why a crawl keeps its exit, so this is added to its explanation.
+KEPT_EXITS = (
+    "Crawls take turns, but a session keeps its exit, and so does a crawl that may have logged in because it sends a "
+    "cookie or an Authorization header. If those have not logged in, give them rotate=True (in Scrapy, "
+    "CRAWL_LEASES_ROTATE)"
+)
 
 #: The managers that were not closed, with the ID of their process.
 _open: "WeakKeyDictionary[LeaseManager, int]" = WeakKeyDictionary()
@@ -111,7 +120,10 @@ class LeaseManager:
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
         """Why there are no more leases, if that is known."""
         leases = self._sets.get(wanted)
-        return self.api.outage or (leases.denial if leases else None)
+        denial = leases.denial if leases else None
+        if leases and leases.waits_for_others and isinstance(denial, NoProxyAvailable):
+            denial = NoProxyAvailable(f"{str(denial).rstrip('.')}. {KEPT_EXITS}", denial.causes, denial.retry_after)
+        return self.api.outage or denial
 
     def is_held_back(self, wanted: Wanted) -> bool:
         """Whether requests wait for the pace or for the next turn of their crawl, and not for a proxy."""
@@ -201,12 +213,14 @@ class LeaseManager:
         def free_place(_: object = None) -> None:
             with self._lock:
                 use.member.requests -= 1
+                use.member.ended_requests -= 1
                 use.member.last_used = monotonic()
                 if ends_retries:
                     use.leases.drop_surplus()
             self.update_soon()
 
         self._collect_counts()
+        use.member.ended_requests += 1
         reporting = self._count(use, result, monotonic(), size)
         if reporting is not None and result == "Error":
             waiting = _background.keep_running(asyncio.wait([reporting], timeout=ERROR_PAUSE_SECONDS))
@@ -326,16 +340,20 @@ class LeaseManager:
                     continue
                 if leases.waiters and (member.holding.is_changing or member.history.is_leaving or member.turn > now):
                     continue
+                has_login = len(self._sets) <= FEW_SITES and member is leases.kept
                 rivals = [
                     blocked
                     for other, blocked in needy
-                    if other is not leases and (_compete(other, leases) or other.may_get(member.exit.pool))
+                    if other is not leases
+                    and (_compete(other, leases) or other.may_get(member.exit.pool))
+                    and not (has_login and other.ready)
                 ]
                 if leases.waiters:
                     # Only retries wait, for another exit. They get their turn first.
                     limit = 2 * EXPLAIN_AFTER if any(rivals) else math.inf
                 else:
-                    limit = 0 if any(rivals) else WANTED_IDLE_SECONDS if rivals else IDLE_SECONDS
+                    usual = LOGIN_IDLE_SECONDS if has_login and leases.login.sign is LoginSign.SENT else IDLE_SECONDS
+                    limit = 0 if any(rivals) else WANTED_IDLE_SECONDS if rivals else usual
                 if now >= member.last_used + limit:
                     leases.drop(member)
 
@@ -380,7 +398,7 @@ def _close_all() -> None:
     """For programs that do not close their adapter, and for a spider that was interrupted twice."""
     managers = [manager for manager, process in list(_open.items()) if process == os.getpid()]
     for closing in [_background.submit(manager.close()) for manager in managers]:
-        closing.result()
+        _background.wait_at_exit(closing)
 
 
 def _compete(needy: LeaseSet, other: LeaseSet) -> bool:

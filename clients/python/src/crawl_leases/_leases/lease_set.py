@@ -1,6 +1,7 @@
 """Leases for one site that many requests share. Everything but `take_at_once` runs in the background loop."""
 
 import asyncio
+import logging
 import math
 import uuid
 from collections import deque
@@ -16,10 +17,13 @@ from .._kube.reasons import ENDED_BY, EndedBy
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from .exit import Exit
 from .holding import Bound, Holding, Lost, Unheld
+from .login import Login
 from .member import ExitHistory, Member
 from .pacer import Pacer
 from .rotation import GIVE_WAY_SECONDS, Policy, Rotation
 from .wanted import Wanted
+
+log = logging.getLogger("crawl_leases")
 
 #: Seconds between two leases that got no proxy.
 PAUSE_SECONDS = 1.0
@@ -46,6 +50,8 @@ MAX_PACED, OVERLAP_SECONDS = 8, 120.0
 SURPLUS_SECONDS = 5.0
 #: A crawl that rotates releases the leases that no request has needed for so many seconds.
 UNNEEDED_SECONDS = 30.0
+#: What ends a denial because other leases have the proxies.
+IN_USE = frozenset({EndedBy.RELEASE_IN_POOL, EndedBy.RELEASE_FOR_TARGET})
 
 
 @dataclass(frozen=True)
@@ -68,6 +74,11 @@ class Use:
     def keeps_pace(self) -> bool:
         """Whether a refusal pauses this exit, and the server decides what it means."""
         return self.pacer is not None and self.pacer.can_pause
+
+    @property
+    def has_login(self) -> bool:
+        """Whether the crawl keeps this exit, because it may have logged in through it."""
+        return self.leases.kept is self.member
 
     @property
     def is_pausing(self) -> bool:
@@ -102,6 +113,8 @@ class Tried:
     at: float
     #: None of them is tried again before this time.
     not_before: float
+    #: Whether a crawl that may have logged in tries its own exit again.
+    may_stay: bool = False
 
 
 @dataclass(eq=False)
@@ -177,6 +190,10 @@ class LeaseSet:
         #: The fewest leases that were left idle at the start of a request, and since when that is counted.
         self._fewest_idle, self._idle_since = math.inf, monotonic()
         self._rotation = Rotation(policy, max_leases, owner.update_soon) if policy else None
+        #: Whether the crawl has needed several exits, or has to rotate. Until then, a second one serves only retries.
+        self._spreads = policy is not None and policy.from_start
+        self.login = Login()
+        self._has_named_rate = False
         self._announced = wanted
         self._fallback_pools: tuple[str, ...] = ()
         if self._rotation is not None:
@@ -196,6 +213,14 @@ class LeaseSet:
     @property
     def ready(self) -> list[Member]:
         return [member for member in self.members if isinstance(member.holding.state, Bound)]
+
+    @property
+    def kept(self) -> Member | None:
+        """The lease of a crawl that may have logged in, and needs only one exit. The server keeps that of a session."""
+        if self._spreads or self.wanted.session or (member := self.login.member) is None:
+            return None
+        at_a_time = len(self.waiters) + sum(it.requests - it.ended_requests for it in self.members)
+        return member if min(at_a_time, self._max_leases) <= 1 else None
 
     @property
     def is_unused(self) -> bool:
@@ -221,9 +246,13 @@ class LeaseSet:
     def needs_slot(self) -> bool:
         """Whether the release of another lease may help."""
         ends = self._denial_ends()
-        is_in_use = EndedBy.RELEASE_IN_POOL in ends or EndedBy.RELEASE_FOR_TARGET in ends
-        may_be_full = self._is_pending() and (not ends or is_in_use)
+        may_be_full = self._is_pending() and (not ends or not IN_USE.isdisjoint(ends))
         return bool(self.waiters) and (may_be_full or self.size == 0 or exceeds_quota(self.denial))
+
+    @property
+    def waits_for_others(self) -> bool:
+        """Whether it has no lease because the proxies are in use."""
+        return not self.members and not IN_USE.isdisjoint(self._denial_ends())
 
     def may_get(self, pool: str | None) -> bool:
         """Whether its next lease may come from this pool. While it has exits of its own pool, that is not closed."""
@@ -243,9 +272,9 @@ class LeaseSet:
         retries = self._retries_without_exit()
         is_capped = self._is_capped(ready, now)
         leaving = sum(member.history.is_leaving and not member.requests for member in ready)
-        is_short = not is_capped and (
-            len(self.waiters) > leaving or any(member.requests > 1 for member in self.members)
-        )
+        has_queue = len(self.waiters) > leaving or any(member.requests > 1 for member in self.members)
+        is_short = has_queue and not is_capped and self.kept is None
+        self._name_rate(now)
         self._release_unneeded(ready, is_capped, now)
         most = self._most_leases if self._timer else self._max_leases
         if (is_short and len(self.members) < most) or any(map(self._may_grow_for, retries)):
@@ -267,7 +296,8 @@ class LeaseSet:
 
     def drop_surplus(self) -> None:
         """Retries may have leased more than the maximum."""
-        idle = [member for member in reversed(self.members) if not member.requests]
+        kept = self.kept
+        idle = [member for member in reversed(self.members) if not member.requests and member is not kept]
         idle.sort(key=lambda member: (not member.holding.is_changing, not member.history.has_failed))
         if not self._retries():
             for member in idle[: max(0, len(self.members) - self._most_leases)]:
@@ -298,7 +328,8 @@ class LeaseSet:
         if self._rotation is None:
             return
         is_stuck = self.waiters and (len(self.members) >= self._most_leases or exceeds_quota(self.denial))
-        self._rotation.update(ready, (lambda member: member.turn_for(self.waiters[0].host)) if is_stuck else None)
+        waits_for = (lambda member: member.turn_for(self.waiters[0].host)) if is_stuck else None
+        self._rotation.update(ready, waits_for, spreads=self._spreads, kept=self.kept)
         if monotonic() > self._idle_since + UNNEEDED_SECONDS:
             if not self.waiters:
                 self._release_unused(ready)
@@ -306,7 +337,8 @@ class LeaseSet:
 
     def _release_unused(self, ready: list[Member]) -> None:
         """Releases as many leases as were idle at the start of every recent request, but never the first one."""
-        idle = [it for it in ready[1:] if it.works and not it.requests and not it.history.is_streaming()]
+        kept = self.kept
+        idle = [it for it in ready[1:] if it.works and not (it.requests or it is kept or it.history.is_streaming())]
         for member in idle[: int(min(self._fewest_idle, len(idle)))]:
             ready.remove(member)
             self.drop(member)
@@ -358,13 +390,12 @@ class LeaseSet:
         self._wake_at(next_turn)
 
     def _best(self, free: list[Member]) -> Member:
-        stays = self._rotation is not None and not self._rotation.spreads and not free[0].requests
-        return free[0] if stays else min(free, key=_load)
+        return min(free, key=_load) if self._spreads or free[0].requests else free[0]
 
     def _start_request(self, free: list[Member], host: str | None, now: float) -> Use:
         member = self._best(free)
-        if self._rotation and not self._rotation.spreads and min(len(self.members), self._max_leases) > 1:
-            self._rotation.spreads = any(it.requests or it.has_own_rate for it in self.members)
+        if not self._spreads and min(len(self.members), self._max_leases) > 1 and self.kept is None:
+            self._spreads = any(it.requests or it.has_own_rate for it in self.members)
         overlaps = member.requests >= member.usual_overlap
         member.requests += 1
         member.history.requests += 1
@@ -412,6 +443,8 @@ class LeaseSet:
             self._timer = asyncio.get_running_loop().call_at(turn, wake)
 
     def _suitable(self, tried: Tried | None, host: str | None, ready: list[Member]) -> list[Member]:
+        if (tried is None or tried.may_stay) and (kept := self.kept):
+            return [kept] if tried is None or monotonic() >= tried.not_before else []
         if tried is None:
             return ready[: self._most_leases]
         members = [member for member in ready if member.exit.name not in tried.exits]
@@ -462,7 +495,20 @@ class LeaseSet:
         return retries
 
     def _retries_without_exit(self) -> list[Tried]:
-        return [tried for tried in self._retries() if all(member.exit.name in tried.exits for member in self.ready)]
+        leaving = [tried for tried in self._retries() if not (tried.may_stay and self.kept)]
+        return [tried for tried in leaving if all(member.exit.name in tried.exits for member in self.ready)]
+
+    def _name_rate(self, now: float) -> None:
+        """Says once that other exits would make the crawl faster."""
+        if self._has_named_rate or not self.waiters or self._max_leases == 1 or (kept := self.kept) is None:
+            return
+        if kept.has_own_rate and kept.turn > now and not kept.has_paused:
+            self._has_named_rate = True
+            log.warning(
+                "the crawl of %s waits for the rate of a single exit, because it sends a cookie or an Authorization "
+                "header, and may have logged in. To use more exits, pass rotate=True (in Scrapy, CRAWL_LEASES_ROTATE)",
+                self.wanted.target,
+            )
 
     # --- A limit for all exits together --------------------------------------------------------
 
@@ -493,7 +539,8 @@ class LeaseSet:
         # Without a margin, the limit for each exit would take over, and the set would grow again.
         needed = int(1.1 * total / self._rate_per_exit) + 1
         needed = max(needed, math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED)))
-        idle = [member for member in ready if not member.requests and now >= member.history.keep_until]
+        kept = self.kept
+        idle = [it for it in ready if not it.requests and now >= it.history.keep_until and it is not kept]
         idle.sort(key=lambda member: (member.history.has_worked and not member.history.has_failed, member.rate))
         surplus = max(0, len(ready) - needed)
         for member in idle[:surplus]:

@@ -59,6 +59,8 @@ class Member:
     history: ExitHistory = field(default_factory=ExitHistory)
     #: Requests that use it now.
     requests: int = 0
+    #: Those of them that have failed, and keep their place only until the server knows that.
+    ended_requests: int = 0
     last_used: float = field(default_factory=monotonic)
     #: The pacer of `exit`.
     pacer: Pacer | None = None

@@ -42,6 +42,8 @@ class Refusal:
     #: The latest start of a request of the same crawler that has worked, through any exit.
     worked_from: float = -math.inf
     on_cooldown: Callable[[], None] = lambda: None
+    #: Whether the server may give the lease another exit during the pause.
+    may_move: bool = True
 
     @property
     def asked(self) -> int:
@@ -279,7 +281,7 @@ class Timekeeper:
                 "hasPassed": self._has_passed(refusal),
             }
         # A program that holds one lease keeps its exit for one pause.
-        counts["mayMove"] = refusal.is_unexplained is not None or self.refusals_in_a_row > 1
+        counts["mayMove"] = refusal.may_move and (refusal.is_unexplained is not None or self.refusals_in_a_row > 1)
         fields = {"result": "RateLimited", "httpStatus": refusal.status, "retryAfterSeconds": refusal.retry_after}
         return {name: value for name, value in fields.items() if value is not None} | {"pace": counts}
 

@@ -49,8 +49,6 @@ class Rotation:
         self._policy = policy
         self._max_leases = max_leases
         self._on_change = on_change
-        #: Whether the crawl has needed several exits. Until then, a second one serves only retries.
-        self.spreads = policy.from_start
         #: The leases that wait for the server's answer.
         self._offering: set[Member] = set()
         #: Before these times, there is no dry run, and no lease asks for an exchange.
@@ -60,17 +58,25 @@ class Rotation:
         #: How many leases the crawl may have, with the extra ones.
         self.most_leases = max_leases
         self.gave_way_at = -math.inf
-        self._has_warned = False
+        self._spreads = self._has_warned = False
 
     @property
     def takes_extras(self) -> bool:
         return self._policy.takes_extras and self._max_leases > 1
 
-    def update(self, ready: list[Member], waits_for: Callable[[Member], float] | None) -> None:
-        """`waits_for` returns the turn that a lease has for a waiting request, if more leases cannot be had."""
-        now = monotonic()
-        may_exchange = self.spreads and now >= self._exchange_at
-        movable = [member for member in ready if member.can_rotate]
+    def update(
+        self, ready: list[Member], waits_for: Callable[[Member], float] | None, *, spreads: bool, kept: Member | None
+    ) -> None:
+        """`waits_for` returns the turn that a lease has for a waiting request, if more leases cannot be had.
+
+        Only a crawl that `spreads` asks for other exits. The lease `kept` does not even offer its exit.
+        """
+        now, self._spreads = monotonic(), spreads
+        if kept is not None and kept not in self._offering:
+            # The login may have come after a dry run.
+            kept.history.is_leaving = False
+        may_exchange = spreads and now >= self._exchange_at
+        movable = [member for member in ready if member.can_rotate and member is not kept]
         done = [member for member in movable if may_exchange and _is_done(member, now)]
         for member in done if self._finds_exits else ():
             member.history.is_leaving = True
@@ -123,7 +129,7 @@ class Rotation:
             self._ask_at, history.is_leaving = now + LONG_WAIT, True
         elif answer.outcome == "GaveWay":
             self.gave_way_at = now
-        if answer.outcome != "Kept" and not (is_dry_run or self.spreads or self._has_warned):
+        if answer.outcome != "Kept" and not (is_dry_run or self._spreads or self._has_warned):
             self._has_warned = True
             log.warning(
                 "this crawl changes its only exit, because others wait for it or its proxy is surplus. If it has "

@@ -1,0 +1,69 @@
+"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address.
+
+The threads of the crawler write it, with the lock of the crawl.
+"""
+
+import math
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Any
+
+from .exit import Exit
+from .holding import Bound
+from .member import Member
+from .pace import MAX_PAUSE
+
+#: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if the site is only
+#: overloaded. The server has the same patience with a session.
+PATIENCE, OVERLOAD_PATIENCE = 5.0, MAX_PAUSE
+
+
+class LoginSign(Enum):
+    """What one request shows."""
+
+    NONE = auto()
+    #: The response has set a cookie, or has answered a POST. Only the next request shows whether that was a login.
+    POSSIBLE = auto()
+    #: The request has sent a cookie or an Authorization header.
+    SENT = auto()
+
+    @classmethod
+    def of(cls, method: str, request_headers: Mapping[Any, Any], response_headers: Mapping[Any, Any]) -> "LoginSign":
+        """The names of the headers must ignore case."""
+        if request_headers.get("cookie") or request_headers.get("authorization"):
+            return cls.SENT
+        return cls.POSSIBLE if method == "POST" or response_headers.get("set-cookie") else cls.NONE
+
+
+class Login:
+    def __init__(self) -> None:
+        self.sign = LoginSign.NONE
+        #: Whether a possible login was not used, as by a crawl that ignores cookies. Then further ones do not count.
+        self._was_ignored = False
+        self._own: tuple[Member, Exit] | None = None
+        self._failing_since = math.inf
+
+    @property
+    def member(self) -> Member | None:
+        """The lease that has the exit of the login."""
+        if self.sign is LoginSign.NONE or (own := self._own) is None:
+            return None
+        state = own[0].holding.state
+        return own[0] if isinstance(state, Bound) and state.exit == own[1] else None
+
+    def observe(self, sign: LoginSign) -> None:
+        if self.sign is not LoginSign.SENT:
+            self._was_ignored |= self.sign is LoginSign.POSSIBLE
+            self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
+            if self.sign is LoginSign.NONE:
+                self._own = None
+
+    def succeed(self, member: Member, exit: Exit) -> None:
+        if self.member in (None, member):
+            self._own, self._failing_since = (member, exit), math.inf
+
+    def fail(self, member: Member, started: float, *, is_overload: bool) -> None:
+        if member is self.member:
+            self._failing_since = min(self._failing_since, started)
+            if started > self._failing_since + (OVERLOAD_PATIENCE if is_overload else PATIENCE):
+                self._own = None
