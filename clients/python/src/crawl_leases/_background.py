@@ -5,6 +5,7 @@ Whatever the crawler shares with that loop must use the `Future` and the `lock` 
 
 import _thread
 import asyncio
+import atexit
 import concurrent.futures
 import os
 import selectors
@@ -18,9 +19,14 @@ from . import _gevent
 
 T = TypeVar("T")
 
-_lock = _thread.RLock()
+#: This is longer than a release waits. It ends the wait if the loop needs a lock that a greenlet holds.
+EXIT_SECONDS = 25
+
+#: It is held to start the loop. There is one for the time before gevent patches the program, and one for after.
+_start_locks: dict[bool, AbstractContextManager[object]] = {}
 _loop: asyncio.AbstractEventLoop | None = None
 _tasks: set[asyncio.Task[Any]] = set()
+_is_exiting = False
 
 
 class Future(concurrent.futures.Future[T]):
@@ -50,7 +56,7 @@ def submit(coroutine: Coroutine[Any, Any, T]) -> Future[T]:
     def start() -> None:
         task = keep_running(coroutine)
         task.add_done_callback(finish)
-        future.add_done_callback(lambda _: future.cancelled() and call(task.cancel))
+        future.add_done_callback(lambda _: call(task.cancel) if future.cancelled() else None)
 
     def finish(task: asyncio.Task[T]) -> None:
         if task.cancelled():
@@ -78,13 +84,23 @@ def wait(future: concurrent.futures.Future[T]) -> T:
         raise
 
 
+def wait_at_exit(future: Future[Any]) -> None:
+    """Lets no other greenlet run meanwhile, because it could take another lease."""
+    done = _gevent.original("_thread", "allocate_lock")()
+    done.acquire()
+    future.add_done_callback(lambda _: done.release())
+    done.acquire(timeout=EXIT_SECONDS)
+    future.result(0)
+
+
 def loop() -> asyncio.AbstractEventLoop:
     global _loop
-    with _lock:
-        if _loop is None:
-            _loop = _Loop(_selector())
-            _start_thread(_loop.run_forever)
-        return _loop
+    if _loop is None:
+        with _start_locks.setdefault(_gevent.is_active(), lock()):
+            if _loop is None:
+                _loop = _Loop(_selector())
+                _start_thread(_loop.run_forever)
+    return _loop
 
 
 def keep_running(coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
@@ -128,12 +144,15 @@ class _Loop(asyncio.SelectorEventLoop):
     async def getaddrinfo(self, *arguments: Any, **options: Any) -> Any:
         return await in_thread(partial(_gevent.original("socket", "getaddrinfo"), *arguments, **options))
 
+    def __del__(self) -> None:
+        """Only a loop whose creation was interrupted, or that of the parent process, ends. Neither can be closed."""
+
 
 def _selector() -> selectors.BaseSelector:
     """gevent may patch the program at any time. Its sockets and the locks of logging then need its loop to run."""
 
     def select_with_gevent(timeout: float | None = None) -> Any:
-        if _gevent.is_active():
+        if timeout != 0 and _gevent.is_active() and not _is_exiting:
             _gevent.wait_until_readable(selector.fileno(), timeout)
             timeout = 0
         return select(timeout)
@@ -145,10 +164,19 @@ def _selector() -> selectors.BaseSelector:
     return selector  # type: ignore[no-any-return]
 
 
+@atexit.register
+def _leave_gevent() -> None:
+    """Python frees gevent's loop of our thread when it ends, and would crash if the thread were still inside it."""
+    global _is_exiting
+    _is_exiting = True
+    if _loop is not None and _gevent.is_active():
+        wait_at_exit(submit(asyncio.sleep(0)))
+
+
 def _forget_after_fork() -> None:
     """Threads do not survive a fork."""
-    global _lock, _loop
-    _lock = _thread.RLock()
+    global _loop
+    _start_locks.clear()
     _loop = None
     _tasks.clear()
 

@@ -8,6 +8,7 @@ import _thread
 import importlib.util
 import sys
 from concurrent.futures import Future
+from contextlib import closing
 from functools import cache
 from typing import Any
 
@@ -45,7 +46,7 @@ def wait_until_readable(file: int, seconds: float | None) -> None:
     """Lets gevent's own loop of this thread run meanwhile."""
     gevent = sys.modules["gevent"]
     hub = gevent.get_hub()
-    with gevent.Timeout(seconds, False), hub.loop.io(file, READABLE) as watcher:
+    with gevent.Timeout(seconds, False), closing(hub.loop.io(file, READABLE)) as watcher:
         hub.wait(watcher)
 
 

@@ -1,6 +1,7 @@
 """`lease` and `alease`: what crawlers use."""
 
 import asyncio
+import atexit
 import math
 import os
 import threading
@@ -11,7 +12,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from types import TracebackType
 from typing import Any, ClassVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from .. import _background
 from .._crawling.outcome import retry_after_seconds
@@ -39,7 +40,7 @@ class Client:
         namespace: str | None = None,
     ) -> None:
         self._arguments = (kubeconfig, context, namespace)
-        self._lock = threading.Lock()
+        self._lock = _background.lock()
         self._api: Api | None = None
         self._process = 0
 
@@ -54,6 +55,21 @@ class Client:
 
 
 _default_client = Client()
+#: The leases without a name whose release nobody has waited for. Only the background loop changes it.
+_unreleased: WeakSet[Holding] = WeakSet()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_unreleased.clear)
+
+
+@atexit.register
+def _release_all() -> None:
+    """A greenlet or a daemon thread does not leave its `with` block when the program ends."""
+
+    async def release() -> None:
+        await asyncio.gather(*(holding.release() for holding in list(_unreleased)))
+
+    if _unreleased:
+        _background.wait_at_exit(_background.submit(release()))
 
 
 @dataclass
@@ -169,7 +185,23 @@ class _Lease:
     def _start(self) -> "Future[None]":
         self._process = os.getpid()
         self._holding = Holding(self._client.api(), self._wanted)
-        return _background.submit(self._holding.acquire())
+        return _background.submit(self._acquire(self._holding))
+
+    async def _acquire(self, holding: Holding) -> None:
+        if not self._wanted.name:
+            _unreleased.add(holding)
+        try:
+            await holding.acquire()
+        except LeaseError:
+            _unreleased.discard(holding)
+            raise
+
+    def _release(self) -> "Future[None]":
+        async def release(holding: Holding) -> None:
+            await holding.release()
+            _unreleased.discard(holding)
+
+        return _background.submit(release(self._held()))
 
     def _held(self) -> Holding:
         if self._holding is None:
@@ -246,12 +278,16 @@ class Proxy(_Lease):
             # The process may end before the background loop has deleted the waiting lease.
             self.__exit__(None, None, None)
             raise
+        except BaseException:
+            # A timeout of gevent, for example, can come just after the lease was granted.
+            _background.call(self._held().start_release)
+            raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        _background.submit(self._held().release()).result()
+        self._release().result()
 
     def banned(self, *, status: int | None = None, bytes: int = 0) -> None:
         """The site has banned the exit. Lets it rest for this site, and continues on another one."""
@@ -320,7 +356,7 @@ class AsyncProxy(_Lease):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         # The lease is released also if this task is cancelled.
-        await asyncio.shield(asyncio.wrap_future(_background.submit(self._held().release())))
+        await asyncio.shield(asyncio.wrap_future(self._release()))
 
     async def banned(self, *, status: int | None = None, bytes: int = 0) -> None:
         """The site has banned the exit. Lets it rest for this site, and continues on another one."""

@@ -1,0 +1,122 @@
+"""Programs that gevent patches: greenlets.py PROGRAM URL MOMENT. The moment says when the patch comes."""
+
+import asyncio
+import logging
+import os
+import sys
+from contextlib import ExitStack
+
+import gevent
+import gevent.queue
+from gevent import monkey
+
+program, url, moment = sys.argv[1:]
+if moment == "first":
+    monkey.patch_all()
+
+from crawl_leases import Client, _background, alease, lease  # noqa: E402
+
+if moment == "after-lease":
+    with lease("six"):
+        pass
+if moment != "first":
+    monkey.patch_all()
+
+# These must come after the patch, because they derive classes from those of `ssl`.
+import requests  # noqa: E402
+
+from crawl_leases.requests import LeaseSession  # noqa: E402
+
+
+def lease_object(name):
+    return _background.submit(Client().api().get(name)).result()
+
+
+def run_all(function, count):
+    gevent.joinall([gevent.spawn(function, number) for number in range(count)], raise_error=True)
+
+
+def share():
+    """The program keeps asyncio and its greenlets, and leaves a lease and a session open when it ends."""
+
+    async def in_asyncio():
+        async with alease("six") as proxy:
+            return proxy.exit_ip
+
+    def wait_for_slot():
+        with lease("one") as proxy:
+            return requests.get(url, proxies=proxy.requests).ok
+
+    def stay(entered):
+        with lease("six"):
+            entered.set()
+            gevent.event.Event().wait()
+
+    with lease("one", ttl=10) as proxy:
+        # Django refuses queries if there is one.
+        assert asyncio._get_running_loop() is None
+        assert asyncio.run(in_asyncio())
+        waiting = gevent.spawn(wait_for_slot)
+        name = proxy.exit.lease_name
+        granted = lease_object(name).status["expiresAt"]
+        while lease_object(name).status["expiresAt"] == granted:
+            gevent.sleep(0.2)
+        assert not waiting.ready()
+    assert waiting.get()
+    gevent.spawn(stay, entered := gevent.event.Event())
+    entered.wait()
+    assert LeaseSession("six").get(url).ok
+
+
+def crowd():
+    """Hundreds of greenlets, many of which are interrupted. The handler of the log lets the others run."""
+    handler = logging.Handler()
+    handler.emit = lambda record: gevent.sleep(0.001)
+    logging.basicConfig(level=logging.DEBUG, handlers=[handler])
+    logging.getLogger("urllib3").setLevel(logging.WARNING)
+
+    def fetch(number):
+        with gevent.Timeout(number / 1000, False):
+            session.get(url)
+        assert session.get(f"{url}/{number}").ok
+
+    def hold(number):
+        with gevent.Timeout(number / 100, False), lease("six"):
+            pass
+        with lease("six") as proxy:
+            assert requests.get(url, proxies=proxy.requests).ok
+            proxy.ok()
+
+    with LeaseSession("six") as session:
+        run_all(fetch, 300)
+    run_all(hold, 20)
+
+
+def leave():
+    """The program ends while its greenlets take one lease after the other."""
+
+    def work():
+        while True:
+            with lease("six") as proxy:
+                pages.put(requests.get(url, proxies=proxy.requests))
+
+    pages = gevent.queue.Queue()
+    for _ in range(10):
+        gevent.spawn(work)
+    for _ in range(10):
+        pages.get()
+
+
+def fork():
+    """The child leases for itself, and leaves the lease of its parent alone."""
+    with ExitStack() as stack:
+        proxy = stack.enter_context(lease("six"))
+        if (child := os.fork()) == 0:
+            stack.pop_all()
+            assert LeaseSession("six").get(url).ok
+            sys.exit()
+        assert os.waitpid(child, 0)[1] == 0
+        assert lease_object(proxy.exit.lease_name).phase == "Bound"
+
+
+globals()[program]()
