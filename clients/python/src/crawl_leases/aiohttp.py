@@ -49,6 +49,9 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         attempt = copy(original)
         attempt.headers = original.headers.copy()
         attempt.update_proxy(url, None, exit.aiohttp["proxy_headers"])
+        if exit.authorization and not attempt.is_ssl():
+            # aiohttp 3.12 sends the login only with the first request of a connection.
+            attempt.headers["Proxy-Authorization"] = exit.authorization
         response = await handler(attempt)
         _measure(attempt, response, meter)
         if self._reads_body:
