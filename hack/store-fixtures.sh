@@ -43,7 +43,7 @@ create() {
         "$group/$api_version" "$@" | kubectl create --raw "$api/${1,,}s" -f - >/dev/null
 }
 
-# create_leases FIRST LAST. With cooldowns, sessions and a lease under a ceiling, if the release has them.
+# create_leases FIRST LAST. With cooldowns, sessions, a lease under a ceiling and one of a crawl, if the release has them.
 create_leases() {
     local n spec
     for n in $(seq "$1" "$2"); do
@@ -57,29 +57,104 @@ create_leases() {
             spec+=',"keepsPace":true'
             create ProxySite "shop-$n.example" '"maxRequestsPerSecond":5'
         fi
+        if ((n == 12)) && [[ $resources = *proxyusages* ]]; then
+            spec+=',"keepsPace":true,"crawl":{"id":"shop","neededLeases":4}'
+        fi
         create ProxyLease "lease-$n" "$spec"
     done
 }
 
-# Lets the server learn a rate: two exits get ten pages in a second, and are then asked to wait for one.
+# report LEASE SPEC_FIELDS
+report() {
+    kubectl create --raw "$api/proxyleases/$1/report" -f - >/dev/null <<<"{\"spec\":{$2}}"
+}
+
+# create_proxy NAMESPACE NUMBER [OWNER_REFERENCE]
+create_proxy() {
+    kubectl create -n "$1" -f - <<YAML
+apiVersion: crawl.example.com/v1alpha1
+kind: Proxy
+metadata: {name: p$2, ownerReferences: [${3:-}]}
+spec: {mode: External, maxLeases: 5, endpoint: {host: 127.0.0.$2, port: 3128}}
+YAML
+    kubectl patch -n "$1" proxy "p$2" --subresource=status --type=merge -p "status:
+      phase: Ready
+      endpoint: {scheme: http, host: 127.0.0.$2, port: 3128}
+      exitIP: 203.0.113.$2
+      conditions: [{type: Healthy, status: 'True', reason: ProbeSucceeded, message: '', lastTransitionTime: '2026-01-01T00:00:00Z'}]"
+}
+
+# create_pool NAME NUMBER_OF_ITS_PROXY SPEC_FIELDS
+create_pool() {
+    local uid
+    kubectl create -n fleet -f - <<YAML
+apiVersion: crawl.example.com/v1alpha1
+kind: ProxyPool
+metadata: {name: $1}
+spec: {$3, template: {spec: {provider: local}}}
+YAML
+    uid=$(kubectl get -n fleet proxypool "$1" -o 'jsonpath={.metadata.uid}')
+    create_proxy fleet "$2" "{apiVersion: crawl.example.com/v1alpha1, kind: ProxyPool, name: $1, uid: $uid, controller: true}"
+    wait_until 120 "the pool $1" kubectl get -n fleet proxyendpoint "p$2"
+}
+
+# has_learned HOST. Since 0.4.0, each host has its own rate, which the server learns when an exit works after its pause.
+has_learned() {
+    local name
+    if [[ $resources != *proxyusages* ]]; then
+        kubectl wait -n crawlers proxysite/learned.example --for='jsonpath={.status.refusals}=2'
+        return
+    fi
+    for name in first second; do
+        report "$name" '"result":"OK","pace":{"successes":1,"milliseconds":1000,"heldBack":true}'
+    done
+    kubectl get -n crawlers proxysite/learned.example -o "jsonpath={.status.hosts[?(@.name=='$1')].learnedFor}" | grep EachExit
+}
+
+# learn_rate HOST PAGES: two exits get so many pages in a second, and are then asked to wait for one.
 learn_rate() {
-    local name pace='{"successes":10,"milliseconds":1000,"heldBack":true}'
+    local name pace='{"successes":'$2',"milliseconds":1000,"heldBack":true}'
     for name in first second; do
-        create ProxyLease "$name" '"target":"learned.example","keepsPace":true'
+        create ProxyLease "$name" '"target":"'"$1"'","keepsPace":true'
     done
     for name in first second; do
-        kubectl create --raw "$api/proxyleases/$name/report" -f - >/dev/null \
-            <<<'{"spec":{"result":"RateLimited","retryAfterSeconds":1,"pace":'"$pace"'}}'
+        report "$name" '"result":"RateLimited","retryAfterSeconds":1,"pace":'"$pace"
     done
-    wait_until 120 "the learned rate" kubectl wait -n crawlers proxysite/learned.example --for='jsonpath={.status.refusals}=2'
+    wait_until 120 "the learned rate" has_learned "$1"
     kubectl delete -n crawlers proxyleases first second
+}
+
+has_stored_usage() {
+    "$program" backup --store "redb://$dir/leases.redb" | grep -a '"cost":"12"'
+}
+
+has_no_endpoints() {
+    [ -z "$(kubectl get proxyendpoints -n fleet -o name)" ]
+}
+
+# A ban closes the pool fleet/cheap for closed.example, and a crawl then spends 12 in fleet/dear. The pools are deleted
+# afterwards, so that the store has the same five proxies as the others.
+fall_back() {
+    local spec='"poolRef":{"namespace":"fleet","name":"cheap"},"target":"closed.example"'
+    kubectl create namespace fleet
+    create_pool dear 6 'pricePerGB: "4", budgetPerDay: "10"'
+    create_pool cheap 7 'fallbackPools: [dear]'
+    create ProxyLease cheap "$spec"
+    report cheap '"result":"Banned","then":"Release"'
+    wait_until 120 "the closed pool" kubectl wait -n crawlers proxysite/closed.example --for='jsonpath={.status.closedPools[0].name}=cheap'
+    create ProxyLease dear "$spec"
+    report dear '"result":"OK","inTraffic":true,"traffic":{"ok":7,"refusals":3,"errors":2,"bytes":3000000000}'
+    kubectl delete -n crawlers proxyleases cheap dear --ignore-not-found
+    kubectl delete -n fleet proxies,proxypools --all
+    wait_until 120 "the end of the pools" has_no_endpoints
+    wait_until 120 "the stored usage" has_stored_usage
 }
 
 # save STATE SIGNAL
 save() {
     local out=apiserver/tests/stores/$release/$1 file
     mkdir -p "$out"
-    kubectl get "$resources" -n crawlers -o json | gzip -9n >"$out/served.json.gz"
+    kubectl get "$resources" --all-namespaces -o json | gzip -9n >"$out/served.json.gz"
     if "$program" backup --help >/dev/null 2>&1; then
         "$program" backup --store "redb://$dir/leases.redb" | gzip -9n >"$out/leases.backup.gz"
     fi
@@ -96,17 +171,7 @@ kubectl create namespace crawlers
 kubectl apply -f config/crd
 kubectl wait --for=condition=Established --timeout=120s -f config/crd
 for n in 1 2 3 4 5; do
-    kubectl create -n crawlers -f - <<YAML
-apiVersion: crawl.example.com/v1alpha1
-kind: Proxy
-metadata: {name: p$n}
-spec: {mode: External, maxLeases: 5, endpoint: {host: 127.0.0.$n, port: 3128}}
-YAML
-    kubectl patch -n crawlers proxy "p$n" --subresource=status --type=merge -p "status:
-      phase: Ready
-      endpoint: {scheme: http, host: 127.0.0.$n, port: 3128}
-      exitIP: 203.0.113.$n
-      conditions: [{type: Healthy, status: 'True', reason: ProbeSucceeded, message: '', lastTransitionTime: '2026-01-01T00:00:00Z'}]"
+    create_proxy crawlers "$n"
 done
 "$bin/devcluster" --dir "$dir/cluster" register "$group" "$api_version" "$port" >"$dir/registered"
 
@@ -120,19 +185,26 @@ if kubectl get --raw "$api/proxysites" >/dev/null 2>&1; then
     create ProxySite ceiling.example '"maxRequestsPerSecond":20'
     create ProxySite per-exit.example '"maxRequestsPerSecondPerExit":0.5'
 fi
+if kubectl get --raw "$api/proxyusages" >/dev/null 2>&1; then
+    resources+=,proxyusages
+    create ProxySite timeout.example '"maxRequestsPerSecond":20,"shareTimeoutSeconds":60'
+fi
 create ProxyLease released ''
 create_leases 1 10
 stop TERM
 
 serve
 if [[ $resources = *proxycooldowns* ]]; then
-    kubectl create --raw "$api/proxyleases/released/report" -f - >/dev/null \
-        <<<'{"spec":{"result":"Banned","target":"banned.example"}}'
+    report released '"result":"Banned","target":"banned.example"'
 fi
 kubectl delete --raw "$api/proxyleases/released" >/dev/null
 if [[ $resources = *proxysites* ]]; then
     create ProxySite blocked.example '"blocked":true'
-    learn_rate
+    learn_rate learned.example 10
+fi
+if [[ $resources = *proxyusages* ]]; then
+    learn_rate api.learned.example 40
+    fall_back
 fi
 create_leases 11 20
 create ProxyLease waiting '"waitSeconds":300,"selector":{"matchLabels":{"geo":"nowhere"}}'

@@ -11,7 +11,10 @@ use std::time::Duration;
 
 use aggregated_api::store::redb::{Options, RedbStore};
 use aggregated_api::store::{Error, Op, REVISION_SKIP, Store};
+use crawl_api::pool::ProxyPool;
 use flate2::read::GzDecoder;
+use lease_apiserver::allocator::pool_info::{PoolInfo, PoolKey};
+use lease_apiserver::allocator::testing;
 use lease_apiserver::data_format;
 use runtime_kit::SteppedClock;
 use serde_json::{Value, json};
@@ -24,6 +27,21 @@ const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stores");
 const DATABASE: &str = "leases.redb";
 const JOURNAL: &str = "leases.redb.journal";
 const CRAWLER: Caller = Caller::named("crawler");
+const USAGES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyusages";
+
+impl Server {
+    /// Adds a pool or changes it, as the watch would.
+    pub(super) fn pool_with_spec(&self, namespace: &str, name: &str, mut spec: Value) -> PoolKey {
+        spec["template"] = json!({"spec": {"mode": "External"}});
+        let pool = json!({"metadata": {"name": name, "namespace": namespace}, "spec": spec});
+        let pool: ProxyPool = serde_json::from_value(pool).unwrap();
+        let (key, info) = (PoolKey::of(&pool).unwrap(), PoolInfo::of(&pool));
+        self.context.allocator.observe_pool(&key, Some(info));
+        self.context.cluster.insert_pool(key.clone(), pool);
+        self.context.usage.enforce_budgets();
+        key
+    }
+}
 
 /// A copy of a store, and the objects that its server returned last.
 struct Fixture {
@@ -75,7 +93,7 @@ impl Fixture {
         self.start_on(Arc::new(self.open().unwrap())).await
     }
 
-    /// At the time at which the store was written, and with the same proxies.
+    /// At the time at which the store was written, so that no daily usage has aged out, and with the same proxies.
     async fn start_on(&self, store: Arc<dyn Store>) -> Server {
         data_format::check_and_record(&*store).await.unwrap();
         let leases = self.served("ProxyLease");
@@ -125,6 +143,8 @@ impl Fixture {
         let sites = self.served("ProxySite").into_iter();
         let sites: Vec<_> = sites.map(lasting_fields_of_site).collect();
         assert_contains(&json!(collections.sites.list()), &json!(sites), "ProxySite");
+        let usages = &server.read(USAGES).await.unwrap()["items"];
+        assert_contains(usages, &json!(self.served("ProxyUsage")), "ProxyUsage");
         assert_eq!(collections.endpoints.list().len(), 5);
         assert_eq!(server.active(), 20);
         assert_eq!(self.fill(&server).await, 5);
@@ -138,10 +158,15 @@ fn token(lease: &Value) -> i64 {
 
 /// Leaves out the part of the status that describes the running crawls, because a new server measures it again.
 fn lasting_fields_of_site(site: &Value) -> Value {
-    let status = json!({
+    let mut status = json!({
         "learnedRequestsPerSecond": site["status"]["learnedRequestsPerSecond"],
         "learnedFor": site["status"]["learnedFor"],
     });
+    for list in ["hosts", "closedPools"] {
+        if let Some(entries) = site["status"].get(list) {
+            status[list] = entries.clone();
+        }
+    }
     json!({"metadata": site["metadata"], "spec": site["spec"], "status": status})
 }
 
@@ -169,7 +194,7 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 #[tokio::test]
 async fn the_stores_of_earlier_releases_open_whole() {
     let stores: Vec<_> = paths_in(STORES).flat_map(paths_in).collect();
-    assert!(stores.len() >= 8);
+    assert!(stores.len() >= 10);
     for path in stores {
         println!("{}", path.display());
         let fixture = Fixture::unpack(&path);
@@ -188,6 +213,8 @@ async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
         "dbb9e31/closed",
         "13aff22e/killed",
         "13aff22e/closed",
+        "e3f7aff5/killed",
+        "e3f7aff5/closed",
     ] {
         let fixture = Fixture::unpack(name);
         assert_sessions_and_cooldowns_apply(&fixture.start().await).await;
@@ -196,7 +223,12 @@ async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
 
 #[tokio::test]
 async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
-    for name in ["13aff22e/killed", "13aff22e/closed"] {
+    for name in [
+        "13aff22e/killed",
+        "13aff22e/closed",
+        "e3f7aff5/killed",
+        "e3f7aff5/closed",
+    ] {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
         let create = async |site: &str| {
@@ -221,6 +253,50 @@ async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
         let denied = create("blocked").await;
         let cause = &denied["details"]["causes"][0]["reason"];
         assert_eq!(cause, "SiteBlocked", "{name}: {denied}");
+    }
+}
+
+#[tokio::test]
+async fn the_rates_of_hosts_of_earlier_releases_still_apply() {
+    for name in ["e3f7aff5/killed", "e3f7aff5/closed"] {
+        let fixture = Fixture::unpack(name);
+        let server = fixture.start().await;
+        // This host has accepted 20 requests a second, and the domain itself five.
+        let spec = json!({"target": "api.learned.example", "keepsPace": true});
+        let (_, granted) = server.create(&CRAWLER, &lease("api", &spec)).await;
+        let rate = granted["status"]["pace"]["requestsPerSecond"].as_f64();
+        assert!(
+            rate.is_some_and(|rate| (18.0..=20.0).contains(&rate)),
+            "{name}: {granted}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn closed_pools_and_spent_budgets_of_earlier_releases_still_apply() {
+    for name in ["e3f7aff5/killed", "e3f7aff5/closed"] {
+        let fixture = Fixture::unpack(name);
+        let server = fixture.start().await;
+        // These proxies have no cooldown, so only the closed pool can keep a lease away from them.
+        for (pool, spec) in [
+            ("cheap", json!({"fallbackPools": ["dear"]})),
+            ("dear", json!({"budgetPerDay": "12"})),
+        ] {
+            let mut proxy = testing::proxy(pool, 5);
+            proxy.pool = Some(server.pool_with_spec("fleet", pool, spec));
+            server.context.allocator.observe_proxy(proxy);
+        }
+        let create = async |site: &str| {
+            let pool = json!({"namespace": "fleet", "name": "cheap"});
+            let spec = json!({"poolRef": pool, "target": format!("{site}.example")});
+            server.create(&CRAWLER, &lease(site, &spec)).await.1
+        };
+        assert_eq!(create("open").await["status"]["pool"], "cheap", "{name}");
+        let denied = create("closed").await;
+        let cause = &denied["details"]["causes"][0]["reason"];
+        assert_eq!(cause, "BudgetSpent", "{name}: {denied}");
+        server.pool_with_spec("fleet", "dear", json!({"budgetPerDay": "12.01"}));
+        assert_eq!(create("closed").await["status"]["pool"], "dear", "{name}");
     }
 }
 
