@@ -12,6 +12,10 @@ mod crawl_api_0_2_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../released/0.3.0/crawl_api.rs"]
 mod crawl_api_0_3_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../released/0.4.0/crawl_api.rs"]
+mod crawl_api_0_4_0;
 
 use std::path::Path;
 use std::process::Command;
@@ -63,6 +67,11 @@ fn chart_values_stay() {
 #[test]
 fn metrics_and_their_labels_stay() {
     check("metrics", None);
+}
+
+#[test]
+fn names_of_the_npm_package_stay() {
+    check("npm", None);
 }
 
 #[test]

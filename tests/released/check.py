@@ -1,6 +1,6 @@
 """Fails if a name that was released is gone. The lists beside this file have a name on each line.
 
-Usage: check.py chart-values | metrics | programs | python | flags FOLDER_OF_PROGRAMS | lease-api OPENAPI_FILE
+Usage: check.py chart-values | metrics | npm | programs | python | flags FOLDER_OF_PROGRAMS | lease-api OPENAPI_FILE
 
 With RECORD_RELEASE=1, today's names are added to the list. None is ever removed.
 """
@@ -94,13 +94,15 @@ def lease_api(openapi_file: str) -> Iterator[str]:
 
 def metrics() -> Iterator[str]:
     """The installation test compares the page with the servers, but not its first table: for that, the code counts."""
-    code = "".join(file.read_text("utf-8") for file in REPOSITORY.glob("src/**/*.rs"))
-    server, is_scraped = "proxy-operator", False
+    files = [*REPOSITORY.glob("src/**/*.rs"), *REPOSITORY.glob("apiserver/src/**/*.rs")]
+    code = "".join(file.read_text("utf-8") for file in files)
+    section = None
     for line in (REPOSITORY / "docs/metrics.md").read_text("utf-8").splitlines():
         if line.startswith("## "):
-            server, is_scraped = line.removeprefix("## "), True
+            section = line.removeprefix("## ")
         row = re.match(r"\| `(\w+)` \| (\w+) \|([^|]*)\|", line)
-        if row and (is_scraped or f'"{row[1]}"' in code):
+        if row and (section or f'"{row[1]}"' in code):
+            server = section or ("lease-apiserver" if row[1].startswith("lease_apiserver_") else "proxy-operator")
             yield f"{server} {row[1]}: {row[2]}"
             yield from (f"{server} {row[1]}{{{label}}}" for label in re.findall(r"\w+", row[3]))
 
@@ -150,6 +152,34 @@ def python() -> Iterator[str]:
         yield from re.findall(r'"(CRAWL_LEASES_\w+)"', file.read_text("utf-8"))
 
 
+def typescript_exports(file: Path) -> Iterator[tuple[str, list[str]]]:
+    """The names that a module exports, each with its members. This relies on the layout of the formatter."""
+    text = re.sub(r"/\*.*?\*/", "", file.read_text("utf-8"), flags=re.DOTALL)
+    for names, module in re.findall(r'^export (?:type )?\{([^}]*)\} from "(.*)\.js"', text, re.MULTILINE):
+        declared = dict(typescript_exports(file.parent / f"{module}.ts"))
+        yield from ((name, declared[name]) for name in re.findall(r"\b(?!type\b)\w+", names))
+    for name in re.findall(r"^export (?:async function|function|const|type) (\w+)", text, re.MULTILINE):
+        yield name, []
+    for name, body in re.findall(r"^export (?:interface|class) (\w+)(.*?)^\}", text, re.MULTILINE | re.DOTALL):
+        members = re.findall(r"^(?:  (?:async )?|  +readonly )(\w+)(\??)[:(]", body, re.MULTILINE)
+        yield name, [*(member for member, _ in members), *(f"{member} is optional" for member, mark in members if mark)]
+
+
+def npm() -> Iterator[str]:
+    """Reads the source, so that this needs no npm. The package also passes on the forwarder's error reasons."""
+    package = REPOSITORY / "clients/js"
+    for path, file in json.loads((package / "package.json").read_bytes())["exports"].items():
+        module = "crawl-leases" + path.removeprefix(".")
+        for name, members in typescript_exports(package / f"src/{Path(file).stem}.ts"):
+            yield f"{module} {name}"
+            yield from (f"{module} {name}.{member}" for member in members)
+    code = "".join(file.read_text("utf-8") for file in package.glob("src/**/*.ts"))
+    reasons = re.findall(r'new LeaseError\(\s*"(\w+)"', code)
+    refusals = (REPOSITORY / "crates/forwarder/src/refusal.rs").read_text("utf-8")
+    reasons += re.findall(r'^    (\w+): [A-Z_]+, "', refusals, re.MULTILINE)
+    yield from (f"error reason {reason}" for reason in reasons)
+
+
 def programs() -> Iterator[str]:
     """The files in the folders of the releases, with their checksums. So a file that is edited counts as gone."""
     for file in HERE.glob("[0-9]*/**/*"):
@@ -163,6 +193,7 @@ def main(name: str, *args: str) -> None:
         "flags": flags,
         "lease-api": lease_api,
         "metrics": metrics,
+        "npm": npm,
         "programs": programs,
         "python": python,
     }

@@ -476,7 +476,8 @@ spec:
                 default: 600
                 description: >-
                   How long an instance may take until it runs and has an address, in seconds.
-                  After that it is replaced.
+                  After that it is replaced. Once it has an address, it has the same time again to
+                  pass its first probe before it counts as unhealthy.
                 format: int32
                 maximum: 86400.0
                 minimum: 1.0

@@ -52,6 +52,11 @@ spec:
       name: Reason
       priority: 1
       type: string
+    - description: What all members cost per hour
+      jsonPath: .status.pricePerHour
+      name: Price
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -116,6 +121,10 @@ spec:
                         type: object
                     type: object
                 type: object
+              budgetPerDay:
+                description: "What each leasing namespace may spend on this pool's traffic in a day (UTC): a decimal number in quotes, such as \"20\". Its leases then wait for the next day. This needs `pricePerGB`. Default: no limit."
+                maxLength: 16
+                type: string
               external:
                 description: Members that somebody else runs, such as the proxies of a vendor.
                 properties:
@@ -145,6 +154,13 @@ spec:
                 required:
                 - listFrom
                 type: object
+              fallbackPools:
+                description: "Other pools of this namespace, the cheapest first. While a site refuses this pool, its leases get the next one that their holder may lease. Default: none."
+                items:
+                  maxLength: 57
+                  type: string
+                maxItems: 4
+                type: array
               ipv6PrefixLength:
                 description: "With 64, all IPv6 addresses of one /64 count as one exit for cooldowns, `maxLeasesPerTarget` and the pace. Default: 128, so each address is an exit."
                 format: int32
@@ -206,7 +222,7 @@ spec:
                       description: Whether new members avoid this placement. Existing ones stay.
                       type: boolean
                     pricePerHour:
-                      description: "The price of an instance per hour, for `limits.pricePerHour`: a decimal number such as \"0.0084\". All prices have the same currency. Default: 0."
+                      description: "The price of an instance per hour, for `status.pricePerHour` and `limits.pricePerHour`: a decimal number such as \"0.0084\". All prices have the same currency. Default: 0."
                       maxLength: 16
                       pattern: ^[0-9]{1,9}([.][0-9]{1,6})?$
                       type: string
@@ -228,15 +244,19 @@ spec:
                   type: object
                 maxItems: 32
                 type: array
+              pricePerGB:
+                description: "What 1,000,000,000 bytes cost, sent or received: a decimal number in quotes, such as \"4.00\". All prices have the same currency. Default: 0."
+                maxLength: 16
+                type: string
               replaceBanned:
-                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Default: banned members stay."
+                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Unless `limits.createsPerHour` is set, the limit for an hour is `replicas` replacements, or three in a smaller pool. Default: banned members stay."
                 properties:
                   minCooldownSeconds:
                     default: 300
                     description: >-
-                      A member is replaced if its cooldown will last longer than this, in seconds.
-                      The first cooldown after a ban lasts 10 to 20 minutes, and none lasts longer than a
-                      day.
+                      A member is replaced if its cooldown will last longer than this, in seconds. By
+                      default, the first cooldown after a ban lasts 10 to 20 minutes. None lasts
+                      longer than a day.
                     format: int32
                     maximum: 86000.0
                     minimum: 0.0
@@ -724,7 +744,8 @@ spec:
                         default: 600
                         description: >-
                           How long an instance may take until it runs and has an address, in seconds.
-                          After that it is replaced.
+                          After that it is replaced. Once it has an address, it has the same time again to
+                          pass its first probe before it counts as unhealthy.
                         format: int32
                         maximum: 86400.0
                         minimum: 1.0
@@ -830,6 +851,25 @@ spec:
                 ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128,
                 which counts each address
               rule: "!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]"
+            - fieldPath: .fallbackPools
+              message: "fallbackPools can name only pools of the same namespace: write each name in lower case, and without a namespace"
+              rule: "!has(self.fallbackPools) || self.fallbackPools.all(a, a.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'))"
+            - fieldPath: .fallbackPools
+              message: "fallbackPools names a pool twice: list each pool once, the cheapest first"
+              rule: "!has(self.fallbackPools) || self.fallbackPools.all(a, self.fallbackPools.exists_one(b, a == b))"
+            - fieldPath: .pricePerGB
+              message: "pricePerGB must be a number from 0 with at most 9 digits before the point and 6 after it: write it like '4.00', without a currency"
+              rule: "!has(self.pricePerGB) || self.pricePerGB.matches('^[0-9]{1,9}([.][0-9]{1,6})?$')"
+            - fieldPath: .budgetPerDay
+              message: "budgetPerDay must be a number above 0 with at most 9 digits before the point and 6 after it: write it like '20', without a currency"
+              rule: "!has(self.budgetPerDay) || self.budgetPerDay.matches('^[0-9]{1,9}([.][0-9]{1,6})?$')"
+            - fieldPath: .budgetPerDay
+              message: "budgetPerDay cannot be 0: leave it out for no limit, or stop new leases with kubectl px cordon --pool"
+              rule: "!has(self.budgetPerDay) || !self.budgetPerDay.matches('^[0.]+$')"
+            - fieldPath: .pricePerGB
+              message: "budgetPerDay needs a pricePerGB above 0, because free traffic never uses it up: set the price, or remove the budget"
+              reason: FieldValueRequired
+              rule: "!has(self.budgetPerDay) || (has(self.pricePerGB) && self.pricePerGB.matches('[1-9]'))"
             - fieldPath: .template.spec.auth
               message: "auth.secretRef is required when exit.mode is Session: it has the password that belongs to the user name with the session"
               reason: FieldValueRequired
@@ -891,6 +931,18 @@ spec:
                       - lastReplacementTime
                       - newAfter
                       type: object
+                    type: array
+                  startTimes:
+                    description: >-
+                      When the replacements of the last hour began. Empty if the pool has
+                      `limits.createsPerHour`.
+                    items:
+                      description: >-
+                        Time is a wrapper around time.Time which supports correct marshaling to YAML
+                        and JSON. Wrappers are provided for many of the factory methods that the time
+                        package offers.
+                      format: date-time
+                      type: string
                     type: array
                 type: object
               conditions:
@@ -968,6 +1020,11 @@ spec:
                   has seen the object.
                 format: int64
                 type: integer
+              pricePerHour:
+                description: >-
+                  What all members cost per hour by `placements[].pricePerHour`, including those
+                  that are surplus or being deleted. Missing if no placement has a price.
+                type: string
               readyReplicas:
                 default: 0
                 description: Members that can be leased.
@@ -1000,6 +1057,9 @@ spec:
         x-kubernetes-validations:
         - message: "the name of a pool has at most 57 characters: it is a label of its members, and their names are longer"
           rule: size(self.metadata.name) <= 57
+        - fieldPath: .spec.fallbackPools
+          message: "a pool cannot fall back to itself: remove its own name from fallbackPools"
+          rule: "!has(self.spec.fallbackPools) || !(self.metadata.name in self.spec.fallbackPools)"
     served: true
     storage: true
     subresources:

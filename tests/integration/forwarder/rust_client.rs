@@ -8,6 +8,10 @@ mod released_0_2_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../../released/0.3.0/lease_client.rs"]
 mod released_0_3_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../../released/0.4.0/lease_client.rs"]
+mod released_0_4_0;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +43,14 @@ async fn released_crawlers_get_their_pages_after_a_rate_limit_and_a_ban() {
     let block = json!({"blocked": true});
     fleet.limit_site("blocked.example", block).await;
     let crawl = released_0_3_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
+    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
+    assert!(fleet.leases().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_crawlers_leave_a_refused_exit_and_rotate() {
+    let fleet = Fleet::start("rust-client-released-rotation", |_| {}).await;
+    let crawl = released_0_4_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
     timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
     assert!(fleet.leases().await.is_empty());
 }

@@ -6,14 +6,25 @@ import re
 import runpy
 import subprocess
 import sys
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from conftest import REPOSITORY
+from crawling.node import connect, write_program
 from crawling.proxy_sites import apply_site
-from crawling.web import DIRECT
+from crawling.system import kubectl, namespace, pools, wait_for
+from crawling.usage import usage
+from crawling.web import DIRECT, EXITS, FORBIDDEN, Site, Web
+from released_sites import require_login, require_pass
+from test_forwarder import installed_chromium
 
 RELEASED = REPOSITORY / "tests/released"
 ENVIRONMENT = {"PYTHONPATH": str(REPOSITORY / "clients/python/src"), "PYTHONDONTWRITEBYTECODE": "1"}
+QUIET_CRAWLEE = {"CRAWLEE_LOG_LEVEL": "ERROR", "CRAWLEE_PERSIST_STORAGE": "false"}
+#: So many exits are in the cheap list of an owner, and the others are in the expensive one.
+CHEAP = 4
 
 
 def programs(pattern):
@@ -21,7 +32,7 @@ def programs(pattern):
 
 
 def start_site(web, kind):
-    """Starts one of the sites that tests/released/0.3.0/README.md describes."""
+    """Starts one of the sites that the READMEs in tests/released describe."""
     site = web.site()
     match kind:
         case "BANNING":
@@ -34,16 +45,31 @@ def start_site(web, kind):
             apply_site(site, blocked=True)
         case "CEILING":
             apply_site(site, maxRequestsPerSecond=20)
+        case "LOGIN":
+            require_login(site)
+        case "AWS":
+            require_pass(site, 202, "x-amzn-waf-action")
+        case "CLOUDFLARE":
+            require_pass(site, 403, "cf-mitigated")
+        case "CLOSED":
+            site.policy = lambda visit: (
+                FORBIDDEN if visit.path == "/search" and visit.address in EXITS[:CHEAP] else None
+            )
         case _:
             raise ValueError(f"there is no site of the kind {kind}")
     return site
 
 
 @pytest.fixture
-def site_urls(web, name):
-    """The environment variables with the URLs of the sites that the program names."""
+def sites(web: Web, name: str) -> dict[str, Site]:
+    """The sites that the program names, by their environment variables."""
     variables = set(re.findall(r"\b[A-Z]+(?:_HTTPS)?_SITE\b", (RELEASED / name).read_text()))
-    sites = {variable: start_site(web, variable.partition("_")[0]) for variable in variables}
+    return {variable: start_site(web, variable.partition("_")[0]) for variable in variables}
+
+
+@pytest.fixture
+def site_urls(sites):
+    """The environment variables with the URLs of the sites that the program names."""
     yield {variable: f"{site.https if 'HTTPS' in variable else site.http}/" for variable, site in sites.items()}
     for variable, site in sites.items():
         assert bool(site.visits) != variable.startswith("BLOCKED"), variable
@@ -73,3 +99,78 @@ def test_a_released_script_succeeds(shop, site_urls, tmp_path, name):
     interpreter = sys.executable if name.endswith(".py") else "bash"
     run([interpreter, str(RELEASED / name), "six", f"{shop.http}/page"], tmp_path, **site_urls)
     assert shop.visits
+
+
+@pytest.fixture
+def large_pool(web: Web, shop: Site) -> Iterator[str]:
+    """The name of a new pool. It has slots for a forwarder that keeps the leases of several sites."""
+    name = f"released-{uuid.uuid4().hex[:8]}"
+    with pools(web, {name: (web.static, {"maxLeases": 16})}):
+        yield name
+
+
+def write_kubeconfig(folder: Path, token: str | None = None) -> str:
+    """Writes a kubeconfig for the crawler's namespace. Without a token, its user is the administrator."""
+    config = json.loads(kubectl("config", "view", "--raw", "--minify", "--flatten", "--output=json"))
+    config["contexts"][0]["context"]["namespace"] = namespace()
+    if token:
+        config["users"][0]["user"] = {"token": token}
+    (file := folder / "kubeconfig").write_text(json.dumps(config))
+    return str(file)
+
+
+@pytest.mark.parametrize("name", programs("roles/*.py"))
+def test_a_released_program_needs_only_its_own_role(
+    large_pool: str, sites: dict[str, Site], site_urls: dict[str, str], tmp_path: Path, name: str
+) -> None:
+    program = RELEASED / name
+    kubectl("apply", "-f", program.with_suffix(".yaml"))
+    kubeconfig = write_kubeconfig(tmp_path, kubectl("create", "token", program.stem).strip())
+    can_lease = ["kubectl", "auth", "can-i", "create", "proxyleases", "--quiet", "--kubeconfig", kubeconfig]
+    wait_for("the role", lambda: subprocess.run(can_lease).returncode == 0)
+    log = run([sys.executable, program, large_pool], tmp_path, KUBECONFIG=kubeconfig, **site_urls)
+    assert not re.search("is forbidden|may not", log), log
+    wait_for("the reported pages", lambda: usage(sites["CEILING_SITE"])["pages"])
+
+
+@pytest.mark.usefixtures("shop")
+@pytest.mark.parametrize("name", programs("owner.py"))
+def test_a_released_script_of_an_owner_succeeds(web: Web, site_urls: dict[str, str], tmp_path: Path, name: str) -> None:
+    lists = {"datacenter": web.static[:CHEAP], "residential": web.static[CHEAP:]}
+    for pool, urls in lists.items():
+        (tmp_path / f"{pool}.txt").write_text("\n".join(urls))
+    try:
+        run([sys.executable, RELEASED / name], tmp_path, KUBECONFIG=write_kubeconfig(tmp_path), **site_urls)
+    finally:
+        kubectl("delete", "proxypools,secrets", *lists, "--ignore-not-found")
+
+
+def browser_options() -> str:
+    """The options with which Playwright and Puppeteer start the Chromium of this machine, in JSON."""
+    chromium, flags = installed_chromium()
+    return json.dumps({"executablePath": chromium, "args": [*flags, "--no-sandbox"]})
+
+
+def run_in_node(name: str, pool: str, **variables: str) -> None:
+    file = write_program((RELEASED / name).read_text())
+    with connect(pool) as forwarder:
+        run(["node", file], file.parent, HTTPS_PROXY=forwarder, **QUIET_CRAWLEE, **variables)
+
+
+@pytest.mark.parametrize("name", [name for name in programs("node/*.mjs") if "browser" not in name])
+def test_a_released_program_for_node_succeeds(large_pool: str, site_urls: dict[str, str], name: str) -> None:
+    run_in_node(name, large_pool, **site_urls)
+
+
+@pytest.mark.parametrize("name", programs("node/browser*.mjs"))
+def test_a_released_program_for_a_browser_in_node_succeeds(
+    large_pool: str, site_urls: dict[str, str], name: str
+) -> None:
+    run_in_node(name, large_pool, LAUNCH_OPTIONS=browser_options(), **site_urls)
+
+
+@pytest.mark.parametrize("name", programs("node/*.mts"))
+def test_a_released_program_for_node_has_the_right_types(name: str) -> None:
+    file = write_program((RELEASED / name).read_text(), "program.mts")
+    options = ["--noEmit", "--strict", "--skipLibCheck", "--module", "node16", "--types", "node"]
+    subprocess.run([file.parents[2] / "node_modules/.bin/tsc", *options, file], cwd=file.parent, check=True)

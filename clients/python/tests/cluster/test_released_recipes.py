@@ -6,16 +6,18 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pytest
 import yaml
+from crawling.node import write_program
 from crawling.system import cooldowns, kubectl, pools, reserve_port, wait_for
-from crawling.web import DIRECT
-from test_docs import build_go_example, code_blocks, run_block
+from crawling.web import DIRECT, Web
+from test_docs import build_go_example, code_blocks, prepare_command, run_block
 from test_forwarder import SITE, Forwarder, with_installed_chromium
-from test_released import RELEASED, programs, run, start_site
+from test_released import QUIET_CRAWLEE, RELEASED, browser_options, programs, run, start_site
 
 from crawl_leases import Client
 
@@ -129,20 +131,58 @@ def connected(forwarder, pool):
         yield forwarder
 
 
+@pytest.fixture
+def connected_without_site(forwarder: Forwarder, pool: str) -> Iterator[Forwarder]:
+    with forwarder.running(*CONNECT, pool):
+        yield forwarder
+
+
 @each_recipe("forwarder")
 def test_a_released_recipe_uses_the_forwarder(connected, recipe):
     recipe.check(connected.run_block(recipe.language, recipe.text))
 
 
 @each_recipe("reports")
-def test_a_released_recipe_uses_a_forwarder_without_a_site(forwarder, pool, recipe):
-    with forwarder.running(*CONNECT, pool):
-        recipe.check(forwarder.run_block(recipe.language, with_pool(recipe.text, pool)))
+def test_a_released_recipe_uses_a_forwarder_without_a_site(connected_without_site, pool, recipe):
+    recipe.check(connected_without_site.run_block(recipe.language, with_pool(recipe.text, pool)))
 
 
 @each_recipe("go")
 def test_a_released_recipe_in_go_works(connected, recipe):
     recipe.check(connected.run_block("go", recipe.text, HTTPS_PROXY=f"http://account-7:x@{connected.address}"))
+
+
+@each_recipe("turns")
+def test_a_released_loop_in_go_gets_the_pages_that_are_not_forbidden(
+    web: Web, connected_without_site: Forwarder, recipe: Recipe
+) -> None:
+    forwarder = connected_without_site
+    command = prepare_command("go", forwarder.adapt(recipe.text), forwarder.folder)
+    for kind in ["BANNING", "BUSY"]:
+        site = start_site(web, kind)
+        recipe.check(forwarder.run(*command, *(f"{site.http}/{path}" for path in ["first", "forbidden", "last"])))
+        assert site.visits[0].was_refused and DIRECT not in site.addresses()
+
+
+def run_with_npm_package(forwarder: Forwarder, text: str) -> str:
+    return forwarder.run("node", write_program(text), HTTPS_PROXY=f"http://{forwarder.address}", **QUIET_CRAWLEE)
+
+
+@each_recipe("npm")
+def test_a_released_recipe_of_the_package_for_node_works(
+    connected_without_site: Forwarder, pool: str, recipe: Recipe
+) -> None:
+    recipe.check(run_with_npm_package(connected_without_site, with_pool(recipe.text, pool)))
+
+
+@each_recipe("npm-browser")
+def test_a_released_recipe_for_a_browser_in_node_works(
+    connected_without_site: Forwarder, pool: str, recipe: Recipe
+) -> None:
+    options = browser_options()
+    text = re.sub(r"launch\(.*\)", lambda _: f"launch({options})", with_pool(recipe.text, pool))
+    text = text.replace("requestHandler:", f"launchContext: {{ launchOptions: {options} }}, requestHandler:")
+    recipe.check(run_with_npm_package(connected_without_site, text))
 
 
 @each_recipe("node")
@@ -192,16 +232,20 @@ def test_a_released_worker_empties_its_queue_in_redis(forwarder, pool, tmp_path,
     port, sidecar = str(reserve_port()), f"127.0.0.1:{reserve_port()}"
     environment = forwarder.environment | {"QUEUE": f"127.0.0.1:{port}", "https_proxy": f"http://{sidecar}"}
     page, *refused = (f"https://{SITE}/{path}" for path in ("page", "forbidden", "limited"))
+    command = [part.replace('LeaseSession("crawler"', f'LeaseSession("{pool}"') for part in container["command"]]
+    if command != container["command"]:
+        # This worker would wait for more than a minute before it gives up a page that always gets 429.
+        refused.pop()
     with (
         started(["redis-server", "--bind", "127.0.0.1", "--port", port], cwd=tmp_path),
         forwarder.running(*CONNECT, pool, without_auth=sidecar),
     ):
         wait_for("Redis", lambda: redis("ping") == ["PONG"])
         redis("rpush", "crawler:waiting", page, *refused)
-        with started(container["command"], env=environment, stdout=subprocess.PIPE, text=True) as worker:
+        with started(command, env=environment, stdout=subprocess.PIPE, text=True) as worker:
             wait_for("an empty queue", lambda: redis("exists", "crawler:waiting", "crawler:running") == ["0"])
             worker.terminate()
             output, _ = worker.communicate(timeout=90)
         assert worker.returncode == 0
-        assert f"{page} {len('Hello, 127.0.1.1.')}" in output.splitlines()
+        assert f"{page} {len('Hello, 127.0.1.1.')}" in output.replace("fetched ", "").splitlines()
         assert sorted(redis("lrange", "crawler:failed", "0", "-1")) == refused

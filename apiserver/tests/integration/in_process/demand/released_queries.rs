@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use prometheus::proto::MetricType;
 use serde_json::{Value, json};
 
 use super::{CRAWLER, Server, wanted};
@@ -11,7 +12,9 @@ const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released")
 /// Starts a server in one of the states that the files of queries describe.
 async fn start_in(state: &str) -> Server {
     let server = Server::start().await;
-    server.pool("eu");
+    let price = json!({"pricePerGB": "4", "budgetPerDay": "10"});
+    let spec = if state == "spent" { price } else { json!({}) };
+    server.pool_with_spec("crawlers", "eu", spec);
     server.pool_member("a", 2);
     let create = async |name: &str, target: &str, wait: u32| {
         let mut lease = wanted(name, target);
@@ -30,23 +33,29 @@ async fn start_in(state: &str) -> Server {
         assert_eq!(create(name, "shop.example", 600).await, 201);
     }
     assert_eq!(create("denied", "shop.example", 0).await, 409);
+    if state == "spent" {
+        let counts = json!({"spec": {"ok": 7, "errors": 2, "bytes": 2_000_000_000}, "refusals": 3});
+        assert_eq!(server.renew_with(&CRAWLER, "first", &counts).await.0, 201);
+    }
     server
 }
 
-/// The gauges of the server, as the input of a test of promtool.
+/// The gauges and counters of the server, as the input of a test of promtool.
 fn input_series(server: &Server) -> Vec<Value> {
     let mut input = Vec::new();
     for family in server.registry.gather() {
-        if family.get_field_type() != prometheus::proto::MetricType::GAUGE {
-            continue;
-        }
         for metric in family.get_metric() {
+            let value = match family.get_field_type() {
+                MetricType::GAUGE => metric.get_gauge().get_value(),
+                MetricType::COUNTER => metric.get_counter().get_value(),
+                _ => continue,
+            };
             let labels = metric.get_label().iter();
             let labels = labels.map(|label| format!("{}={:?}", label.name(), label.value()));
             let labels = labels.collect::<Vec<_>>().join(",");
             input.push(json!({
                 "series": format!("{}{{{labels}}}", family.name()),
-                "values": metric.get_gauge().get_value().to_string(),
+                "values": value.to_string(),
             }));
         }
     }
@@ -69,7 +78,7 @@ fn released_queries() -> Vec<Value> {
 async fn promtool_gets_the_results_that_the_queries_had_in_their_release() {
     let queries = released_queries();
     let mut tests = Vec::new();
-    for state in ["banned", "full"] {
+    for state in ["banned", "full", "spent"] {
         let cases = queries.iter().filter_map(|case| {
             let samples = json!([{"labels": "{}", "value": case["results"].get(state)?}]);
             Some(json!({"expr": case["query"], "eval_time": "0s", "exp_samples": samples}))
