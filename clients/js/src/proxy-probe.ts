@@ -49,6 +49,7 @@ async function usesProxy(protocol: string, send: Send): Promise<boolean> {
   }).finally(() => {
     clearTimeout(timer);
     end.abort();
-    server.close().closeAllConnections();
+    server.close();
+    server.closeAllConnections();
   });
 }
