@@ -1,9 +1,10 @@
 import type { EventEmitter } from "node:events";
 import { type BrowserPage, isNetworkError, type Navigation, takeTurns } from "./browser.js";
 import { type Client3, type Client4, type LeasedClient, wrapClient3, wrapClient4 } from "./crawlee-http.js";
+import { leaseLists } from "./crawlee-lists.js";
 import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { FATAL_REASONS, LeaseError } from "./forwarder.js";
-import { check, checkOptions, type LeaseOptions, type SiteResponse } from "./options.js";
+import { check, checkOptions, type LeaseOptions } from "./options.js";
 import { openRelay, type Relay } from "./relay.js";
 import { isRefusal, Turns } from "./turns.js";
 
@@ -13,8 +14,6 @@ const LOCK_SECONDS = 60;
 /** These crawlers send requests that take no turn or use no proxy. JSDOM, for example, loads frames and styles itself. */
 const UNSUPPORTED = ["AdaptivePlaywrightCrawler", "JSDOMCrawler", "StagehandCrawler"];
 const USE_ANOTHER = "Use CheerioCrawler, HttpCrawler or PlaywrightCrawler of Crawlee 3.18 or 4";
-/** Crawlee takes the link to a spreadsheet for the link to its CSV file. */
-const GOOGLE_SHEET = /^(https:\/\/docs\.google\.com\/spreadsheets\/d\/[\w-]+).*/;
 const leasedPools = new WeakSet<BrowserPool>();
 
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
@@ -36,7 +35,6 @@ interface Options {
   proxyConfiguration?: unknown;
   respectRobotsTxtFile?: boolean | { userAgent?: string };
 }
-type Source = { requestsFromUrl?: unknown; regex?: RegExp };
 interface Crawler {
   httpClient: Client3 | Client4;
   browserPool: BrowserPool;
@@ -192,30 +190,5 @@ function obeyRobotsFiles(crawler: Crawler, robots: RobotsFiles): void {
   crawler[name] = async (context) => {
     if (context.request.skipNavigation) await robots.beforeRequest(context.request);
     return handle(context);
-  };
-}
-
-/** The queue would download the list of `requestsFromUrl` without a proxy. */
-function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteResponse>): void {
-  async function* withLists(sources: Iterable<Source>) {
-    for await (const source of sources) {
-      if (typeof source?.requestsFromUrl !== "string") {
-        yield source;
-        continue;
-      }
-      const { requestsFromUrl, regex, ...shared } = source;
-      const { status, text } = await get(requestsFromUrl.replace(GOOGLE_SHEET, "$1/gviz/tq?tqx=out:csv"));
-      if (status >= 300) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${status}`);
-      const { extractUrls } = await import("@crawlee/utils");
-      const urls = extractUrls({ string: text, urlRegExp: regex });
-      if (!urls.length) process.emitWarning(`the list ${requestsFromUrl} contains no URL.`, "LeaseWarning");
-      for (const url of urls) yield { url, ...shared };
-    }
-  }
-  const add = crawler.addRequests.bind(crawler);
-  crawler.addRequests = (sources, options) => {
-    // Crawlee has its own error for what is no list.
-    const isList = typeof sources === "object" && (Symbol.iterator in sources || Symbol.asyncIterator in sources);
-    return add(isList ? withLists(sources as Iterable<Source>) : sources, options);
   };
 }

@@ -379,6 +379,19 @@ def test_lists_and_extra_requests_of_crawlee_use_leases(forwarder, shop):
     assert {visit.path for visit in shop.visits} == {"/gone", "/list", "/1", "/2", "/1/extra", "/2/extra"}
 
 
+def test_crawlee_downloads_a_list_on_an_internal_host_itself(forwarder, shop):
+    """The proxies do not know the name localhost."""
+    text = """
+        import { createServer } from "node:http";
+        const lists = createServer((_, response) => response.end(page));
+        await new Promise((listens) => lists.listen(0, "localhost", listens));
+        const source = { requestsFromUrl: `http://localhost:${lists.address().port}/`, regex: /http\\S+/g };
+        await leaseCrawler(CheerioCrawler, {}, { requestHandler() {} }).run([source]);
+        lists.close().closeAllConnections();"""
+    run(forwarder, CHEERIO + text, page=f"{shop.http}/1")
+    assert [visit.path for visit in shop.visits] == ["/1"]
+
+
 def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(web, forwarder, shop):
     shop.ban_first(response=(403, {}, ""))
     cdn = web.site()

@@ -1,0 +1,44 @@
+import { lookup } from "node:dns/promises";
+import type { SiteResponse } from "./options.js";
+
+/** Crawlee takes the link to a spreadsheet for the link to its CSV file. */
+const GOOGLE_SHEET = /^(https:\/\/docs\.google\.com\/spreadsheets\/d\/[\w-]+).*/;
+/** This is localhost, or an address from the private ranges of RFC 1918, RFC 6598 and RFC 4193. */
+const INTERNAL =
+  /^(127\.0\.0\.1$|::1$|10\.|172\.(1[6-9]|2\d|3[01])\.|192\.168\.|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7])\.|f[cd]\w\w:)/;
+
+type Source = { requestsFromUrl?: unknown; regex?: RegExp };
+interface Crawler {
+  addRequests(sources: object, options?: object): Promise<unknown>;
+}
+
+/** The queue would download the list of `requestsFromUrl` without a proxy. */
+export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteResponse>): void {
+  async function* withLists(sources: Iterable<Source>) {
+    for await (const source of sources) {
+      if (typeof source?.requestsFromUrl !== "string" || (await isInternal(source.requestsFromUrl))) {
+        yield source;
+        continue;
+      }
+      const { requestsFromUrl, regex, ...shared } = source;
+      const { status, text } = await get(requestsFromUrl.replace(GOOGLE_SHEET, "$1/gviz/tq?tqx=out:csv"));
+      if (status >= 300) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${status}`);
+      const { extractUrls } = await import("@crawlee/utils");
+      const urls = extractUrls({ string: text, urlRegExp: regex });
+      if (!urls.length) process.emitWarning(`the list ${requestsFromUrl} contains no URL.`, "LeaseWarning");
+      for (const url of urls) yield { url, ...shared };
+    }
+  }
+  const add = crawler.addRequests.bind(crawler);
+  crawler.addRequests = (sources, options) => {
+    // Crawlee has its own error for what is no list.
+    const isList = typeof sources === "object" && (Symbol.iterator in sources || Symbol.asyncIterator in sources);
+    return add(isList ? withLists(sources as Iterable<Source>) : sources, options);
+  };
+}
+
+/** A list in the user's own network is on no site, and the exits could not reach it. */
+async function isInternal(url: string): Promise<boolean> {
+  const found = await lookup(new URL(url).hostname.replace(/^\[|\]$/g, "")).catch(() => undefined);
+  return INTERNAL.test(found?.address ?? "");
+}
