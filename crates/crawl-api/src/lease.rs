@@ -422,6 +422,10 @@ pub struct LeaseRenewal {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000_000))]
     pub refusals: Option<u32>,
+    /// How many of `spec.ok` are tunnels whose responses nobody has seen. They never open a closed pool.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000_000))]
+    pub tunnels: Option<u32>,
     /// Set in the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<LeaseRenewalStatus>,

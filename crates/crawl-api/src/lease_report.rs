@@ -38,12 +38,26 @@ pub struct RequestCounts {
     /// Requests that the site has refused. They are only counted, and start neither a pause nor a cooldown.
     #[schemars(range(max = 1_000_000_000))]
     pub refusals: u32,
+    /// How many of `ok` are tunnels whose responses nobody has seen. They never open a closed pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000_000))]
+    pub tunnels: Option<u32>,
 }
 
 impl RequestCounts {
     /// Joins the two parts that a renewal has.
     pub fn new(traffic: Traffic, refusals: u32) -> Self {
-        Self { traffic, refusals }
+        Self {
+            traffic,
+            refusals,
+            tunnels: None,
+        }
+    }
+
+    /// The successes whose response somebody has seen.
+    pub fn seen_successes(&self) -> i32 {
+        let tunnels = self.tunnels.unwrap_or(0);
+        self.traffic.ok.saturating_sub_unsigned(tunnels).max(0)
     }
 }
 
@@ -111,6 +125,10 @@ pub struct LeaseReportSpec {
     /// through the pool of this exit. That may close the pool for the site. The result must be OK. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_worked: Option<bool>,
+    /// If true, this ban comes from a client that does not report its other responses. Tunnels then count against it when
+    /// the server decides whether to close the pool. The result must be Banned. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_bans: Option<bool>,
 }
 
 /// The result of a request.

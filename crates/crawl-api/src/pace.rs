@@ -149,6 +149,10 @@ pub struct PaceReport {
     #[serde(default)]
     #[schemars(range(max = 1_000_000_000))]
     pub successes: u32,
+    /// If true, none of these is known to be a good page: they are tunnels, or responses such as a 403 that are no rate
+    /// limit. They count for the pace, but never open a closed pool.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unconfirmed: bool,
     /// The time in which these came: since the last report, or since the first request if there was no report before.
     /// A holder that cannot count its requests, as inside a TLS tunnel, sends 0. Then no rate is learned from the report.
     #[serde(default)]

@@ -237,6 +237,7 @@ impl LeaseClient {
             kind: "LeaseRenewal".to_owned(),
             spec: counts.map(|it| it.traffic),
             refusals: counts.map(|it| it.refusals).filter(|it| *it > 0),
+            tunnels: counts.and_then(|it| it.tunnels),
             ..LeaseRenewal::default()
         };
         let params = PostParams::default();

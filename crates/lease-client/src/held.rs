@@ -298,6 +298,13 @@ impl HeldLease {
         }
     }
 
+    /// Counts a tunnel whose responses nobody sees. It is one success in the usage, but never opens a closed pool.
+    pub fn count_tunnel(&self) {
+        let mut counts = RequestCounts::default();
+        (counts.traffic.ok, counts.tunnels) = (1, Some(1));
+        self.keeper.traffic.add(counts);
+    }
+
     /// Counts a request that the site has refused, and that you do not pass to [`Self::report`]. It starts no pause.
     pub fn count_refusal(&self) {
         self.keeper

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::denial::{EndedBy, Reason};
+use crawl_api::lease_report::RequestCounts;
 use crawl_api::site::ClosingCause;
 
 use super::State;
@@ -63,19 +64,28 @@ impl State {
         breaker.is_closed(now)
     }
 
-    /// Whether a pool is closed or on trial.
-    pub(crate) fn is_refused(&mut self, site: &SiteKey, pool: &PoolKey) -> bool {
+    /// Whether a pool is closed or on trial, for a plain client or for the others.
+    pub(crate) fn is_refused(&mut self, site: &SiteKey, pool: &PoolKey, is_plain: bool) -> bool {
         self.closed_pools
             .get_mut(site, pool)
-            .is_some_and(|it| it.closure.is_some())
+            .is_some_and(|it| it.closure_for(is_plain).is_some())
     }
 
-    /// Whether a lease should leave its pool for a cheaper one, or because it is no fallback pool any more.
-    pub(crate) fn should_return(&mut self, request: &LeaseRequest) -> bool {
+    /// Whether a lease should leave its pool for a cheaper one, or because it is no fallback pool any more. It also leaves a
+    /// closed pool if it has sent requests and seen no good page, because its client may never report a refusal.
+    pub(crate) fn should_change_pool(
+        &mut self,
+        request: &LeaseRequest,
+        counts: RequestCounts,
+    ) -> bool {
         let is_present = |pool: &PoolKey| matches!(&request.candidates, Candidates::Pool(present) if present == pool);
         let mut cheaper = request.pools.iter().take_while(|pool| !is_present(pool));
-        self.choose_pool(request)
-            .is_some_and(|chosen| cheaper.any(|pool| pool == chosen))
+        let has_no_page =
+            counts.seen_successes() == 0 && (counts.traffic.ok > 0 || counts.refusals > 0);
+        let follows_closure = has_no_page && request.session.is_none();
+        self.choose_pool(request).is_some_and(|chosen| {
+            cheaper.any(|pool| pool == chosen) || (follows_closure && !is_present(chosen))
+        })
     }
 
     /// Whether this pool can serve the lease, now or later. An empty pool counts, because it may grow. A cordoned one does not.
@@ -100,7 +110,7 @@ impl State {
     ) -> bool {
         let has_changed = self.closed_pools.observe(site, pool, seen, self.times());
         // This may have been the ban of its last exit.
-        let was_refused = self.is_refused(site, pool);
+        let was_refused = self.is_refused(site, pool, false);
         let has_changed = (self.is_closed(site, pool) && !was_refused) || has_changed;
         if has_changed {
             self.move_waiters();

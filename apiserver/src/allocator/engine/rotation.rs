@@ -54,7 +54,7 @@ impl State {
         is_dry_run: bool,
     ) -> Result<Move<Option<Exchange>>, WritePending> {
         let heir = self.heir_of(uid, request);
-        let gives_way = heir.is_some() || self.should_return(request);
+        let gives_way = heir.is_some() || self.should_change_pool(request, asked.traffic);
         let decision = (gives_way.then_some(Move::GiveWay))
             .or_else(|| self.next_exit(uid, request, asked))
             .unwrap_or(Move::Stay(ASK_AGAIN));

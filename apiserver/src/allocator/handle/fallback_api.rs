@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::lease_report::RequestCounts;
+
 use super::Allocator;
 use crate::allocator::limits::closed_pools::Observation;
 use crate::allocator::limits::sites::SiteKey;
@@ -19,11 +21,15 @@ impl Allocator {
         self.0.update(|state| state.choose_pool(&request).cloned())
     }
 
-    pub(crate) fn should_return(&self, constraints: &LeaseConstraints) -> bool {
+    pub(crate) fn should_change_pool(
+        &self,
+        constraints: &LeaseConstraints,
+        counts: RequestCounts,
+    ) -> bool {
         !constraints.pools.is_empty()
             && self
                 .0
-                .update(|state| state.should_return(&LeaseRequest::of(constraints)))
+                .update(|state| state.should_change_pool(&LeaseRequest::of(constraints), counts))
     }
 
     pub(crate) fn can_ever_serve(&self, constraints: &LeaseConstraints, pool: &PoolKey) -> bool {
@@ -31,9 +37,10 @@ impl Allocator {
         self.0.update(|state| state.can_ever_serve(&request, pool))
     }
 
-    /// Whether a pool is closed or on trial for a site.
-    pub(crate) fn is_refused(&self, site: &SiteKey, pool: &PoolKey) -> bool {
-        self.0.update(|state| state.is_refused(site, pool))
+    /// Whether a pool is closed or on trial for a site, as a plain client or any other sees it.
+    pub(crate) fn is_refused(&self, site: &SiteKey, pool: &PoolKey, is_plain: bool) -> bool {
+        self.0
+            .update(|state| state.is_refused(site, pool, is_plain))
     }
 
     /// Counts what a site has done with the requests through a pool, in this order. Returns whether that has closed or
@@ -44,7 +51,7 @@ impl Allocator {
         pool: &PoolKey,
         seen: Vec<Observation>,
     ) -> bool {
-        let has_refusal = seen.iter().any(|it| *it != Observation::Success);
+        let has_refusal = seen.iter().any(Observation::is_refusal);
         let has_changed = self
             .0
             .update(|state| state.observe_requests(site, pool, seen));

@@ -4,6 +4,9 @@
 //! open ── refusals and a proof ──> closed ── time ──> on trial ── a success, or time ──> open
 //!                                     ^── a refusal ─────┘
 //! ```
+//!
+//! A *plain* client sends its requests through tunnels, and reports only its bans. A tunnel may have carried a page or a
+//! refusal, so it counts against the bans of plain clients and against nothing else.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,19 +26,55 @@ const MEMORY_SECONDS: f64 = 3600.0;
 /// What a site has done with a request through a pool. A rate limit is none of these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observation {
+    /// Somebody has seen a good response.
     Success,
+    /// Tunnels have carried responses that nobody has seen.
+    Tunnels,
     /// It may still be an outage, or a rate limit that does not say so.
     Refusal,
     /// A refusal of a page that has then come through a fallback pool.
     FallbackWorked,
     /// A ban of this exit.
     Ban(Arc<str>),
+    /// A ban of this exit that a plain client has reported.
+    PlainBan(Arc<str>),
+}
+
+impl Observation {
+    pub(crate) fn is_refusal(&self) -> bool {
+        !matches!(self, Self::Success | Self::Tunnels)
+    }
+}
+
+/// The refusals in a row, and when something has last interrupted them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    refusals: u32,
+    interrupted_at: Option<f64>,
+}
+
+impl Streak {
+    fn interrupt(&mut self, now: f64) {
+        (self.refusals, self.interrupted_at) = (0, Some(now));
+    }
+
+    fn extend(&mut self) {
+        self.refusals = self.refusals.saturating_add(1);
+    }
+
+    /// Waiting cures a rate limit within `patience` seconds, so a pool that has worked in that time stays open.
+    fn is_lasting(self, (now, patience): (f64, f64)) -> bool {
+        self.refusals >= REFUSALS_TO_CLOSE
+            && self.interrupted_at.is_none_or(|at| now >= at + patience)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Breaker {
-    refusals_in_a_row: u32,
-    last_success: Option<f64>,
+    /// It has all refusals. Successes and tunnels interrupt it.
+    of_all_clients: Streak,
+    /// It leaves out the bans of plain clients. Only successes interrupt it.
+    of_reporting_clients: Streak,
     last_refusal: f64,
     pub(crate) banned_exits: HashSet<Arc<str>>,
     /// It is `None` while the pool is open.
@@ -43,26 +82,32 @@ pub(crate) struct Breaker {
 }
 
 impl Breaker {
-    /// Waiting cures a rate limit within `patience` seconds, so a pool that has worked in that time stays open.
-    fn observe(&mut self, seen: Observation, times @ (now, patience): (f64, f64)) {
+    fn observe(&mut self, seen: Observation, times @ (now, _): (f64, f64)) {
+        let is_plain = matches!(seen, Observation::PlainBan(_));
         let proof = match seen {
             Observation::Success => {
-                (self.refusals_in_a_row, self.last_success, self.closure) = (0, Some(now), None);
+                self.of_all_clients.interrupt(now);
+                self.of_reporting_clients.interrupt(now);
+                self.closure = None;
                 return;
             },
+            Observation::Tunnels => return self.of_all_clients.interrupt(now),
             Observation::Refusal => None,
             Observation::FallbackWorked => Some(ClosingCause::Refused),
-            Observation::Ban(exit) => {
+            Observation::Ban(exit) | Observation::PlainBan(exit) => {
                 self.banned_exits.insert(exit);
                 Some(ClosingCause::Banned)
             },
         };
-        (self.refusals_in_a_row, self.last_refusal) =
-            (self.refusals_in_a_row.saturating_add(1), now);
-        let is_lasting = self.refusals_in_a_row >= REFUSALS_TO_CLOSE
-            && self.last_success.is_none_or(|at| now >= at + patience);
+        self.last_refusal = now;
+        self.of_all_clients.extend();
+        if !is_plain {
+            self.of_reporting_clients.extend();
+        }
+        let is_lasting =
+            self.of_all_clients.is_lasting(times) || self.of_reporting_clients.is_lasting(times);
         if let Some(cause) = self
-            .closure
+            .closure_for(is_plain)
             .map(|it| it.cause)
             .or_else(|| proof.filter(|_| is_lasting))
         {
@@ -70,8 +115,16 @@ impl Breaker {
         }
     }
 
+    /// Plain clients cannot pass a trial with a success. So after tunnels in a trial, their bans count as in an open pool.
+    pub(crate) fn closure_for(&self, is_plain: bool) -> Option<Closure> {
+        let last_tunnels = self.of_all_clients.interrupted_at.filter(|_| is_plain);
+        self.closure
+            .filter(|it| last_tunnels.is_none_or(|at| at < it.next_trial))
+    }
+
     pub(crate) fn close(&mut self, cause: ClosingCause, (now, patience): (f64, f64)) {
-        self.refusals_in_a_row = 0;
+        self.of_all_clients.refusals = 0;
+        self.of_reporting_clients.refusals = 0;
         if !self.is_closed(now) {
             let since = self.closure.map_or(now, |it| it.since);
             self.closure = Some(Closure {
@@ -110,7 +163,7 @@ impl ClosedPools {
         times: (f64, f64),
     ) -> bool {
         let breakers = self.0.entry(Arc::clone(&site.namespace)).or_default();
-        if seen.iter().any(|it| *it != Observation::Success) && breakers.len() < MAX_LEARNED_SITES {
+        if seen.iter().any(Observation::is_refusal) && breakers.len() < MAX_LEARNED_SITES {
             breakers
                 .entry((Arc::clone(&site.domain), pool.clone()))
                 .or_default();

@@ -16,13 +16,25 @@ use crate::resources::check_proxies_listed;
 
 /// Counts say nothing about the order of their requests, so the successes may have come before the failures.
 pub(super) fn of_counts(counts: RequestCounts) -> Option<Observation> {
-    (counts.traffic.ok > 0 && counts.traffic.errors == 0 && counts.refusals == 0)
-        .then_some(Observation::Success)
+    let seen = if counts.seen_successes() > 0 {
+        Observation::Success
+    } else {
+        Observation::Tunnels
+    };
+    (counts.traffic.ok > 0 && counts.traffic.errors == 0 && counts.refusals == 0).then_some(seen)
+}
+
+/// Whether a report is the ban of a client that reports nothing else.
+pub(super) fn is_plain(report: &LeaseReportSpec) -> bool {
+    report.only_bans == Some(true)
 }
 
 fn success_in(report: &LeaseReportSpec) -> Option<Observation> {
     let has_page = report.result == ReportResult::Ok && pace::shows_acceptance(report);
-    let has_pages = report.pace.as_ref().is_some_and(|it| it.successes > 0);
+    let has_pages = report
+        .pace
+        .as_ref()
+        .is_some_and(|it| it.successes > 0 && !it.unconfirmed);
     let counts = report
         .rotation
         .map(|it| it.traffic)
@@ -47,6 +59,7 @@ fn refusal_in(report: &LeaseReportSpec, exit: Arc<str>) -> Option<Observation> {
         ReportResult::RateLimited => {
             (evidence.unexplained && !evidence.has_passed).then_some(Observation::Refusal)
         },
+        ReportResult::Banned if is_plain(report) => Some(Observation::PlainBan(exit)),
         ReportResult::Banned => Some(Observation::Ban(exit)),
         ReportResult::Error => None,
     }
@@ -106,10 +119,11 @@ impl LeaseStrategy {
         }
     }
 
-    /// Whether the pool of a binding is closed or on trial for its site.
-    pub(super) fn is_pool_refused(&self, binding: &Binding) -> bool {
+    /// Whether the pool of a binding is closed or on trial for its site, as a plain client or any other sees it.
+    pub(super) fn is_pool_refused(&self, binding: &Binding, is_plain: bool) -> bool {
         binding.can_fall_back
-            && keys(binding).is_some_and(|(site, pool)| self.allocator.is_refused(&site, &pool))
+            && keys(binding)
+                .is_some_and(|(site, pool)| self.allocator.is_refused(&site, &pool, is_plain))
     }
 
     /// Returns whether the report is a refusal in a closed pool. Of a past binding, only a ban is still news.
@@ -125,17 +139,22 @@ impl LeaseStrategy {
                 .counted_exit(&binding.proxy_uid, &binding.exit),
         );
         let is_refusal = refusal.is_some();
-        // A refused tunnel counts as a success too. So mostly good requests keep a pool open, but pass no trial.
-        let is_mostly_good = report
+        let successes = success_in(report).into_iter();
+        let mostly_good = report
             .traffic
-            .is_some_and(|it| i64::from(it.traffic.ok) > i64::from(it.refusals.max(1)));
-        let stays_open =
-            (is_mostly_good && !self.is_pool_refused(binding)).then_some(Observation::Success);
-        self.observe(
-            binding,
-            success_in(report).or(stays_open).into_iter().chain(refusal),
-        );
-        is_refusal && self.is_pool_refused(binding)
+            .and_then(|it| self.of_mostly_good(binding, it));
+        self.observe(binding, successes.chain(mostly_good).chain(refusal));
+        is_refusal && self.is_pool_refused(binding, is_plain(report))
+    }
+
+    /// A holder may count a refused request as a success too. So mostly good requests keep a pool open, but pass no trial.
+    fn of_mostly_good(&self, binding: &Binding, counts: RequestCounts) -> Option<Observation> {
+        let outweighs = |successes: i32| i64::from(successes) > i64::from(counts.refusals.max(1));
+        if outweighs(counts.seen_successes()) && !self.is_pool_refused(binding, false) {
+            return Some(Observation::Success);
+        }
+        (outweighs(counts.traffic.ok) && !self.is_pool_refused(binding, true))
+            .then_some(Observation::Tunnels)
     }
 
     pub(super) fn observe(&self, binding: &Binding, seen: impl IntoIterator<Item = Observation>) {
@@ -145,7 +164,7 @@ impl LeaseStrategy {
                 .allocator
                 .observe_requests(&site, &pool, seen.into_iter().collect())
         {
-            let change = if self.is_pool_refused(binding) {
+            let change = if self.is_pool_refused(binding, false) {
                 "closed"
             } else {
                 "open again"

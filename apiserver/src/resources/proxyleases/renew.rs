@@ -1,6 +1,6 @@
 //! `proxyleases/renew`: the ttl of the lease begins again. If its proxy is drained, the lease ends earlier.
 //!
-//! If its budget is spent, or a cheaper pool is open again, the lease gives up its proxy instead, and waits for another one.
+//! If its budget is spent, or another pool serves its site now, the lease gives up its proxy instead, and waits for another one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,9 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         strategy.check_bound(&lease, "renewed")?;
         strategy.update_fallback_pools(ctx, &mut lease).await;
 
-        let counts = RequestCounts::new(body.spec.unwrap_or_default(), body.refusals.unwrap_or(0));
+        let mut counts =
+            RequestCounts::new(body.spec.unwrap_or_default(), body.refusals.unwrap_or(0));
+        counts.tunnels = body.tunnels.filter(|it| *it > 0);
         let binding = Binding::of(&lease, &*ctx.clock).filter(|_| !ctx.dry_run);
         let counted = count_on_commit(strategy, binding.as_ref(), Some(counts));
         if let Some(binding) = &binding {
@@ -120,12 +122,17 @@ impl LeaseStrategy {
             return Some("because the namespace has spent the pool's budgetPerDay");
         }
         let has_fallen_back = status::pool(lease)? != lease.spec.pool_ref.as_ref()?.name;
-        let returns = has_fallen_back
+        let changes_pool = (has_fallen_back || self.is_pool_refused(binding, false))
             && counts != RequestCounts::default()
-            && self
-                .allocator
-                .should_return(&status::constraints(&binding.lease.namespace, lease).ok()?);
-        returns.then_some("because it returns from its fallback pool")
+            && self.allocator.should_change_pool(
+                &status::constraints(&binding.lease.namespace, lease).ok()?,
+                counts,
+            );
+        changes_pool.then_some(if self.is_pool_refused(binding, false) {
+            "because its pool is closed for the site"
+        } else {
+            "because it returns from its fallback pool"
+        })
     }
 
     /// The answer looks like the end of a drain, which released clients follow too.

@@ -25,7 +25,7 @@ use super::binding::Binding;
 use super::past_bindings::MAX_REPORT_DELAY;
 use super::renew::count_on_commit;
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
-use super::{LeaseStrategy, pace, response_metadata, rotation};
+use super::{LeaseStrategy, fallback, pace, response_metadata, rotation};
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::sites::Verdict;
@@ -223,6 +223,12 @@ fn validate(spec: &LeaseReportSpec, lease: &str) -> Result<Option<Arc<str>>, Api
             FieldError::forbidden("spec.fallbackWorked", "needs the result OK"),
         ));
     }
+    if fallback::is_plain(spec) && spec.result != ReportResult::Banned {
+        return Err(invalid(
+            lease,
+            FieldError::forbidden("spec.onlyBans", "needs the result Banned"),
+        ));
+    }
     let Some(target) = &spec.target else {
         return Ok(None);
     };
@@ -292,7 +298,9 @@ impl LeaseStrategy {
             .counted_exit(&binding.proxy_uid, &binding.exit);
         // The growing cooldowns of trials would delay the return to the pool.
         let refusal = refusal.filter(|it| {
-            *it != BanKind::Banned || target != binding.target || !self.is_pool_refused(binding)
+            *it != BanKind::Banned
+                || target != binding.target
+                || !self.is_pool_refused(binding, fallback::is_plain(spec))
         });
         let Some(refusal) = refusal.filter(|_| !ctx.dry_run && !self.is_gateway(binding)) else {
             if spec.result == ReportResult::Ok && pace::has_response(spec) && !ctx.dry_run {

@@ -270,3 +270,106 @@ async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
         assert_eq!(pool_of(&server, "a").await, pool);
     }
 }
+
+/// Renews a lease with the counts of a forwarder that has carried only tunnels, and returns its pool.
+async fn renew_with_tunnels(server: &Server, name: &str) -> String {
+    let counts = json!({"spec": {"ok": 9}, "tunnels": 9});
+    let (code, answer) = server.renew_with(&CRAWLER, name, &counts).await;
+    assert_eq!(code / 100, 2, "{answer}");
+    pool_of(server, name).await
+}
+
+/// The ban of a client that reports nothing else, after so many tunnels.
+fn plain_ban(tunnels: u32) -> Value {
+    let traffic = json!({"ok": tunnels, "tunnels": tunnels, "refusals": 1});
+    json!({"result": "Banned", "then": "Replace", "onlyBans": true, "traffic": traffic})
+}
+
+/// Sends tunnels in each kind of report but a rotation, and in a renewal.
+async fn send_tunnels(server: &Server, name: &str) {
+    let traffic = json!({"ok": 9, "tunnels": 9});
+    for report in [
+        json!({"result": "OK", "inTraffic": true, "traffic": traffic}),
+        json!({"result": "OK", "pace": {"successes": 1, "unconfirmed": true}}),
+        json!({"result": "Error", "traffic": traffic}),
+    ] {
+        server.report_status(name, &report).await;
+    }
+    renew_with_tunnels(server, name).await;
+}
+
+#[tokio::test]
+async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_follow_its_closure() {
+    let server = with_pools(Server::start().await, 4);
+    crawl(&server, "a").await;
+    crawl(&server, "curl").await;
+    crawl(&server, "rotates").await;
+    let rotation = json!({"onlyIfNeeded": true, "traffic": {"ok": 9, "tunnels": 9}});
+    let offer = json!({"result": "OK", "rotation": rotation});
+    let rotate =
+        async || server.report_status("rotates", &offer).await["rotation"]["outcome"].clone();
+    for _ in 0..16 {
+        assert_eq!(rotate().await, "Kept");
+        send_tunnels(&server, "curl").await;
+        fall_back(&server, "a", 1).await;
+    }
+    assert_eq!(pool_of(&server, "a").await, "dear");
+    assert_eq!(rotate().await, "GaveWay");
+    send_tunnels(&server, "curl").await;
+    assert_eq!(next_pool(&server, &CRAWLER, json!({})).await, "dear");
+    assert_eq!(pool_of(&server, "curl").await, "dear");
+
+    server.clock.advance(TRIAL);
+    assert_eq!(renew_with_tunnels(&server, "curl").await, "cheap");
+    send_tunnels(&server, "curl").await;
+    assert_eq!(renew(&server, "a").await, "cheap");
+    assert_eq!(fall_back(&server, "a", 1).await, "dear");
+}
+
+#[tokio::test]
+async fn a_seen_success_among_tunnels_opens_a_pool() {
+    let server = closed().await;
+    server.clock.advance(TRIAL);
+    assert_eq!(renew(&server, "a").await, "cheap");
+    let counts = json!({"spec": {"ok": 9}, "tunnels": 8});
+    server.renew_with(&CRAWLER, "a", &counts).await;
+    assert_eq!(fall_back(&server, "a", 1).await, "cheap");
+}
+
+#[tokio::test]
+async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
+    let reported_ban = json!({"result": "Banned", "then": "Replace"});
+    for (ban, renews, pool) in [
+        (plain_ban(1), false, "dear"),
+        (plain_ban(5), false, "cheap"),
+        (plain_ban(1), true, "cheap"),
+        (reported_ban, true, "dear"),
+    ] {
+        let server = with_pools(Server::start().await, 100);
+        crawl(&server, "a").await;
+        for _ in 0..16 {
+            assert_eq!(pool_of(&server, "a").await, "cheap");
+            if renews {
+                renew_with_tunnels(&server, "a").await;
+            }
+            server.report_status("a", &ban).await;
+        }
+        assert_eq!(pool_of(&server, "a").await, pool, "{ban} {renews}");
+    }
+}
+
+#[tokio::test]
+async fn a_plain_ban_ends_a_trial_unless_tunnels_without_a_ban_have_come_before() {
+    let server = closed().await;
+    server.clock.advance(TRIAL);
+    assert_eq!(renew_with_tunnels(&server, "a").await, "cheap");
+    server.report_status("a", &plain_ban(5)).await;
+    assert_eq!(pool_of(&server, "a").await, "dear");
+
+    server.clock.advance(TRIAL);
+    assert_eq!(renew_with_tunnels(&server, "a").await, "cheap");
+    renew_with_tunnels(&server, "a").await;
+    let status = server.report_status("a", &plain_ban(1)).await;
+    assert!(status["restUntil"].is_string(), "{status}");
+    assert_eq!(pool_of(&server, "a").await, "cheap");
+}

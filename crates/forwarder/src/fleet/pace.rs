@@ -10,11 +10,11 @@ use std::time::Duration;
 use http::{HeaderMap, StatusCode, header};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
-use lease_client::{Pacer, RateRefusal, Turn};
+use lease_client::{Pacer, RateRefusal, ReportResult, Turn};
 
 use super::shared::Fleet;
 use super::usage::{Usage, choose_exit};
-use crate::page::PATIENCE;
+use crate::page::{PATIENCE, result_of};
 use crate::plan::{Connection, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
 
@@ -128,7 +128,8 @@ impl Usage {
             read_retry_after(fields, self.fleet.clock.now())
         };
         match RateRefusal::of_response(status.as_u16(), retry_after) {
-            None => pacer.record_success(turn),
+            None if result_of(status.as_u16()) == ReportResult::Ok => pacer.record_success(turn),
+            None => pacer.record_unconfirmed_success(turn),
             Some(refusal) if pacer.can_pause() => {
                 pacer.record_refusal(turn, refusal);
                 // The client's next request must already avoid this exit.

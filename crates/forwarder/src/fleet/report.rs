@@ -84,6 +84,7 @@ pub(crate) async fn report(
     let mut spec = LeaseReportSpec {
         target: report.spec.target.or_else(|| domain.clone()),
         binding: Some(visit.exit.binding.clone()),
+        only_bans: (result == ReportResult::Banned).then_some(true),
         ..report.spec
     };
     let status = if let Some((id, exit)) = &present {

@@ -199,11 +199,18 @@ impl Usage {
             .begin_connection(to, client_port, self.admitted_at);
     }
 
-    /// Notes the status of a response of plain HTTP for the log, and counts it if it is a refusal.
+    /// Notes the status of a response of plain HTTP for the log, and counts it as a success or a refusal.
     pub(crate) fn set_status(&mut self, status: u16) {
-        if result_of(status) != ReportResult::Ok && !self.is_reported() {
-            *self.has_response.get_mut() = true;
-            self.exit.count_refusal();
+        *self.has_response.get_mut() = true;
+        match result_of(status) {
+            _ if self.is_reported() => {},
+            ReportResult::Ok => self.exit.lease.count(Traffic {
+                ok: 1,
+                ..Traffic::default()
+            }),
+            ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error => {
+                self.exit.count_refusal()
+            },
         }
         if let Some(record) = &mut self.record {
             record.status = Some(status);
@@ -227,16 +234,18 @@ impl Usage {
             .await;
     }
 
-    /// Counts bytes for the next renewal. The first that come back count as a response.
+    /// Counts bytes for the next renewal. A tunnel counts as a response when the first ones come back.
     pub(crate) fn count(&self, sent: usize, received: usize) {
         let is_first = received > 0 && !self.has_response.swap(true, Ordering::Relaxed);
         if self.is_pinned && received > 0 {
             self.exit.turns.lock().is_receiving = true;
         }
+        if is_first && !self.is_reported() {
+            self.exit.lease.count_tunnel();
+        }
         self.exit.lease.count(Traffic {
-            ok: (is_first && !self.is_reported()).into(),
-            errors: 0,
             bytes: (sent + received).try_into().unwrap_or_default(),
+            ..Traffic::default()
         });
         if let Some(record) = &self.record {
             self.fleet.monitor.count_bytes(record, sent, received);

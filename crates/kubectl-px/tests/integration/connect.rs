@@ -1,5 +1,7 @@
 //! `kubectl px connect` as a process, between a fake lease API and a scripted proxy.
 
+use std::sync::Arc;
+
 use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -236,7 +238,7 @@ async fn a_report_names_target_and_binding_also_from_inside_a_tunnel_but_not_fro
     let head = ask_again(&mut control, "POST /report?httpStatus=403 HTTP/1.1\r\n\r\n").await;
     assert_status(&head, "200");
     let expected = json!({"result": "Banned", "target": "shop.example", "httpStatus": 403, "then": "Replace",
-        "binding": {"proxyUID": "u", "token": 1}, "inTraffic": true});
+        "binding": {"proxyUID": "u", "token": 1}, "inTraffic": true, "onlyBans": true});
     assert_eq!(forwarder.fake.api.lock().reports, [expected]);
     assert_eq!(tunnel.read(&mut [0]).await.unwrap(), 0);
     assert_eq!(
@@ -244,6 +246,25 @@ async fn a_report_names_target_and_binding_also_from_inside_a_tunnel_but_not_fro
         1,
         "the proxy sees nothing of px.invalid"
     );
+}
+
+#[tokio::test]
+async fn a_tunnel_counts_as_a_success_whose_response_nobody_has_seen() {
+    let forwarder = Forwarder::start("http", &[]).await;
+    let (_, tunnel) = ask(forwarder.with_auth, &connect("a.example:443", ACCOUNT)).await;
+    assert_eq!(ping(tunnel).await, "pingbye");
+    for (path, status) in [("", "204"), ("login", "401"), ("busy", "503")] {
+        let request = format!("GET http://a.example/{path} HTTP/1.1\r\n{ACCOUNT}\r\n");
+        assert_status(&ask(forwarder.with_auth, &request).await.0, status);
+    }
+    let api = Arc::clone(&forwarder.fake.api);
+    forwarder.stop(Signal::SIGTERM).await;
+    let counts = api.lock().counts.clone();
+    let sums = ["/spec/ok", "/tunnels", "/refusals"].map(|field| {
+        let numbers = counts.iter().filter_map(|it| it.pointer(field)?.as_u64());
+        numbers.sum::<u64>()
+    });
+    assert_eq!(sums, [3, 1, 1], "{counts:?}");
 }
 
 #[tokio::test]

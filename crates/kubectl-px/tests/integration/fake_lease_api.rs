@@ -33,6 +33,8 @@ pub(crate) struct Behaviour {
     /// Body and query of each create.
     pub(crate) creates: Vec<(Value, String)>,
     pub(crate) renewals: usize,
+    /// The bodies of the renewals that have carried counts.
+    pub(crate) counts: Vec<Value>,
     pub(crate) reports: Vec<Value>,
     pub(crate) deleted: Vec<String>,
     /// Deny every create.
@@ -196,6 +198,9 @@ async fn renew(
     let lease = find(&api, &name);
     let mut api = api.lock();
     api.renewals += 1;
+    if !renewal["spec"].is_null() {
+        api.counts.push(renewal.clone());
+    }
     if let Some(code) = api.renewal_fails_with {
         return status(code, "Test", "set by the test");
     }

@@ -241,9 +241,19 @@ impl Pacer {
 
     /// The request of this turn has got a response that was no refusal.
     pub fn record_success(&self, turn: Turn) {
+        self.record_response(turn, Timekeeper::record_success);
+    }
+
+    /// The response of this turn was neither a good page nor a rate limit. It is a success for the pace, but never opens a
+    /// closed pool.
+    pub fn record_unconfirmed_success(&self, turn: Turn) {
+        self.record_response(turn, Timekeeper::record_unconfirmed_success);
+    }
+
+    fn record_response(&self, turn: Turn, record: fn(&mut Timekeeper, Turn, Duration) -> bool) {
         let now = self.clock.elapsed();
         *self.site.worked_at.lock() = now;
-        if self.timekeeper.lock().record_success(turn, now) {
+        if record(&mut self.timekeeper.lock(), turn, now) {
             self.changed.send_replace(());
         }
     }

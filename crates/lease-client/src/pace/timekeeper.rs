@@ -152,6 +152,7 @@ pub(super) struct Timekeeper {
     /// The beginning of the time that the next report covers, and what has happened since.
     since: Option<Duration>,
     successes: u32,
+    has_good_page: bool,
     held_back: bool,
     pub(super) refusal: Option<RateRefusal>,
     /// It is set once requests go through this exit that nobody counts. The server must then learn no rate from our
@@ -263,7 +264,7 @@ impl Timekeeper {
         let reports_regularly = self.has_pace() && self.reported_held_back.is_some();
         let was_idle = self.last_start.is_none_or(|last| now > last + IDLE_GAP);
         if self.since.is_none() || (was_idle && !reports_regularly) {
-            (self.since, self.successes) = (Some(now), 0);
+            (self.since, self.successes, self.has_good_page) = (Some(now), 0, false);
         }
         // A program that counts pages may need a second request to judge the first. Some sites count refused ones too.
         let is_probe = self.counts_pages || self.latest_turn != self.present_turn();
@@ -295,13 +296,19 @@ impl Timekeeper {
         self.tunnels = Some((self.tunnels.unwrap_or(0) + 1).min(MAX_SUCCESSES));
         let probed_until = self.probed_until;
         let is_first = self.refusals_in_a_row > 0 && turn == self.present_turn();
-        let is_cure = is_first && !self.counts_pages && self.record_success(turn, now);
+        let is_cure = is_first && !self.counts_pages && self.record_unconfirmed_success(turn, now);
         self.probed_until = probed_until;
         is_cure
     }
 
     /// Returns whether this ends the refusals of the exit.
     pub(super) fn record_success(&mut self, turn: Turn, now: Duration) -> bool {
+        self.has_good_page = true;
+        self.record_unconfirmed_success(turn, now)
+    }
+
+    /// Like [`Self::record_success`], for a request that is not known to have got a good page.
+    pub(super) fn record_unconfirmed_success(&mut self, turn: Turn, now: Duration) -> bool {
         self.late_successes = (self.late_successes + 1).min(MAX_SUCCESSES);
         if turn != self.present_turn() && self.refusals_in_a_row > 0 {
             return false;
@@ -385,6 +392,7 @@ impl Timekeeper {
                 (Some(pace.serial), pace.requests_per_second);
         }
         report.successes = std::mem::take(&mut self.successes);
+        report.unconfirmed = !std::mem::take(&mut self.has_good_page) && report.successes > 0;
         report.tunnels = self.tunnels.as_mut().map(std::mem::take);
         report.held_back = std::mem::replace(&mut self.held_back, self.waiting > 0);
         if let Some(since) = self.since.replace(now)

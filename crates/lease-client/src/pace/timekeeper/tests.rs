@@ -155,3 +155,21 @@ fn tunnels_count_as_use_and_their_pauses_do_not_grow() {
     let tunnels = [5000, 6000].map(|now| keeper.take_report(ms(now), ms(0)).0.tunnels);
     assert_eq!(tunnels, [Some(5), Some(0)]);
 }
+
+#[test]
+fn a_tunnel_that_ends_a_pause_is_an_unconfirmed_success() {
+    let mut keeper = Timekeeper::new(ms(0));
+    keeper.record_refusal(Turn::default(), RateRefusal::default(), ms(0));
+    let turn = keeper.start(ms(1000));
+    assert!(keeper.record_tunnel(turn, ms(1000)));
+    let (report, _) = keeper.take_report(ms(1000), ms(0));
+    assert_eq!((report.successes, report.unconfirmed), (1, true));
+
+    keeper.record_success(turn, ms(2000));
+    keeper.record_unconfirmed_success(turn, ms(2000));
+    let (report, _) = keeper.take_report(ms(2000), ms(0));
+    assert_eq!((report.successes, report.unconfirmed), (2, false));
+
+    keeper.record_unconfirmed_success(turn, ms(3000));
+    assert!(keeper.take_report(ms(3000), ms(0)).0.unconfirmed);
+}
