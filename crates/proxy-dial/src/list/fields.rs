@@ -12,6 +12,15 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}\u{1a}".contains(c))
 }
 
+/// Removes the spaces around a user name. Those around a password may belong to it, unless the user name is padded too.
+pub(super) fn trim_login<'a>(username: &'a str, password: &'a str) -> (&'a str, &'a str) {
+    if trim(username) == username {
+        (username, password)
+    } else {
+        (trim(username), trim(password))
+    }
+}
+
 /// Parses the name of a proxy protocol, in upper or lower case.
 pub fn parse_scheme(scheme: &str) -> Result<Scheme, Unused> {
     match scheme.to_ascii_lowercase().as_str() {

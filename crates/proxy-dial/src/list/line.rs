@@ -217,6 +217,7 @@ impl Login<'_> {
             return Ok(None);
         };
         let (username, password) = login.split_once(':').unwrap_or((login, ""));
+        let (username, password) = fields::trim_login(username, password);
         if mentions_proxy(password) {
             return Err(Unused::Several);
         }

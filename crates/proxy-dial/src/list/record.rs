@@ -105,6 +105,7 @@ impl Record<'_> {
             return Err(Unused::Conflict("port"));
         }
         if let Some((username, password)) = self.login()? {
+            let (username, password) = fields::trim_login(username, password);
             let credentials = fields::credentials(username, password)?;
             if *listed
                 .credentials
@@ -121,15 +122,20 @@ impl Record<'_> {
         self.0.iter().any(|(name, _)| names.contains(name))
     }
 
-    /// `None` if the value is empty.
+    /// The value without the spaces around it.
     fn get(&self, names: Names) -> Result<Option<&str>, Unused> {
+        Ok(self.get_untrimmed(names)?.map(fields::trim))
+    }
+
+    /// `None` if the value is blank.
+    fn get_untrimmed(&self, names: Names) -> Result<Option<&str>, Unused> {
         for wanted in names {
             let mut found = self.0.iter().filter(|(name, _)| name == wanted);
             if let Some((_, value)) = found.next() {
                 if found.any(|(_, other)| other != value) {
                     return Err(Unused::Conflict(wanted));
                 }
-                return Ok(Some(*value).filter(|value| !value.is_empty()));
+                return Ok(Some(*value).filter(|value| !fields::trim(value).is_empty()));
             }
         }
         Ok(None)
@@ -168,8 +174,10 @@ impl Record<'_> {
     }
 
     fn login(&self) -> Result<Option<(&str, &str)>, Unused> {
-        match (self.get(USERNAME)?, self.get(PASSWORD)?) {
-            (None, None) => Ok(self.get(LOGIN)?.and_then(|login| login.split_once(':'))),
+        match (self.get_untrimmed(USERNAME)?, self.get_untrimmed(PASSWORD)?) {
+            (None, None) => Ok(self
+                .get_untrimmed(LOGIN)?
+                .and_then(|login| login.split_once(':'))),
             _ if !self.has(USERNAME) => Err(Unused::MissingColumn("username")),
             _ if !self.has(PASSWORD) => Err(Unused::MissingColumn("password")),
             (_, Some(password)) if password.contains(" #") => Err(Unused::AmbiguousPassword),

@@ -68,6 +68,13 @@ fn all_notations_mean_the_same_proxy() {
             "HOST   PORT  USER  PASS\n§  80    me    secret",
             "// May\n[\n\"§:80:me:secret\"\n]",
             r#"["§:80:me:secret"]"#,
+            r#"[{"host": "§", "port": 80, "username": " me ", "password": "secret"}]"#,
+            r#"[{"host": " § ", "port": " 80 ", "user": "\u00a0me\t", "pass": " secret\n", "scheme": " "}]"#,
+            r#"[{"proxy": " §:80 ", "auth": " me : secret "}]"#,
+            r#"[{"url": "http://me:secret@§:80\n", "user": " ", "pass": " "}]"#,
+            "host,port,user,pass\n\" § \",\" 80 \",\" me \",\" secret \"",
+            "http:// me :secret@§:80",
+            "§:80:\u{200b}me:secret",
             r#"{"ip": "§", "port": "80", "auth": {"user": "me", "pass": "secret"}}"#,
             r#"{"next": null, "results": [{"proxy_address": "§", "port": 80, "username": "me", "password": "secret"}]}"#,
         ] {
@@ -94,6 +101,11 @@ fn unusual_logins_and_hosts_are_kept() {
         ),
         ("http://a:b:c@/d@h:1", "http://h:1 a b:c@/d"),
         ("http://me:12 #3@h:1", "http://h:1 me 12 #3"),
+        ("http://%20me:pw%20@h:1", "http://h:1  me pw "),
+        (
+            r#"{"host": "h", "port": 1, "user": "m e", "pass": " pw "}"#,
+            "http://h:1 m e  pw ",
+        ),
         (
             "http://j.doe:1234@squid:3128",
             "http://squid:3128 j.doe 1234",
