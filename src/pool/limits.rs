@@ -5,7 +5,7 @@ use crawl_api::pool::{PoolLimits, PoolPlacement};
 use super::placement::{self, PlacementState};
 
 /// The size up to which pools are tested. More `replicas` are not refused, because released versions have accepted them.
-pub(crate) const SUPPORTED_MEMBERS: usize = 10_000;
+pub(crate) const SUPPORTED_MEMBERS: usize = proxy_dial::list::DEFAULT_MAX_PROXIES;
 
 /// How many more members a pool may have.
 #[derive(Clone, Debug, PartialEq, Eq)]

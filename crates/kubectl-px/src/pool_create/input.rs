@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use crawl_api::endpoint::Scheme;
-use proxy_dial::list::{self, ListedEndpoint, Unused};
+use proxy_dial::list::{self, DEFAULT_MAX_PROXIES, ListedEndpoint, Unused};
 use runtime_kit::names::subdomain_errors;
 use runtime_kit::plural::count;
 use url::Url;
@@ -60,6 +60,13 @@ pub(super) fn read_list(
     }
     for line in repeated.iter().take(MAX_LINES) {
         print_warning(&format!("the pool skips {line}"));
+    }
+    if listed.len() > DEFAULT_MAX_PROXIES {
+        print_warning(&format!(
+            "the list has {} proxies, and by default the operator refuses more than {DEFAULT_MAX_PROXIES}: split it among \
+             several pools, or raise the operator's --max-list-proxies",
+            listed.len()
+        ));
     }
     Ok((file, listed))
 }

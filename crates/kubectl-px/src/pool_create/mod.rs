@@ -15,6 +15,7 @@ use crawl_api::pool::ProxyPool;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use k8s_openapi::api::rbac::v1::RoleBinding;
+use runtime_kit::plural::count;
 use serde_json::json;
 
 use self::objects::{Change, Object};
@@ -102,7 +103,7 @@ impl CreatePool {
         let (file, listed) = input::read_list(&self.from_file, default_scheme)?;
         let (mut secret, mut pool) = (self.secret(file), self.pool());
         if self.dry_run == Some(DryRun::Client) {
-            return self.print_dry_run(secret, pool).await;
+            return self.print_dry_run(secret, pool, listed.len()).await;
         }
         let session = self.kube.session().await?;
         session.require_namespace().await?;
@@ -111,7 +112,7 @@ impl CreatePool {
         Box::pin(pool.prepare(&session)).await?;
         let missing = Box::pin(self.prepare_bindings(&session)).await?;
         if self.dry_run.is_some() {
-            return self.print_dry_run(secret, pool).await;
+            return self.print_dry_run(secret, pool, listed.len()).await;
         }
         let mut is_reconfigured = false;
         for object in missing.iter().flatten().chain([&secret, &pool]) {
@@ -209,10 +210,19 @@ impl CreatePool {
         Ok(Some(missing))
     }
 
-    async fn print_dry_run(&self, secret: Object, pool: Object) -> Result<(), Error> {
+    async fn print_dry_run(
+        &self,
+        secret: Object,
+        pool: Object,
+        proxies: usize,
+    ) -> Result<(), Error> {
+        let size = format!("The list has {}.", count(proxies, "proxy"));
         if self.output.is_none() {
-            return print(&format!("{secret} and {pool} are valid (dry run)\n"));
+            return print(&format!(
+                "{secret} and {pool} are valid (dry run)\n{size}\n"
+            ));
         }
+        print_to_stderr(&size);
         let namespace = self.kube.read_namespace().await?;
         let objects = SERVERS.map(|server| self.binding(server)).into_iter();
         for object in objects

@@ -15,6 +15,7 @@ mod create_lease;
 mod fake_lease_api;
 mod held_lease;
 mod lease_hold;
+mod pool_create;
 mod proxy_commands;
 mod scripted_proxy;
 mod through_kubectl;

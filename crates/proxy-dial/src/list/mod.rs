@@ -21,6 +21,9 @@ use runtime_kit::text_file::{decode, other_file_type};
 pub use self::fields::parse_scheme;
 use self::table::Header;
 
+/// How many proxies a list may have, unless the operator's `--max-list-proxies` allows more.
+pub const DEFAULT_MAX_PROXIES: usize = 10_000;
+
 /// A line of the list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListedEndpoint {
