@@ -1,10 +1,43 @@
 # Functions that get what the demo needs, as quickly as possible: our programs, a control plane and a Python environment.
+# Others are for the steps that both demos have.
 # demo.sh and own-list.sh source this after local-system.sh.
 # shellcheck shell=bash
 
 : "${dir:?}" "${bin:?}"
 readonly programs=(devcluster kubectl-create-lease kubectl-px lease-apiserver mock-cloud proxy-operator)
 readonly control_plane=(etcd kube-apiserver kube-controller-manager kubectl)
+
+# Waits until no other command starts or stops a demo. Both demos write to .demo, so they share one lock.
+lock_demos() {
+    local tool
+    for tool in flock setpriv; do
+        command -v "$tool" >/dev/null || fail "$tool, of util-linux, is needed and not installed"
+    done
+    exec 9<hack/demo
+    if ! flock --wait 1 9; then
+        echo "Another make demo or make demo-stop is running. Waiting until it has ended."
+        flock 9
+    fi
+    # The servers must not inherit the lock. So only this process keeps it, and its input ends when the script does.
+    coproc cat
+    exec 9<&-
+}
+
+has_leader() {
+    [ -n "$("$bin/kubectl" --kubeconfig "$dir/cluster/kubeconfig" get leases.coordination.k8s.io proxy-operator \
+        -n proxy-operator -o 'jsonpath={.spec.holderIdentity}')" ]
+}
+
+# start_leading_operator FLAG ...: the operator takes the leader's Lease, because only that shows the doctor that it runs.
+start_leading_operator() {
+    # After a crash, the Lease would name a leader that is gone, and the new one would wait for it to expire.
+    kubectl delete leases.coordination.k8s.io proxy-operator -n proxy-operator --ignore-not-found
+    # The operator ends when it loses its leadership, for example while a laptop sleeps.
+    # shellcheck disable=SC2034
+    operator_wrapper=(hack/demo/keep-running.sh)
+    start_operator "$@"
+    wait_until 120 "the start of the operator" has_leader
+}
 
 # Reads the output of cargo, and passes on its messages, except the names of crates. In place of its progress bar, this prints a
 # line every 20 seconds, also while cargo is silent.

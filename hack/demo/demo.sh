@@ -42,9 +42,7 @@ start_system() {
     address=127.0.0.1:$(cat "$dir/site-port")
     connect_to=("$site=$address" "$tutorial_site=$address")
     start_mock_cloud
-    # The operator ends when it loses its leadership, for example while a laptop sleeps.
-    operator_wrapper=(hack/demo/keep-running.sh)
-    start_operator "${mock_cloud_flags[@]}"
+    start_leading_operator "${mock_cloud_flags[@]}"
     # By default, the story would wait two minutes for its ban.
     start_lease_apiserver --lease-ban-after=10s
 }
@@ -147,6 +145,7 @@ grow_the_pool() {
 
 # --- Main --------------------------------------------------------------------------------------
 
+lock_demos
 if [ "${1:-}" = stop ]; then
     stop_all
     exit 0

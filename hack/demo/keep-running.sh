@@ -4,7 +4,8 @@ set -u
 
 trap 'kill "$!" 2>/dev/null; wait; exit' TERM
 while true; do
-    "$@" &
+    # If this script is killed, the command must not run on unnoticed.
+    setpriv --pdeathsig KILL "$@" &
     wait "$!"
     sleep 1
 done

@@ -15,7 +15,8 @@ readonly dir=.demo-list programs_dir=.demo-list/bin
 readonly own_networks=10.0.0.0/8,100.64.0.0/10,127.0.0.0/8,172.16.0.0/12,192.168.0.0/16,::1/128,fc00::/7
 
 is_running() {
-    (check_processes && "$bin/kubectl" --kubeconfig "$dir/cluster/kubeconfig" get --raw "/apis/$group/$api_version") >/dev/null 2>&1
+    (check_processes && has_leader &&
+        "$bin/kubectl" --kubeconfig "$dir/cluster/kubeconfig" get --raw "/apis/$group/$api_version") >/dev/null 2>&1
 }
 
 stop_after_failure() {
@@ -29,7 +30,7 @@ start_system() {
     start_built_control_plane --protect-data
     ensure_namespace crawlers
     kubectl config set-context --current --namespace=crawlers
-    start_operator --no-leader-elect --allow-proxy-cidrs "$own_networks"
+    start_leading_operator --allow-proxy-cidrs "$own_networks"
     start_lease_apiserver
 }
 
@@ -50,6 +51,7 @@ create_pool() {
         ${PROBE_URL:+"--probe-url=$PROBE_URL"} ${DEFAULT_SCHEME:+"--default-scheme=$DEFAULT_SCHEME"} "$@"
 }
 
+lock_demos
 if [ "${1:-}" = stop ]; then
     stop_processes
     [ ! -d "$dir/cluster" ] || echo "Your list, its passwords and what was learned stay in $dir until you delete that folder."

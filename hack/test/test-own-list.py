@@ -23,6 +23,7 @@ from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 from runner import REPOSITORY, TARGET
 
@@ -119,6 +120,19 @@ def check_items(output: str) -> None:
     assert {item["exit"] for item in items} <= set(EXITS)
 
 
+def warnings() -> list[str]:
+    """Returns the warnings and failures of the doctor, followed by the cards of the dashboard."""
+    findings = json.loads(run(f"{ENV}kubectl px doctor -o json"))["findings"]
+    with subprocess.Popen(["bash", "-c", f"{ENV}exec kubectl-px dashboard"], stdout=subprocess.PIPE) as dashboard:
+        try:
+            assert dashboard.stdout
+            with urlopen(dashboard.stdout.readline().decode().strip() + "api/overview") as response:
+                cards = json.load(response)["problems"]
+        finally:
+            dashboard.terminate()
+    return [it["message"] for it in findings if it["level"] in ("warn", "fail")] + [it["title"] for it in cards]
+
+
 def prepare(home: Path) -> None:
     """Creates the clone and the project. `~/image` stands for the image, with the packages of the Dockerfile."""
     blocks, clone = Blocks(), home / "proxy-operator"
@@ -173,6 +187,14 @@ def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
     assert (Path.home() / "exit").read_text() in EXITS, output
 
 
+def only_a_stopped_operator_causes_a_warning(_: Blocks) -> None:
+    assert warnings() == []
+    run("kill $(cat ~/proxy-operator/.demo-list/pids/proxy-operator)")
+    wait_for("the warning", lambda: "The operator has no working leader" in warnings())
+    run(f"{DEMO} LIST=~/proxies.txt")
+    assert warnings() == []
+
+
 def only_the_user_can_read_the_passwords(_: Blocks) -> None:
     data = Path.home() / "proxy-operator/.demo-list"
     assert data.stat().st_mode & 0o077 == 0
@@ -221,9 +243,11 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     assert get("proxypool vendor")["spec"]["pricePerGB"] == "4.00"
 
 
-def the_demo_starts_again_after_a_crash(_: Blocks) -> None:
+def two_starts_at_once_work_after_a_crash(_: Blocks) -> None:
     run("cd ~/proxy-operator/.demo-list; kill -KILL $(cat pids/* cluster/pid)")
-    assert "3 of 3 proxies work" in run(f"{DEMO} LIST=~/proxies.txt")
+    output = run(f"{DEMO} LIST=~/proxies.txt & {DEMO} LIST=~/proxies.txt; wait $!")
+    assert (output.count("== Start Kubernetes"), output.count("3 of 3 proxies work")) == (1, 2)
+    assert warnings() == []
     assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
 
 
@@ -261,10 +285,11 @@ def a_failed_probe_names_its_url_and_another_url_helps_without_a_restart(_: Bloc
 STEPS: list[Callable[[Blocks], None]] = [
     bad_input_starts_nothing,
     the_spider_and_curl_use_the_list,
+    only_a_stopped_operator_causes_a_warning,
     only_the_user_can_read_the_passwords,
     the_tokens_last_for_a_year,
     rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo,
-    the_demo_starts_again_after_a_crash,
+    two_starts_at_once_work_after_a_crash,
     the_job_crawls_with_its_service_account,
     the_commands_for_open_crawls_work,
     a_failed_probe_names_its_url_and_another_url_helps_without_a_restart,

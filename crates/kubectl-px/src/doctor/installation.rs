@@ -253,7 +253,10 @@ fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Findi
             subject,
             format!("no replica is the leader: the Lease proxy-operator in namespace {namespace} has no holder"),
         )
-        .remedy("start proxy-operator, or set its namespace with --operator-namespace");
+        .remedy(
+            "start proxy-operator, or set its namespace with --operator-namespace. If it runs with --no-leader-elect, remove \
+             that flag: only the Lease shows that it is running",
+        );
     };
     let renewed = spec
         .and_then(|spec| spec.renew_time.as_ref())
