@@ -19,7 +19,7 @@ from . import _gevent
 
 T = TypeVar("T")
 
-#: This is longer than a release waits. It ends the wait if the loop needs a lock that a greenlet holds.
+#: Seconds that the program waits at exit for the background loop, which may be stuck on a lock that a greenlet holds.
 EXIT_SECONDS = 25
 
 #: It is held to start the loop. There is one for the time before gevent patches the program, and one for after.

@@ -4,12 +4,14 @@ import itertools
 import math
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from time import monotonic
 
 import pytest
 from crawling.logged_in import LIBRARIES, Worker
 from crawling.proxy_sites import apply_site
 from crawling.run import pages
-from crawling.system import cooldowns, objects, wait_for
+from crawling.system import administer, cooldowns, objects, wait_for
+from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
 from crawl_leases._leases import lease_manager, rotation
@@ -38,6 +40,11 @@ class Mail:
             return 200, {}, f"form {link}"
         status, headers = next(self.failures.get(number, iter(())), (200, {}))
         return status, headers, f"{'page' if status == 200 else status} {link}"
+
+
+def members(session):
+    (crawl,) = session.get_adapter("http://")._adapter._crawls.values()
+    return [member for leases in crawl.leases._sets.values() for member in leases.members]
 
 
 @pytest.mark.parametrize(
@@ -95,6 +102,48 @@ def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
     with Worker("requests", shop.https, "six") as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
         assert worker.log.count("rotate=True") == 1
+
+
+def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
+    mail = Mail(shop)
+    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    with LeaseSession("six") as session:
+        wait_for("two exits", lambda: all(map(session.get, pages(shop.http, 4))) and len(shop.addresses()) > 1)
+        session.post(f"{shop.http}/login")
+        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+
+
+def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
+    mail, respond = Mail(shop), shop.policy
+    shop.policy = lambda visit: (429, {}, "") if len(shop.visits) == 1 else respond(visit)
+    with LeaseSession("six") as session:
+        session.post(f"{shop.http}/login")
+        # Without a pause, the first exit would get the next request.
+        wait_for("the end of the pause", lambda: all(it.turn < monotonic() for it in members(session)))
+        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+
+
+def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
+    Mail(shop)
+    other, until = web.site(), "2100-01-01T00:00:00Z"
+    spec = {"exitIP": EXITS[0], "target": other.host, "until": until}
+    administer("POST", "proxycooldowns", {"metadata": {"name": "logged-in"}, "spec": spec})
+    with LeaseSession("one", wait=0) as session:
+        session.get(f"{shop.http}/login")
+        with pytest.raises(NoProxyAvailable):
+            session.get(other.http)
+        assert shop.host in {lease["spec"]["target"] for lease in objects("proxyleases")}
+        # This site needs the slot.
+        assert session.get(web.site().http).ok
+    administer("DELETE", "proxycooldowns/logged-in")
+
+
+def test_a_crawl_with_a_cookie_and_little_patience_leaves_an_exit_that_is_banned_with_503(shop):
+    with LeaseSession("six", wait=0) as session:
+        session.cookies["visitor"] = "1"
+        assert session.get(shop.https, verify=False).ok
+        shop.ban_first(response=(503, {}, ""))
+        assert all(session.get(url, verify=False).ok for url in pages(shop.https, 3))
 
 
 def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):

@@ -14,7 +14,7 @@ from crawl_leases._crawling.outcome import StatusCodes
 from crawl_leases._crawling.page import Page
 from crawl_leases._leases.exit import Exit
 from crawl_leases._leases.lease_set import ExitHistory, Use
-from crawl_leases._leases.login import Login
+from crawl_leases._leases.login import Login, LoginSign
 from crawl_leases._leases.pace import MAX_PAUSE, Gate, Timekeeper
 from crawl_leases._leases.turns import Turns
 
@@ -67,7 +67,7 @@ class Simulation:
                 evidence, control_path = page.observe(use, "GET", outcome, may_retry=page.retries < 5)
                 control = (yield from self._send(use, control_path)) if control_path else None
                 self._path = path
-                tries_again = page.decide(use, evidence, control)
+                tries_again = page.decide(use, evidence, control, LoginSign.NONE)
             if outcome.status != 200:
                 self.lost.add(path)
 

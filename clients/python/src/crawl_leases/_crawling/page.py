@@ -183,7 +183,7 @@ class Page(Attempts[R]):
             self.control = self.crawl.most_similar(self.key, self.url) if is_needed else None
         return evidence, self.control.request() if self.control else None
 
-    def decide(self, use: Use, evidence: Evidence, control: Outcome | None, sign: LoginSign = LoginSign.NONE) -> bool:
+    def decide(self, use: Use, evidence: Evidence, control: Outcome | None, sign: LoginSign) -> bool:
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
         if self.detour.pools:
             return self._decide_on_detour(use, evidence)
@@ -330,12 +330,10 @@ def _clears_exit(failure: FailedAttempt) -> bool:
 
 
 def _update_login(use: Use, last: Outcome, sign: LoginSign) -> None:
-    login = use.leases.login
-    login.observe(sign)
     if last.result == Result.OK:
-        login.succeed(use.member, use.exit)
+        use.leases.login.succeed(use.member, use.exit, sign)
     else:
-        login.fail(use.member, use.started, is_overload=last.is_overload)
+        use.leases.login.fail(use.member, use.started, is_overload=last.is_overload)
 
 
 def _update_history(use: Use, evidence: Evidence, control: Outcome | None) -> None:

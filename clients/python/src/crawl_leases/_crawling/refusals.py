@@ -63,7 +63,11 @@ class RefusalRule(Generic[R]):
             # An attempt that uses up no retry cannot be the last one.
             has_attempt = not failure.evidence.is_last_attempt or (page.may_repeat and not uses_retry)
             patience = PATIENCE if outcome.result == Result.RATE_LIMITED else min(PATIENCE, page.patience)
-            tries_again = failure.at < page.site.refused_since + patience and has_attempt
+            is_patient = failure.at < page.site.refused_since + patience
+            tries_again = (is_patient or use.has_login) and has_attempt
+            if use.has_login and not is_patient:
+                # No other exit has been tried yet.
+                use.leases.login.give_up()
         else:
             verdict, reason, tries_again = self._strike(failure)
         page.failures.append(failure)

@@ -33,7 +33,7 @@ log = logging.getLogger("crawl_leases")
 IDLE_SECONDS = 30.0
 #: The same if another site would be faster with the slot. If it has no lease at all, it gets the slot at once.
 WANTED_IDLE_SECONDS = 1.0
-#: The lease of a crawl that has sent a login stays for so many seconds, unless the crawler has more than so many sites.
+#: Seconds for which a crawl that sends a cookie keeps its idle lease, if the crawler has at most FEW_SITES sites.
 LOGIN_IDLE_SECONDS, FEW_SITES = 300.0, 8
 #: After an error, the next request waits at most so many seconds for a new password or another exit.
 ERROR_PAUSE_SECONDS = 2.0
@@ -321,6 +321,14 @@ class LeaseManager:
         others = (other for other in self._sets.values() if other is not leases and _compete(leases, other))
         return any(other.waiters or {member.exit.proxy_uid for member in other.ready} - own for other in others)
 
+    def keeps_exit(self) -> bool:
+        """Whether a site has a lease that it releases only for a site that certainly needs the slot."""
+        return self._has_few_sites and any(leases.kept for leases in self._sets.values())
+
+    @property
+    def _has_few_sites(self) -> bool:
+        return len(self._sets) <= FEW_SITES
+
     def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool:
         return any(its_pool == pool and exit not in besides for its_pool, exit in self._worked_at)
 
@@ -340,13 +348,13 @@ class LeaseManager:
                     continue
                 if leases.waiters and (member.holding.is_changing or member.history.is_leaving or member.turn > now):
                     continue
-                has_login = len(self._sets) <= FEW_SITES and member is leases.kept
+                has_login = self._has_few_sites and member is leases.kept
                 rivals = [
                     blocked
                     for other, blocked in needy
                     if other is not leases
                     and (_compete(other, leases) or other.may_get(member.exit.pool))
-                    and not (has_login and other.ready)
+                    and (other.has_no_slot or not has_login)
                 ]
                 if leases.waiters:
                     # Only retries wait, for another exit. They get their turn first.

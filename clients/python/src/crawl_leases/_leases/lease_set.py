@@ -17,7 +17,7 @@ from .._kube.reasons import ENDED_BY, EndedBy
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from .exit import Exit
 from .holding import Bound, Holding, Lost, Unheld
-from .login import Login
+from .login import Login, LoginSign
 from .member import ExitHistory, Member
 from .pacer import Pacer
 from .rotation import GIVE_WAY_SECONDS, Policy, Rotation
@@ -142,6 +142,7 @@ class Owner(Protocol):
     def track(self, task: asyncio.Task[Any] | None) -> None: ...
     def may_create(self, leases: "LeaseSet") -> bool: ...
     def has_other_proxy(self, leases: "LeaseSet") -> bool: ...
+    def keeps_exit(self) -> bool: ...
     def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool: ...
     async def wait_for_release(self, seconds: float) -> None: ...
 
@@ -192,6 +193,8 @@ class LeaseSet:
         self._rotation = Rotation(policy, max_leases, owner.update_soon) if policy else None
         #: Whether the crawl has needed several exits, or has to rotate. Until then, a second one serves only retries.
         self._spreads = policy is not None and policy.from_start
+        #: Whether it would keep the exit of a login. That ends when it has used several exits at a time.
+        self._may_keep = not (self._spreads or wanted.session)
         self.login = Login()
         self._has_named_rate = False
         self._announced = wanted
@@ -217,10 +220,12 @@ class LeaseSet:
     @property
     def kept(self) -> Member | None:
         """The lease of a crawl that may have logged in, and needs only one exit. The server keeps that of a session."""
-        if self._spreads or self.wanted.session or (member := self.login.member) is None:
-            return None
-        at_a_time = len(self.waiters) + sum(it.requests - it.ended_requests for it in self.members)
-        return member if min(at_a_time, self._max_leases) <= 1 else None
+        member = self.login.member if self._may_keep else None
+        return member if member and not self._is_parallel(len(self.waiters)) else None
+
+    def _is_parallel(self, waiting: int) -> bool:
+        """Whether the running requests and so many waiting ones could use several exits."""
+        return self._max_leases > 1 and waiting + sum(it.requests - it.ended_requests for it in self.members) > 1
 
     @property
     def is_unused(self) -> bool:
@@ -254,6 +259,12 @@ class LeaseSet:
         """Whether it has no lease because the proxies are in use."""
         return not self.members and not IN_USE.isdisjoint(self._denial_ends())
 
+    @property
+    def has_no_slot(self) -> bool:
+        """Whether it is certain that only the release of another site's lease can give it its first one."""
+        is_full = EndedBy.RELEASE_IN_POOL in self._denial_ends() or exceeds_quota(self.denial)
+        return not self.ready and (is_full or self.size == 0)
+
     def may_get(self, pool: str | None) -> bool:
         """Whether its next lease may come from this pool. While it has exits of its own pool, that is not closed."""
         own = (self.wanted.pool or "").rpartition("/")[2]
@@ -284,7 +295,8 @@ class LeaseSet:
                 self._growing = holding, _background.keep_running(self._add_member(holding))
         elif now > self._last_demand + PAUSE_SECONDS:
             self._stop_growing()
-        wants_reason = self._is_pending() and (retries or now > self.last_progress + EXPLAIN_AFTER)
+        is_urgent = retries or (not self.members and self._is_pending() and self._owner.keeps_exit())
+        wants_reason = self._is_pending() and (is_urgent or now > self.last_progress + EXPLAIN_AFTER)
         if wants_reason and self._explaining is None and now > self._denied_at + EXPLANATION_SECONDS:
             self._explaining = _background.keep_running(self._explain())
 
@@ -396,6 +408,8 @@ class LeaseSet:
         member = self._best(free)
         if not self._spreads and min(len(self.members), self._max_leases) > 1 and self.kept is None:
             self._spreads = any(it.requests or it.has_own_rate for it in self.members)
+        if self._may_keep and self._spreads and self._is_parallel(1):
+            self._may_keep = False
         overlaps = member.requests >= member.usual_overlap
         member.requests += 1
         member.history.requests += 1
@@ -502,7 +516,7 @@ class LeaseSet:
         """Says once that other exits would make the crawl faster."""
         if self._has_named_rate or not self.waiters or self._max_leases == 1 or (kept := self.kept) is None:
             return
-        if kept.has_own_rate and kept.turn > now and not kept.has_paused:
+        if self.login.sign is LoginSign.SENT and kept.has_own_rate and kept.turn > now and not kept.has_paused:
             self._has_named_rate = True
             log.warning(
                 "the crawl of %s waits for the rate of a single exit, because it sends a cookie or an Authorization "

@@ -38,7 +38,7 @@ class LoginSign(Enum):
 class Login:
     def __init__(self) -> None:
         self.sign = LoginSign.NONE
-        #: Whether a possible login was not used, as by a crawl that ignores cookies. Then further ones do not count.
+        #: Whether the crawl has received a cookie and not sent it back. Later cookies then no longer suggest a login.
         self._was_ignored = False
         self._own: tuple[Member, Exit] | None = None
         self._failing_since = math.inf
@@ -51,19 +51,19 @@ class Login:
         state = own[0].holding.state
         return own[0] if isinstance(state, Bound) and state.exit == own[1] else None
 
-    def observe(self, sign: LoginSign) -> None:
+    def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
+        if self.member in (None, member):
+            self._own, self._failing_since = (member, exit), math.inf
         if self.sign is not LoginSign.SENT:
             self._was_ignored |= self.sign is LoginSign.POSSIBLE
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
-            if self.sign is LoginSign.NONE:
-                self._own = None
-
-    def succeed(self, member: Member, exit: Exit) -> None:
-        if self.member in (None, member):
-            self._own, self._failing_since = (member, exit), math.inf
 
     def fail(self, member: Member, started: float, *, is_overload: bool) -> None:
         if member is self.member:
             self._failing_since = min(self._failing_since, started)
             if started > self._failing_since + (OVERLOAD_PATIENCE if is_overload else PATIENCE):
-                self._own = None
+                self.give_up()
+
+    def give_up(self) -> None:
+        """The crawl keeps the exit of its next good page instead."""
+        self._own = None
