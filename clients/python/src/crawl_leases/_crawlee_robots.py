@@ -6,6 +6,8 @@ a ban, a rate limit or a network error.
 
 import asyncio
 import logging
+import re
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any
@@ -23,6 +25,7 @@ from .errors import LeaseError, PageRefused
 log = logging.getLogger("crawl_leases")
 
 MAX_SITES = 1000
+USER_AGENT = re.compile(rb"^\W*user-agent\s*:", re.IGNORECASE | re.MULTILINE)
 #: RFC 9309 allows a crawler to keep the file for a day.
 MAX_AGE = 86400.0
 #: A file that seems forbidden may still have met a ban, so it is fetched again sooner.
@@ -46,6 +49,16 @@ class _Site:
     refusals: int = 0
     pause: float = FIRST_PAUSE
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+def except_robots_txt(rule: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """A rule that looks for the marks of a real page would refuse a good robots.txt too."""
+
+    def wrapped(response: Any) -> Any:
+        is_file = response.status_code == 200 and str(response._response.url).endswith("/robots.txt")
+        return "OK" if is_file and USER_AGENT.search(response._response.content) else rule(response)
+
+    return wrapped
 
 
 def obey_robots_txt(crawler: AbstractHttpCrawler[Any, Any, Any], client: HttpClient) -> None:

@@ -23,7 +23,7 @@ from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, I
 from crawlee.proxy_configuration import ProxyInfo
 from yarl import URL
 
-from ._crawlee_robots import obey_robots_txt
+from ._crawlee_robots import except_robots_txt, obey_robots_txt
 from ._crawling.adapter import Adapter, Library, Options
 from ._crawling.crawl import IDEMPOTENT
 from ._crawling.meter import Meter, content_length
@@ -147,6 +147,8 @@ class LeaseHttpClient(HttpClient):
         if "proxy" in (impit or {}):
             raise ConfigurationError("LeaseHttpClient chooses the proxy: remove proxy from impit")
         self._timeout = timeout
+        if rule := options.get("rule"):
+            options["rule"] = except_robots_txt(rule)
         self._adapter = Adapter(_Crawlee(impit or {}), pool, **options)
 
     async def crawl(self, request: Request, **arguments: Any) -> HttpCrawlingResult:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import re
 
 import pytest
 from crawlee.crawlers import HttpCrawler
@@ -15,6 +16,7 @@ from test_nodejs import CHEERIO, started
 
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 
+#: The rules for bans below refuse this file too, as does one that looks for the marks of a real page.
 RULES = (200, {}, "User-agent: *\nDisallow: /private")
 OUTAGE = (503, {}, "Later")
 
@@ -23,7 +25,8 @@ def in_node(urls, on_warning):
     text = """
         const print = (...fields) => console.log(JSON.stringify(fields));
         process.on("warning", ({ message }) => print("warning", message));
-        await leaseCrawler(CheerioCrawler, { rule: ({ text }) => text.includes("captcha") && "Banned" }, {
+        const rule = ({ text }) => /captcha|Disallow: .private/.test(text) && "Banned";
+        await leaseCrawler(CheerioCrawler, { rule }, {
             respectRobotsTxtFile: true,
             maxRequestRetries: 0,
             minConcurrency: urls.length,
@@ -42,7 +45,7 @@ def in_python(urls, on_warning):
     results = {}
 
     async def captcha(response):
-        return "Banned" if b"captcha" in await response.read() else None
+        return "Banned" if re.search(b"captcha|Disallow: /private", await response.read()) else None
 
     async def main():
         storage = MemoryStorageClient()
