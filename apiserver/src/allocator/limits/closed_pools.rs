@@ -71,9 +71,9 @@ impl Streak {
 
 #[derive(Debug, Default)]
 pub(crate) struct Breaker {
-    /// It has all refusals. Successes and tunnels interrupt it.
+    /// Counts the refusals of every client. A success or a tunnel resets it.
     of_all_clients: Streak,
-    /// It leaves out the bans of plain clients. Only successes interrupt it.
+    /// Counts all refusals except the bans of plain clients. Only a success resets it.
     of_reporting_clients: Streak,
     last_refusal: f64,
     pub(crate) banned_exits: HashSet<Arc<str>>,
