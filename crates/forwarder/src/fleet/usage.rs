@@ -209,7 +209,7 @@ impl Usage {
                 ..Traffic::default()
             }),
             ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error => {
-                self.exit.count_refusal()
+                self.exit.count_refusal();
             },
         }
         if let Some(record) = &mut self.record {

@@ -48,7 +48,7 @@ fn input_series(server: &Server) -> Vec<Value> {
             let value = match family.get_field_type() {
                 MetricType::GAUGE => metric.get_gauge().get_value(),
                 MetricType::COUNTER => metric.get_counter().get_value(),
-                _ => continue,
+                MetricType::SUMMARY | MetricType::UNTYPED | MetricType::HISTOGRAM => continue,
             };
             let labels = metric.get_label().iter();
             let labels = labels.map(|label| format!("{}={:?}", label.name(), label.value()));
