@@ -88,12 +88,13 @@ def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
     assert {number for number in got if got[number] != "page"} == {0, 6, 7, 8}
 
 
-def test_it_stays_after_a_proxy_has_failed_once(shop):
-    mail, errors = Mail(shop), iter([502])
+@pytest.mark.parametrize("errors", [[502], [502] * 3, [503] * 8], ids=["once", "restart", "outage"])
+def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
+    mail, count, errors = Mail(shop), len(errors), iter(errors)
     shop.proxy_error = lambda _: next(errors, None) if len(shop.visits) == 4 else None
     with Worker("requests", shop.http, "six", retries=1) as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
-    assert shop.proxy_errors == 1
+    assert shop.proxy_errors == count
 
 
 def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
@@ -111,6 +112,23 @@ def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
         wait_for("two exits", lambda: all(map(session.get, pages(shop.http, 4))) and len(shop.addresses()) > 1)
         session.post(f"{shop.http}/login")
         assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+
+
+def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop, caplog):
+    def fetch_in_parallel():
+        before = len(shop.visits)
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(session.get, pages(shop.http, 8)))
+        return len({visit.address for visit in shop.visits[before:]}) > 1
+
+    mail = Mail(shop)
+    with LeaseSession("six") as session:
+        wait_for("two exits", fetch_in_parallel)
+        session.post(f"{shop.http}/login")
+        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+        assert "give it a session" not in caplog.text
+        wait_for("two exits", fetch_in_parallel)
+    assert caplog.text.count("give it a session") == 1
 
 
 def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
@@ -138,12 +156,17 @@ def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
     administer("DELETE", "proxycooldowns/logged-in")
 
 
-def test_a_crawl_with_a_cookie_and_little_patience_leaves_an_exit_that_is_banned_with_503(shop):
+@pytest.mark.parametrize("trouble", ["ban", "proxy"])
+def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, trouble, caplog):
     with LeaseSession("six", wait=0) as session:
         session.cookies["visitor"] = "1"
-        assert session.get(shop.https, verify=False).ok
-        shop.ban_first(response=(503, {}, ""))
-        assert all(session.get(url, verify=False).ok for url in pages(shop.https, 3))
+        assert session.get(shop.http).ok
+        if trouble == "ban":
+            shop.ban_first(response=(503, {}, ""))
+        else:
+            shop.proxy_error = {shop.visits[0].address: 502}.get
+        assert all(session.get(url).ok for url in pages(shop.http, 3))
+    assert "log in again" in caplog.text
 
 
 def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):

@@ -36,6 +36,8 @@ class Attempts(Generic[R]):
         self.may_repeat = False
         #: Whether its retry should come before new pages, because an exit gets more requests until it has decided.
         self.is_urgent = False
+        #: Whether its next attempt goes through the same exit, because the crawl may have logged in there.
+        self.may_stay = False
         #: The seconds for which the program wants to wait for an exit that the site accepts.
         self.patience = math.inf
         with crawl.lock:

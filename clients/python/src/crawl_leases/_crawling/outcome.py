@@ -56,7 +56,10 @@ class Outcome:
     @property
     def is_overload(self) -> bool:
         """Whether the site itself has failed or asks for a pause, so that the same exit will probably work again."""
-        return self.is_from_site or (self.result == Result.RATE_LIMITED and (self.retry_after or 0) <= MAX_PAUSE)
+        if self.result == Result.RATE_LIMITED:
+            return (self.retry_after or 0) <= MAX_PAUSE
+        # Without TLS, the author of an error page is unknown. Broken proxies mostly answer with other codes.
+        return self.is_from_site or (self.result == Result.ERROR and self.status in (500, 503))
 
     @property
     def is_proxy_failure(self) -> bool:

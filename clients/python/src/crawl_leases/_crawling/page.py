@@ -42,8 +42,6 @@ class Page(Attempts[R]):
         #: An exit that the next attempt avoids without blaming it.
         self._avoided_exit: str | None = None
         self._was_retried = retries > 0
-        #: Whether the next attempt goes through the same exit if the crawl may have logged in there.
-        self._may_stay = False
 
     @property
     def is_held_back(self) -> bool:
@@ -112,7 +110,7 @@ class Page(Attempts[R]):
         """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
         log.info("retrying %s, because it was redirected to a page that is refused", self.url)
         self.failures, self._avoided_exit, self.failed_at = [], exit, monotonic()
-        self._was_retried, self._may_stay, self.detour = True, False, Detour(self)
+        self._was_retried, self.may_stay, self.detour = True, False, Detour(self)
         self.retries += 1
 
     def _delay(self) -> float:
@@ -141,7 +139,7 @@ class Page(Attempts[R]):
             for failure in self.failures
             if failure.evidence.outcome.result == Result.ERROR and not failure.evidence.outcome.is_from_site
         }
-        return Tried(exits, with_error, self.failed_at, self.not_before, self._may_stay) if exits else None
+        return Tried(exits, with_error, self.failed_at, self.not_before, self.may_stay) if exits else None
 
     def _abandon_result(self, taken: "Future[Use | None]") -> None:
         if taken.exception() is None and (use := taken.result()):
@@ -166,6 +164,7 @@ class Page(Attempts[R]):
         `may_repeat` says that the request could be sent again if it had a retry left.
         """
         self.may_repeat = may_repeat
+        use.leases.login.has_posted |= method == "POST"
         with self.crawl.lock:
             if outcome.result == Result.OK and outcome.redirect is None:
                 evidence = Evidence(outcome, is_last_attempt=not may_retry)
@@ -241,16 +240,11 @@ class Page(Attempts[R]):
         if failure.control == Result.OK:
             self.detour.note_success(use)
         self.has_fallback = self.detour.note_failure(failure) and self.may_repeat
-        is_first_error = outcome.result == Result.ERROR and not self._was_retried
         if not _pauses(use, outcome):
             verdict, tries_again = self._unpaced.fail(failure)
         else:
             verdict, tries_again = self._refusals.fail(failure, control)
-        # Another exit would get the login form. So it is tried only after a ban, or if the proxy fails twice.
-        self._may_stay = self.wanted.pace and use.has_login and (outcome.is_overload or is_first_error)
-        if self._may_stay and not (outcome.is_overload or evidence.may_have_effect):
-            # The other exits still get all retries.
-            self.retries = 0
+        self._choose_next_exit(use, evidence, verdict)
         if self.has_fallback:
             self.detour.start_if_due(failure, is_last=not tries_again)
             tries_again = True
@@ -261,6 +255,17 @@ class Page(Attempts[R]):
         may_be_proxy = outcome.result == Result.ERROR and not outcome.is_from_site
         is_unexplained = may_be_proxy and verdict == Verdict.UNDECIDED and not tries_again
         return "Error" if outcome.is_proxy_failure or is_unexplained else None, tries_again
+
+    def _choose_next_exit(self, use: Use, evidence: Evidence, verdict: Verdict) -> None:
+        """Another exit would get the login form. So a crawl that has logged in stays, unless it may be banned."""
+        outcome = evidence.outcome
+        is_overload = outcome.is_overload and (use.keeps_pace or outcome.is_from_site)
+        # The retries of a paused exit are free. Any other error is retried here only once.
+        may_recover = outcome.result == Result.ERROR and (verdict == Verdict.PAUSED_EXIT or not self._was_retried)
+        self.may_stay = self.wanted.pace and use.has_login and (is_overload or may_recover)
+        if self.may_stay and not (self._was_retried or outcome.is_from_site or evidence.may_have_effect):
+            # The proxy may be broken, so the other exits still get all retries.
+            self.retries = 0
 
     def _evidence(self, use: Use, method: str, outcome: Outcome, *, may_retry: bool) -> Evidence:
         record, exit, is_safe = self.site.record, use.exit.name, method in SAFE_METHODS
@@ -332,8 +337,8 @@ def _clears_exit(failure: FailedAttempt) -> bool:
 def _update_login(use: Use, last: Outcome, sign: LoginSign) -> None:
     if last.result == Result.OK:
         use.leases.login.succeed(use.member, use.exit, sign)
-    else:
-        use.leases.login.fail(use.member, use.started, is_overload=last.is_overload)
+    elif use.has_login:
+        use.leases.login.fail(use.started, is_overload=last.is_overload)
 
 
 def _update_history(use: Use, evidence: Evidence, control: Outcome | None) -> None:

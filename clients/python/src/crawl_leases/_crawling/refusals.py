@@ -64,9 +64,9 @@ class RefusalRule(Generic[R]):
             has_attempt = not failure.evidence.is_last_attempt or (page.may_repeat and not uses_retry)
             patience = PATIENCE if outcome.result == Result.RATE_LIMITED else min(PATIENCE, page.patience)
             is_patient = failure.at < page.site.refused_since + patience
-            tries_again = (is_patient or use.has_login) and has_attempt
+            # A page that has stayed with a login is not given up before it has tried another exit.
+            tries_again = (is_patient or use.has_login or page.may_stay) and has_attempt
             if use.has_login and not is_patient:
-                # No other exit has been tried yet.
                 use.leases.login.give_up()
         else:
             verdict, reason, tries_again = self._strike(failure)

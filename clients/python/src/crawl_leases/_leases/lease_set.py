@@ -193,7 +193,7 @@ class LeaseSet:
         self._rotation = Rotation(policy, max_leases, owner.update_soon) if policy else None
         #: Whether the crawl has needed several exits, or has to rotate. Until then, a second one serves only retries.
         self._spreads = policy is not None and policy.from_start
-        #: Whether it would keep the exit of a login. That ends when it has used several exits at a time.
+        #: Whether it would keep the exit of a login. That ends when it sends the login through several at a time.
         self._may_keep = not (self._spreads or wanted.session)
         self.login = Login()
         self._has_named_rate = False
@@ -408,8 +408,14 @@ class LeaseSet:
         member = self._best(free)
         if not self._spreads and min(len(self.members), self._max_leases) > 1 and self.kept is None:
             self._spreads = any(it.requests or it.has_own_rate for it in self.members)
-        if self._may_keep and self._spreads and self._is_parallel(1):
+        if self._may_keep and self._spreads and self.login.sign is LoginSign.SENT and self._is_parallel(1):
             self._may_keep = False
+            if self.login.has_posted:
+                log.warning(
+                    "the crawl of %s may have logged in, but uses several exits for its parallel requests. If the site "
+                    "ties a login to the address, give it a session (in Scrapy, lease_account)",
+                    self.wanted.target,
+                )
         overlaps = member.requests >= member.usual_overlap
         member.requests += 1
         member.history.requests += 1

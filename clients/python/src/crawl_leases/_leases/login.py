@@ -3,6 +3,7 @@
 The threads of the crawler write it, with the lock of the crawl.
 """
 
+import logging
 import math
 from collections.abc import Mapping
 from enum import Enum, auto
@@ -12,6 +13,8 @@ from .exit import Exit
 from .holding import Bound
 from .member import Member
 from .pace import MAX_PAUSE
+
+log = logging.getLogger("crawl_leases")
 
 #: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if the site is only
 #: overloaded. The server has the same patience with a session.
@@ -40,6 +43,8 @@ class Login:
         self.sign = LoginSign.NONE
         #: Whether the crawl has received a cookie and not sent it back. Later cookies then no longer suggest a login.
         self._was_ignored = False
+        #: Whether it has sent a POST. Otherwise its cookies are probably just those that every visitor gets.
+        self.has_posted = False
         self._own: tuple[Member, Exit] | None = None
         self._failing_since = math.inf
 
@@ -58,12 +63,17 @@ class Login:
             self._was_ignored |= self.sign is LoginSign.POSSIBLE
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
 
-    def fail(self, member: Member, started: float, *, is_overload: bool) -> None:
-        if member is self.member:
-            self._failing_since = min(self._failing_since, started)
-            if started > self._failing_since + (OVERLOAD_PATIENCE if is_overload else PATIENCE):
-                self.give_up()
+    def fail(self, started: float, *, is_overload: bool) -> None:
+        """A request through the exit of the login has failed."""
+        self._failing_since = min(self._failing_since, started)
+        if started > self._failing_since + (OVERLOAD_PATIENCE if is_overload else PATIENCE):
+            self.give_up()
 
     def give_up(self) -> None:
         """The crawl keeps the exit of its next good page instead."""
+        if self._own is not None:
+            name = self._own[1].name
+            log.warning(
+                "this crawl leaves %s, which keeps failing. If it has logged in, it may have to log in again", name
+            )
         self._own = None
