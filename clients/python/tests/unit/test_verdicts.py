@@ -254,7 +254,7 @@ def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
         crawl.now, crawl._path = now, "/late"
         use, refused = crawl._take(None), crawl._codes.read(SITE, 403, None)
         evidence, _ = page.observe(use, "GET", refused, may_retry=True)
-        assert page.decide(use, evidence, refused)
+        assert page.decide(use, evidence, refused, LoginSign.NONE)
 
 
 def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(simulate, monkeypatch):
