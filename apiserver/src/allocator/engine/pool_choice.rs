@@ -71,8 +71,9 @@ impl State {
             .is_some_and(|it| it.closure_for(is_plain).is_some())
     }
 
-    /// Whether a lease should leave its pool for a cheaper one, or because it is no fallback pool any more. It also leaves a
-    /// closed pool if it has sent requests and seen no good page, because its client may never report a refusal.
+    /// Whether a lease should move to another pool. It moves if a cheaper pool is open again, or if its own is no longer a
+    /// fallback pool. It also leaves a closed pool if it has sent requests and seen no good page, because its client may
+    /// never report a refusal.
     pub(crate) fn should_change_pool(
         &mut self,
         request: &LeaseRequest,

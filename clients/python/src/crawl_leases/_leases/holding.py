@@ -181,6 +181,9 @@ class Holding:
     def pacer(self) -> Pacer | None:
         return state.pacer if isinstance(state := self.state, Bound) else None
 
+    def has_exit(self, used: Exit) -> bool:
+        return self._bound_to(used) is not None
+
     def pacer_of(self, used: Exit) -> Pacer | None:
         bound = self._bound_to(used)
         return bound.pacer if bound else None

@@ -196,7 +196,7 @@ class LeaseSet:
         #: Whether it would keep the exit of a login. That ends when it sends the login through several at a time.
         self._may_keep = not (self._spreads or wanted.session)
         self.login = Login()
-        self._has_named_rate = False
+        self._has_warned_of_rate = False
         self._announced = wanted
         self._fallback_pools: tuple[str, ...] = ()
         if self._rotation is not None:
@@ -285,7 +285,7 @@ class LeaseSet:
         leaving = sum(member.history.is_leaving and not member.requests for member in ready)
         has_queue = len(self.waiters) > leaving or any(member.requests > 1 for member in self.members)
         is_short = has_queue and not is_capped and self.kept is None
-        self._name_rate(now)
+        self._warn_of_rate(now)
         self._release_unneeded(ready, is_capped, now)
         most = self._most_leases if self._timer else self._max_leases
         if (is_short and len(self.members) < most) or any(map(self._may_grow_for, retries)):
@@ -295,8 +295,10 @@ class LeaseSet:
                 self._growing = holding, _background.keep_running(self._add_member(holding))
         elif now > self._last_demand + PAUSE_SECONDS:
             self._stop_growing()
-        is_urgent = retries or (not self.members and self._is_pending() and self._owner.keeps_exit())
-        wants_reason = self._is_pending() and (is_urgent or now > self.last_progress + EXPLAIN_AFTER)
+        # The lease of a login is released only for a site that is known to need its slot, so such a site asks at once.
+        wants_reason = self._is_pending() and (
+            retries or now > self.last_progress + EXPLAIN_AFTER or (not self.members and self._owner.keeps_exit())
+        )
         if wants_reason and self._explaining is None and now > self._denied_at + EXPLANATION_SECONDS:
             self._explaining = _background.keep_running(self._explain())
 
@@ -518,12 +520,12 @@ class LeaseSet:
         leaving = [tried for tried in self._retries() if not (tried.may_stay and self.kept)]
         return [tried for tried in leaving if all(member.exit.name in tried.exits for member in self.ready)]
 
-    def _name_rate(self, now: float) -> None:
+    def _warn_of_rate(self, now: float) -> None:
         """Says once that other exits would make the crawl faster."""
-        if self._has_named_rate or not self.waiters or self._max_leases == 1 or (kept := self.kept) is None:
+        if self._has_warned_of_rate or not self.waiters or self._max_leases == 1 or (kept := self.kept) is None:
             return
         if self.login.sign is LoginSign.SENT and kept.has_own_rate and kept.turn > now and not kept.has_paused:
-            self._has_named_rate = True
+            self._has_warned_of_rate = True
             log.warning(
                 "the crawl of %s waits for the rate of a single exit, because it sends a cookie or an Authorization "
                 "header, and may have logged in. To use more exits, pass rotate=True (in Scrapy, CRAWL_LEASES_ROTATE)",

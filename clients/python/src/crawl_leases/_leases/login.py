@@ -10,14 +10,13 @@ from enum import Enum, auto
 from typing import Any
 
 from .exit import Exit
-from .holding import Bound
 from .member import Member
 from .pace import MAX_PAUSE
 
 log = logging.getLogger("crawl_leases")
 
 #: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if the site is only
-#: overloaded. The server has the same patience with a session.
+#: overloaded. The longer time is that after which the server moves a session.
 PATIENCE, OVERLOAD_PATIENCE = 5.0, MAX_PAUSE
 
 
@@ -53,8 +52,8 @@ class Login:
         """The lease that has the exit of the login."""
         if self.sign is LoginSign.NONE or (own := self._own) is None:
             return None
-        state = own[0].holding.state
-        return own[0] if isinstance(state, Bound) and state.exit == own[1] else None
+        member, exit = own
+        return member if member.holding.has_exit(exit) else None
 
     def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
         if self.member in (None, member):
