@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
@@ -48,6 +48,12 @@ class Outcome:
     may_be_outage: bool = False
     #: Whether an error page has come inside TLS, so that it cannot be one of the proxy.
     is_from_site: bool = False
+    #: Whether the request has not passed the proxy. The result is then ERROR.
+    no_tunnel: bool = False
+    #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
+    is_proxy_at_fault: bool = False
+    #: What happened, for messages. It is short, escaped and without the password.
+    answer: str = field(default="", compare=False)
 
     @property
     def is_rate_limit(self) -> bool:
