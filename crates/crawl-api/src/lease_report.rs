@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::lease::{LEASE_GROUP, LEASE_VERSION, LeasePhase};
 use crate::pace::{Pace, PaceReport};
 use crate::rotation::{Rotation, RotationRequest};
+use crate::text::single_line;
 
 /// Requests through the leased proxy since the last renewal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -129,6 +130,50 @@ pub struct LeaseReportSpec {
     /// the server decides whether to close the pool. The result must be Banned. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only_bans: Option<bool>,
+    /// Requests keep failing, and the exit is not at fault. The report counts as no success, pauses nothing and starts no
+    /// cooldown. The result must be OK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
+/// A [`Failure`] keeps this many characters of an answer.
+pub const MAX_ANSWER_CHARS: usize = 200;
+
+/// Failures in a row that belong to the proxy or to the host.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Failure {
+    /// Who is at fault.
+    pub owner: FailureOwner,
+    /// The host that the requests were for, without a port.
+    #[schemars(length(min = 1, max = 253))]
+    pub host: String,
+    /// What the proxy or the host answered last, or the error if there was no answer. The server keeps 200 characters.
+    #[serde(default)]
+    pub answer: String,
+}
+
+impl Failure {
+    /// Creates a failure. It escapes the control characters in `answer`, and shortens it to [`MAX_ANSWER_CHARS`].
+    pub fn new(owner: FailureOwner, host: impl Into<String>, answer: &str) -> Self {
+        let answer = single_line(answer).chars().take(MAX_ANSWER_CHARS).collect();
+        Self {
+            owner,
+            host: host.into(),
+            answer,
+        }
+    }
+}
+
+/// Who is at fault for a [`Failure`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub enum FailureOwner {
+    /// The proxy did not pass the requests on.
+    Proxy,
+    /// No exit gets a page from the host.
+    Host,
 }
 
 /// The result of a request.
