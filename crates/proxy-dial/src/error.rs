@@ -4,7 +4,7 @@ use std::{fmt, io};
 
 use http::StatusCode;
 
-/// Contains neither credentials nor text that the proxy sent.
+/// Contains no password. Text that the proxy sent is shortened and escaped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot connect to the proxy: {0}")]
@@ -28,6 +28,10 @@ pub enum Error {
     CredentialsUnusable(&'static str),
     #[error("the proxy does not connect to the target: {0}")]
     TargetRefused(TunnelRefusal),
+    /// An HTTP proxy has refused the login, or has said more than a status code. `answer` comes from
+    /// [`quote_answer`](crate::quote_answer). Use [`Error::status`] to recognise every refusal of an HTTP proxy.
+    #[error("the proxy answers {answer}")]
+    Refused { status: StatusCode, answer: String },
 }
 
 /// What is to blame for an [`Error`], and so what may help.
@@ -35,13 +39,23 @@ pub enum Error {
 pub enum Fault {
     /// The proxy is unreachable or broken. Another proxy may work.
     Proxy,
-    /// Newer credentials may work.
+    /// The proxy refuses the login. Newer credentials may work, but vendors also answer so if an account is used up.
     Credentials,
     /// The proxy works, but cannot or will not reach the target.
     Target,
 }
 
 impl Error {
+    /// The status with which an HTTP proxy has refused the tunnel.
+    pub fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::Refused { status, .. } | Self::TargetRefused(TunnelRefusal::Http(status)) => {
+                Some(*status)
+            },
+            _ => None,
+        }
+    }
+
     pub fn fault(&self) -> Fault {
         match self {
             Self::Connect(_)
@@ -50,9 +64,15 @@ impl Error {
             | Self::Closed { .. }
             | Self::InvalidResponse(_) => Fault::Proxy,
             Self::CredentialsRefused | Self::CredentialsUnusable(_) => Fault::Credentials,
-            Self::TargetRefused(_) => Fault::Target,
+            Self::Refused { status, .. } if refuses_login(*status) => Fault::Credentials,
+            Self::TargetRefused(_) | Self::Refused { .. } => Fault::Target,
         }
     }
+}
+
+/// tinyproxy answers wrong credentials with 401, and missing ones with 407.
+pub(crate) fn refuses_login(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 401 | 407)
 }
 
 /// How a proxy refused a tunnel.

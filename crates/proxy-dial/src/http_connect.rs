@@ -5,10 +5,11 @@ use std::io;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crawl_api::proxy_credentials::Credentials;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::{Error, Target, TunnelRefusal};
+use crate::error::refuses_login;
+use crate::{Error, Target, TunnelRefusal, quote_answer};
 
 /// The limit for the head of a response, including interim responses before it.
 pub const MAX_HEAD_BYTES: usize = 64 * 1024;
@@ -43,14 +44,10 @@ pub(crate) async fn handshake(
         if before > 0 && !buffer[before..].contains(&b'\n') {
             continue;
         }
-        while let Some((status, length)) = parse_head(&buffer[consumed..])? {
+        while let Some((status, length)) = parse_head(&buffer[consumed..], credentials)? {
             consumed += length;
-            match status.as_u16() {
-                100 | 102..=199 => {},
-                200..=299 => return Ok(buffer[consumed..].to_vec()),
-                // tinyproxy answers wrong credentials with 401, and missing ones with 407.
-                401 | 407 => return Err(Error::CredentialsRefused),
-                _ => return Err(Error::TargetRefused(TunnelRefusal::Http(status))),
+            if status.is_success() {
+                return Ok(buffer[consumed..].to_vec());
             }
         }
     }
@@ -75,19 +72,44 @@ fn build_request(target: &Target, credentials: Option<&Credentials>) -> Result<V
     Ok(request)
 }
 
-/// Status and length of the head at the start of `bytes`, if it is complete.
-fn parse_head(bytes: &[u8]) -> Result<Option<(StatusCode, usize)>, Error> {
+/// Status and length of the head at the start of `bytes`, if it is complete. A refusal is an error.
+fn parse_head(
+    bytes: &[u8],
+    credentials: Option<&Credentials>,
+) -> Result<Option<(StatusCode, usize)>, Error> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
     match response.parse(bytes) {
         Ok(httparse::Status::Complete(length)) => {
             let status = StatusCode::from_u16(response.code.unwrap_or_default());
-            Ok(Some((status.map_err(|_| NOT_HTTP)?, length)))
+            let status = status.map_err(|_| NOT_HTTP)?;
+            match status.as_u16() {
+                100 | 102..=299 => Ok(Some((status, length))),
+                _ => Err(refusal(status, &response, credentials)),
+            }
         },
         Ok(httparse::Status::Partial) => Ok(None),
         Err(httparse::Error::TooManyHeaders) => Err(TOO_LARGE),
         Err(_) => Err(NOT_HTTP),
     }
+}
+
+fn refusal(
+    status: StatusCode,
+    response: &httparse::Response<'_, '_>,
+    credentials: Option<&Credentials>,
+) -> Error {
+    let headers = response.headers.iter().filter_map(|header| {
+        let name = HeaderName::try_from(header.name).ok()?;
+        Some((name, HeaderValue::from_bytes(header.value).ok()?))
+    });
+    let headers: HeaderMap = headers.collect();
+    let reason = response.reason.unwrap_or_default().as_bytes();
+    let answer = quote_answer(status, reason, &headers, credentials);
+    if answer == status.to_string() && !refuses_login(status) {
+        return Error::TargetRefused(TunnelRefusal::Http(status));
+    }
+    Error::Refused { status, answer }
 }
 
 /// The value of `Proxy-Authorization`: the Basic scheme (RFC 7617) with UTF-8. Its debug format hides it.

@@ -7,6 +7,7 @@
 //!
 //! [`list`] reads the addresses and logins of proxies from a vendor's file, for the operator and the kubectl plugin.
 
+mod answer;
 mod connection;
 mod error;
 mod http_connect;
@@ -23,6 +24,7 @@ use crawl_api::proxy_credentials::Credentials;
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 
+pub use self::answer::quote_answer;
 pub use self::connection::{Connection, Transport};
 /// The released name of [`TunnelRefusal`].
 pub use self::error::TunnelRefusal as Refusal;

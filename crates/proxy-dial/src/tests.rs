@@ -145,6 +145,65 @@ fn errors_tell_what_is_to_blame() {
 }
 
 #[test]
+fn a_refusal_quotes_the_status_line_and_the_error_headers() {
+    for (head, answer) in [
+        ("407 TRAFFIC_EXHAUSTED", "407 TRAFFIC_EXHAUSTED"),
+        ("407", "407 Proxy Authentication Required"),
+        ("466", "466"),
+        (
+            "402 Payment Required\r\nReferrer-Policy: origin\r\nX-Webshare-Reason: bandwidthlimit",
+            "402 Payment Required (x-webshare-reason: bandwidthlimit)",
+        ),
+        (
+            "502 Bad Gateway\r\nx-brd-err-code: client_10100\r\nProxy-Status: brd; error=\"x\"",
+            "502 Bad Gateway (x-brd-err-code: client_10100, proxy-status: brd; error=\"x\")",
+        ),
+        (
+            "503 No\r\nX-Squid-Error: a\tb%1b[2J\u{9b}\u{202e}",
+            "503 No (x-squid-error: a\\tb\\u{1b}[2J\\u{9b}\\u{202e})",
+        ),
+    ] {
+        let response = format!("HTTP/1.1 {head}\r\n\r\n");
+        let error = read_tunnel(Scheme::Http, response.as_bytes(), 7).unwrap_err();
+        assert_eq!(error.to_string(), format!("the proxy answers {answer}"));
+        assert_eq!(error.status().unwrap().as_str(), &head[..3]);
+    }
+}
+
+#[test]
+fn a_quotation_has_no_form_of_the_password() {
+    let quote = |password: &str, reason: &str| {
+        let credentials = Credentials {
+            password: password.into(),
+            ..aladdin()
+        };
+        let (status, headers) = (StatusCode::FORBIDDEN, http::HeaderMap::new());
+        quote_answer(status, reason.as_bytes(), &headers, Some(&credentials))
+    };
+    for (password, echo) in [
+        ("open sesame", "open sesame"),
+        ("open sesame", "open+sesame"),
+        ("open sesame", "%6fpen%20sesa%6De"),
+        ("open sesame", "QWxhZGRpbjpvcGVuIHNlc2FtZQ"),
+        ("open sesame", "b3BlbiBzZXNhbWU"),
+        ("50%41ü", "50%41ü"),
+        ("50%41ü", "50%2541%C3%BC"),
+        ("a\"b\\c", "a\\\"b\\\\c"),
+    ] {
+        assert_eq!(quote(password, &format!("bad {echo}!")), "403 bad ***!");
+    }
+    assert_eq!(quote("", "no password"), "403 no password");
+    // The cut must not leave the start of a password behind.
+    for length in 140..170 {
+        let text = quote(
+            "open sesame",
+            &("ü".repeat(length) + &"open sesame".repeat(9)),
+        );
+        assert!(text.chars().count() <= 160 && !text.contains('o'), "{text}");
+    }
+}
+
+#[test]
 fn hosts_that_could_change_a_request_are_refused() {
     let long = "a".repeat(256);
     for host in [

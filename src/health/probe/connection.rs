@@ -109,6 +109,12 @@ pub(super) fn dial_failure(error: proxy_dial::Error, host: &str) -> ProbeFailure
             limit_exceeded(&source).unwrap_or(ProbeFailure::ConnectAborted(step))
         },
         Error::InvalidResponse(why) => ProbeFailure::UnexpectedContent(why.into()),
+        Error::Refused { .. } if error.fault() == proxy_dial::Fault::Credentials => {
+            ProbeFailure::ProxyAuth
+        },
+        Error::Refused { answer, .. } => {
+            ProbeFailure::TargetUnreachable(format!("it answers CONNECT with {answer}"))
+        },
         Error::CredentialsRefused => ProbeFailure::ProxyAuth,
         Error::CredentialsUnusable(why) => ProbeFailure::InvalidCheck(why.into()),
         Error::TargetRefused(refusal) => ProbeFailure::TargetUnreachable(refusal.to_string()),
