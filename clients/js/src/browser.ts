@@ -1,6 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { check, type LeaseOptions } from "./options.js";
+import type { Place } from "./places.js";
 import { type Sender, Turns } from "./turns.js";
 
 const ERROR_PAGE_MS = 5000;
@@ -24,10 +25,12 @@ export function isNetworkError(error: unknown): boolean {
 
 interface Hooks extends Pick<Sender<Navigation, unknown>, "defer"> {
   prepare(user: string): unknown;
+  /** Only the first navigation leaves this place while it waits, because the later ones belong to a handler. */
+  place?: Place;
 }
 
 /** Makes `page.goto` wait for a turn, report the response, and retry. */
-export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare, defer }: Hooks): void {
+export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare, defer, place }: Hooks): void {
   const goto = page.goto.bind(page);
   const closed = new AbortController();
   const events = page as BrowserPage & NodeJS.EventEmitter;
@@ -63,10 +66,9 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare
     // If the document has come, a timeout is the fault of something else that the page loads.
     const isLocal = (error: Error) =>
       error.name === "TimeoutError" ? latest?.status() === 200 : !isNetworkError(error) && error.name !== "LeaseError";
-    const reply = await turns.load(
-      { url, method: "GET" },
-      { send, isLocal, defer, browser: true, signal: closed.signal },
-    );
+    const sender = { send, isLocal, defer, place, browser: true, signal: closed.signal };
+    place = undefined;
+    const reply = await turns.load({ url, method: "GET" }, sender);
     // The caller must not take the page of a control request for its own.
     if (shown !== url) await goto("about:blank");
     return reply.value;

@@ -2,6 +2,7 @@
 import { Readable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { check, type LeaseOptions, type SiteResponse } from "./options.js";
+import type { Place } from "./places.js";
 import { proxyCheck } from "./proxy-probe.js";
 import { type HttpRequest, MAX_REDIRECTS, redirected } from "./redirects.js";
 import { type Reply, Turns } from "./turns.js";
@@ -27,7 +28,13 @@ function isDownload({ status, headers }: Reply<unknown>): boolean {
   return status < 300 && !/text|xml|json/i.test(`${headers["content-type"] ?? "text"}`);
 }
 
-export function wrapClient3(client: Client3, options: LeaseOptions, timeoutMs: number, isBrowser: boolean) {
+export function wrapClient3(
+  client: Client3,
+  options: LeaseOptions,
+  timeoutMs: number,
+  isBrowser: boolean,
+  newPlace: () => Place | undefined,
+) {
   const turns = new Turns<Request3>(options);
   const checkOf = (method: keyof Client3) =>
     proxyCheck(client, async (url, proxyUrl, signal) =>
@@ -47,26 +54,28 @@ export function wrapClient3(client: Client3, options: LeaseOptions, timeoutMs: n
       return { ...reply, body: isStream ? await buffer(value.stream) : value.body };
     };
     const method = given.method?.toUpperCase() ?? "GET";
-    let request: Request3 = { ...given, url: `${given.url}`, method, headers: given.headers ?? {} };
-    for (const redirectUrls: URL[] = []; ; redirectUrls.push(new URL(request.url))) {
-      await (isStream ? checkStream : checkSend)(new URL(request.url).protocol);
-      const reply = await turns.load(request, { send, signal });
+    const request: Request3 = { ...given, url: `${given.url}`, method, headers: given.headers ?? {} };
+    const checkProxy = ({ url }: Request3) => (isStream ? checkStream : checkSend)(new URL(url).protocol);
+    const follow = async (chain: Request3[], reply: Reply<Response3>) => {
       const { followRedirect: follows = true } = given;
-      const next =
-        (typeof follows === "function" ? follows(reply.value) : follows) &&
-        redirected(request, reply, redirectUrls.length);
-      if (!next) return { ...reply.value, redirectUrls, body: reply.body };
+      const next = (typeof follows === "function" ? follows(reply.value, chain) : follows) && redirected(chain, reply);
+      if (!next) return undefined;
       onRedirect?.(reply.value, next);
-      request = next;
-    }
+      await checkProxy(next);
+      return next;
+    };
+    await checkProxy(request);
+    // Only navigations are streams. A handler keeps its place, so that no more handlers run than Crawlee allows.
+    const place = isStream ? newPlace() : undefined;
+    const { value, chain, body } = await turns.load(request, { send, follow, signal, place });
+    return { ...value, redirectUrls: chain.slice(1).map(({ url }) => new URL(url)), body };
   }
 
   return {
     checkProxy: isBrowser ? checkSend : checkStream,
     async getFile(url: string) {
       // A loop returns its last redirect, which for robots.txt means that there is no file.
-      let redirects = 0;
-      const followRedirect = () => redirects++ < MAX_REDIRECTS;
+      const followRedirect = (_: unknown, chain: unknown[]) => chain.length <= MAX_REDIRECTS;
       const got = await load({ url, method: "GET", headers: {}, followRedirect }, false);
       return { url, status: got.statusCode, headers: got.headers, text: `${got.body}` };
     },
@@ -84,7 +93,12 @@ export function wrapClient3(client: Client3, options: LeaseOptions, timeoutMs: n
 }
 
 /** The clients of Crawlee 4 always follow redirects themselves, so these share one turn. */
-export function wrapClient4(client: Client4, options: LeaseOptions, timeoutMillis: number): Client4 & LeasedClient {
+export function wrapClient4(
+  client: Client4,
+  options: LeaseOptions,
+  timeoutMillis: number,
+  newPlace: () => Place | undefined,
+): Client4 & LeasedClient {
   type Request4 = { url: string; method: string; request: Request; given: Options4 };
   const turns = new Turns<Request4>(options);
   const checkProxy = proxyCheck(client, async (url, proxyUrl, signal) =>
@@ -106,7 +120,9 @@ export function wrapClient4(client: Client4, options: LeaseOptions, timeoutMilli
         return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
       };
       const page = { url: request.url, method: request.method, request, given };
-      const { value, body, url } = await turns.load(page, { send, signal, followsRedirects: true });
+      // Only navigations have a signal, unless a handler passes its own.
+      const place = signal && newPlace();
+      const { value, body, url } = await turns.load(page, { send, signal, place, followsRedirects: true });
       return body
         ? Object.defineProperty(new Response(body.length ? body : null, value), "url", { value: url })
         : value;

@@ -5,12 +5,15 @@ import { leaseLists } from "./crawlee-lists.js";
 import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { FATAL_REASONS, LeaseError } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions } from "./options.js";
+import { crawleePlaces, type Place, type TaskCounter } from "./places.js";
 import { openRelay, type Relay } from "./relay.js";
 import { isRefusal, Turns } from "./turns.js";
 
 /** Ten days. Crawlee's own timers get this time, because they would count the wait for a turn. */
 const UNLIMITED_MS = 864_000_000;
 const LOCK_SECONDS = 60;
+/** Each page of a browser that waits outside its place keeps a context open. */
+const MAX_WAITING_TABS = 20;
 /** These crawlers send requests that take no turn or use no proxy. JSDOM, for example, loads frames and styles itself. */
 const UNSUPPORTED = ["AdaptivePlaywrightCrawler", "JSDOMCrawler", "StagehandCrawler"];
 const USE_ANOTHER = "Use CheerioCrawler, HttpCrawler or PlaywrightCrawler of Crawlee 3.18 or 4";
@@ -35,7 +38,7 @@ interface Options {
   proxyConfiguration?: unknown;
   respectRobotsTxtFile?: boolean | { userAgent?: string };
 }
-interface Crawler {
+interface Crawler extends TaskCounter {
   httpClient: Client3 | Client4;
   browserPool: BrowserPool;
   requestQueue?: { client: { prolongRequestLock(id: string, options: object): Promise<unknown> } };
@@ -83,13 +86,14 @@ export function leaseCrawler<O, C>(
   const client = crawler.httpClient;
   check(client, `this ${type.name} has no httpClient, so it is not supported. ${USE_ANOTHER}`);
   const httpOptions = robots ? { ...options, rule: exceptRobotsTxt(options.rule) } : options;
+  const newPlace = crawleePlaces(crawler);
   const leased: LeasedClient =
     "stream" in client
-      ? wrapClient3(client, httpOptions, timeoutMs, isBrowser)
-      : wrapClient4(client, httpOptions, timeoutMs);
+      ? wrapClient3(client, httpOptions, timeoutMs, isBrowser, newPlace)
+      : wrapClient4(client, httpOptions, timeoutMs, newPlace);
   Object.assign(crawler, { httpClient: leased });
   if ("stream" in client) allowLongWaits3(crawler);
-  if (isBrowser) leasePages(crawler.browserPool, new Turns(options));
+  if (isBrowser) leasePages(crawler.browserPool, new Turns(options, MAX_WAITING_TABS), newPlace);
   if (robots) obeyRobotsFiles(crawler, robots);
   leaseLists(crawler, get);
   const run = crawler.run.bind(crawler);
@@ -149,7 +153,7 @@ function allowLongWaits3(crawler: Crawler): void {
   };
 }
 
-function leasePages(pool: BrowserPool, turns: Turns<Navigation>): void {
+function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () => Place | undefined): void {
   check(
     pool.browserPlugins?.every((plugin) => plugin.useIncognitoPages),
     "browserPool must be a local BrowserPool whose launchContext has useIncognitoPages: each page needs its own context",
@@ -172,7 +176,7 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>): void {
     relays.delete(pool.getPageId(page));
     // The report waits for the end of the page, so that the request handler can go on using the exit.
     const reports: (() => unknown)[] = [];
-    takeTurns(page, turns, { prepare: relay.use, defer: (report) => reports.push(report) });
+    takeTurns(page, turns, { prepare: relay.use, defer: (report) => reports.push(report), place: newPlace() });
     const goto = page.goto;
     page.goto = async (url, options) => {
       await reports.pop()?.();

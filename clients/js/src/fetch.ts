@@ -2,6 +2,7 @@ import { type ConnectionOptions, createSecureContext } from "node:tls";
 import * as undici from "undici";
 import { LeaseError } from "./forwarder.js";
 import { check, type LeaseOptions } from "./options.js";
+import { hostPlaces } from "./places.js";
 import { type HttpRequest, redirected } from "./redirects.js";
 import { type Reply, Turns } from "./turns.js";
 
@@ -32,7 +33,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   check(timeout > 0 && Number.isFinite(timeout), "timeout must be a number of seconds above 0");
   const turns = new Turns<HttpRequest>(options);
   const { forwarder } = turns;
-  const limit = hostLimit(concurrency);
+  const newPlace = hostPlaces(concurrency);
   const timeouts = { headersTimeout: Math.ceil(1000 * timeout), bodyTimeout: Math.ceil(1000 * timeout) };
   const secureContext = createSecureContext(tls);
   const pools = new Map<string, { pool: undici.Dispatcher; idle: NodeJS.Timeout }>();
@@ -91,22 +92,18 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const sender = {
       send: (request: HttpRequest, user: string) => send(request, user, { ...init, signal: source }),
       isLocal: (error: unknown) => INVALID_REQUEST.test(`${(error as { cause?: { code?: string } }).cause?.code}`),
+      follow(chain: HttpRequest[], reply: Reply<undici.Response>) {
+        const next = given.redirect === "manual" ? undefined : redirected(chain, reply);
+        check(!next || given.redirect === "follow", 'the page redirects, but redirect is "error"');
+        return next;
+      },
       signal,
+      place: newPlace(signal),
     };
     const body = given.body ? Buffer.from(await given.arrayBuffer()) : undefined;
-    let request: HttpRequest = {
-      url: given.url,
-      method: given.method,
-      headers: Object.fromEntries(given.headers),
-      body,
-    };
-    for (let count = 0; ; count++) {
-      const reply = await limit(new URL(request.url).hostname, signal, () => turns.load(request, sender));
-      const next = given.redirect !== "manual" && redirected(request, reply, count);
-      if (!next) return toResponse(reply, count > 0);
-      check(given.redirect === "follow", 'the page redirects, but redirect is "error"');
-      request = next;
-    }
+    const request = { url: given.url, method: given.method, headers: Object.fromEntries(given.headers), body };
+    const reply = await turns.load(request, sender).finally(sender.place.leave);
+    return toResponse(reply, reply.chain.length > 1);
   };
 }
 
@@ -116,31 +113,4 @@ function toResponse({ value, body }: Reply<undici.Response>, redirected: boolean
   const init = { status: Math.min(status, 599), statusText, headers: [...headers] };
   const properties = { status: { value: status }, url: { value: url }, redirected: { value: redirected } };
   return Object.defineProperties(new Response(value.body && (body ?? value.body), init), properties);
-}
-
-/** Returns a function that runs at most so many tasks for a host at a time, in the order of their arrival. */
-function hostLimit(concurrency: number) {
-  const hosts = new Map<string, { running: number; waiting: Set<() => void> }>();
-  return async <T>(name: string, signal: AbortSignal | undefined, task: () => Promise<T>): Promise<T> => {
-    signal?.throwIfAborted();
-    const host = hosts.get(name) ?? { running: 0, waiting: new Set() };
-    hosts.set(name, host);
-    if (host.running < concurrency) host.running++;
-    else {
-      await new Promise<void>((resolve, reject) => {
-        const leave = () => {
-          host.waiting.delete(leave);
-          signal?.removeEventListener("abort", leave);
-          return signal?.aborted ? reject(signal.reason) : resolve();
-        };
-        host.waiting.add(leave);
-        signal?.addEventListener("abort", leave);
-      });
-    }
-    return task().finally(() => {
-      const [next] = host.waiting;
-      if (next) next();
-      else if (--host.running === 0) hosts.delete(name);
-    });
-  };
 }

@@ -29,19 +29,31 @@ export class LeaseError extends Error {
   }
 }
 
+/** Reads an error of the forwarder, such as `NoProxyAvailable InCooldown: details`. */
+export function parseError(text: string): LeaseError | undefined {
+  const [, names, details = ""] = /^([\w ]+): (.*)$/.exec(text) ?? [];
+  const [reason, ...causes] = names?.split(" ") ?? [];
+  return reason ? new LeaseError(reason, details, causes) : undefined;
+}
+
 /** Returns the error if these headers come from the forwarder, and not from a site. */
 export function forwarderError(headers: Record<string, unknown>): LeaseError | undefined {
-  const [, names, details = ""] = /^kubectl-px;.*? details="([\w ]+): (.*)"$/.exec(`${headers["proxy-status"]}`) ?? [];
-  const [reason, ...causes] = names?.split(" ") ?? [];
-  return reason ? new LeaseError(reason, details.replace(/\\(.)/g, "$1"), causes) : undefined;
+  const [, details = ""] = /^kubectl-px;.*? details="(.*)"$/.exec(`${headers["proxy-status"]}`) ?? [];
+  return parseError(details.replace(/\\(.)/g, "$1"));
 }
 
 export interface Turn {
-  action: "Fetch" | "Retry" | "Control" | "Stop";
+  action: "Fetch" | "Retry" | "Follow" | "Control" | "Wait" | "Stop";
   id: string;
   user: string;
   /** The exit is one of a fallback pool, so its page is no good for control requests. */
   fallback?: boolean;
+  /** How long to wait. With 0, the wait is over. */
+  seconds?: number;
+  /** Why the page waits or was given up, with the answer of the proxy or the site. */
+  message?: string;
+  /** Why a fallback pool has given the page no lease within the forwarder's `--wait`. */
+  error?: string;
 }
 
 function defaultUrl(): string {
@@ -54,6 +66,8 @@ export class Forwarder {
   readonly user: string;
   readonly password: string;
   hasAnswered = false;
+  /** A forwarder before 0.5.0 refuses the fields `wait` and `redirect`, and names no protocol. */
+  #protocol = 1;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
 
   constructor({ forwarder = defaultUrl(), pool, session, site }: LeaseOptions) {
@@ -77,7 +91,9 @@ export class Forwarder {
     return { "proxy-authorization": `Basic ${Buffer.from(`${user}:${this.password}`).toString("base64")}` };
   }
 
-  async turn(fields: object, signal?: AbortSignal): Promise<Turn> {
+  /** `newFields` are left out until the forwarder has shown that it knows them. */
+  async turn(oldFields: object, signal?: AbortSignal, newFields: object = {}): Promise<Turn> {
+    const fields = this.#protocol >= 2 ? { ...oldFields, ...newFields } : oldFields;
     const headers = { ...this.authorization(this.user), host: "px.invalid", "content-type": "application/json" };
     const [response] = await this.#send("response", { ...TURN, headers, signal }, JSON.stringify(fields));
     const body = await text(response).catch(() => "");
@@ -89,7 +105,9 @@ export class Forwarder {
       throw new LeaseError("ForwarderTooOld", "update kubectl-px or the sidecar's image to 0.4.0 or newer");
     }
     if (error) throw error;
-    return JSON.parse(body);
+    const turn = JSON.parse(body);
+    this.#protocol = turn.protocol ?? 1;
+    return turn;
   }
 
   async tunnel(user: string, address: string): Promise<Socket> {

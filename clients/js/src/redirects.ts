@@ -12,13 +12,14 @@ export interface HttpRequest {
 }
 
 /** Returns the request that follows a redirect, by the rules of the Fetch standard. Each needs a turn of its own. */
-export function redirected<R extends HttpRequest>(request: R, reply: Reply<unknown>, count: number): R | undefined {
+export function redirected<R extends HttpRequest>(chain: R[], reply: Reply<unknown>): R | undefined {
+  const request = chain.at(-1) as R;
   const {
     status,
     headers: { location },
   } = reply;
   if (!REDIRECTS.includes(status) || !location) return undefined;
-  check(count < MAX_REDIRECTS, `the page has more than ${MAX_REDIRECTS} redirects`);
+  check(chain.length <= MAX_REDIRECTS, `the page has more than ${MAX_REDIRECTS} redirects`);
   const url = new URL(Buffer.from(`${location}`, "latin1").toString(), request.url);
   const becomesGet = status === 303 ? request.method !== "HEAD" : status < 303 && request.method === "POST";
   const leavesOrigin = url.origin !== new URL(request.url).origin;

@@ -1,18 +1,24 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
 import { setTimeout as sleep } from "node:timers/promises";
-import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, type Turn } from "./forwarder.js";
+import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
+import type { Place } from "./places.js";
 
-const IDEMPOTENT_METHODS = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE"];
+const SAFE_METHODS = ["GET", "HEAD"];
+const IDEMPOTENT_METHODS = [...SAFE_METHODS, "OPTIONS", "PUT", "DELETE"];
 /** Errors that waiting can remove, unless all their causes are permanent. */
 const TEMPORARY_REASON = /^(NoProxyAvailable|NoForwarder|LeaseAPIUnavailable|ProxyUnreachable|\w+Exceeded|TooMany\w+)$/;
 const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "SessionExitGone", "RotatingExit"];
 /** A forwarder that is started together with the crawler gets so long to begin listening. */
 const START_SECONDS = 5;
 const ASK_AGAIN_MS = 1000;
-const WARN_EVERY_MS = 30_000;
+const WARN_EVERY_MS = 60_000;
 /** After an error, the forwarder counts the attempts at a page from the start, so it might never give the page up. */
 const MAX_RESTARTS = 10;
+/** For this long, a restart does not count if the page has had no response, because its proxies may be down. */
+const OUTAGE_MS = 300_000;
+/** So many pages may wait outside their places. Further ones keep theirs, so that memory stays bounded. */
+const MAX_WAITING_PAGES = 1000;
 const CONTROL_PAGES = 3;
 const CONTROL_HOSTS = 500;
 
@@ -29,6 +35,9 @@ export interface Sender<R, T> {
   send(request: R, user: string): Promise<Reply<T>>;
   signal?: AbortSignal;
   browser?: boolean;
+  place?: Place;
+  /** Returns the request that follows a redirect. `chain` has the requests so far, and ends with that of the reply. */
+  follow?(chain: R[], reply: Reply<T>): Promise<R | undefined> | R | undefined;
   /** If `send` follows redirects, a refusal does not show that a POST has had no effect. */
   followsRedirects?: boolean;
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
@@ -46,6 +55,13 @@ interface Attempt<T> {
   report: { result?: Result; httpStatus?: number; retryAfterSeconds?: number };
 }
 
+/** What the requests to the forwarder for one page share. */
+interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
+  /** The host of the page's next request. */
+  target: string;
+  fallbackDeadline: number;
+}
+
 export function isRefusal(status: number): boolean {
   return status === 403 || status === 429 || (status >= 500 && status < 600);
 }
@@ -55,60 +71,100 @@ function parseRetryAfter(header: string): number | undefined {
   return seconds >= 0 && seconds < 2 ** 31 ? Math.ceil(seconds) : undefined;
 }
 
+function hostOf(url: string): string {
+  const { hostname, protocol } = new URL(url);
+  check(/^https?:$/.test(protocol), `a URL must begin with http: or https:, not with ${protocol}`);
+  return hostname;
+}
+
+function pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
+  return sleep(milliseconds, undefined, { signal }).catch(() => signal?.throwIfAborted());
+}
+
 export class Turns<R extends { url: string; method: string }> {
   readonly forwarder: Forwarder;
   /** Recent good requests for each host. The host that was used least recently comes first. */
   readonly #controls = new Map<string, R[]>();
-  #warnedAt = 0;
+  #warnedAt = -Infinity;
+  #waitingPages = 0;
 
-  constructor(readonly options: LeaseOptions) {
+  constructor(
+    readonly options: LeaseOptions,
+    readonly maxWaitingPages = MAX_WAITING_PAGES,
+  ) {
     checkOptions(options);
     this.forwarder = new Forwarder(options);
   }
 
-  /** Returns the page, or its last refusal. */
-  async load<T>(request: R, sender: Sender<R, T>): Promise<Reply<T>> {
-    const { hostname: host, protocol } = new URL(request.url);
-    check(/^https?:$/.test(protocol), `a URL must begin with http: or https:, not with ${protocol}`);
-    const { signal, browser } = sender;
-    let turn = await this.#take(host, signal);
+  /** Returns the page or its last refusal, and the requests that have led to it. */
+  async load<T>(first: R, sender: Sender<R, T>): Promise<Reply<T> & { chain: R[] }> {
+    const { signal, browser, place } = sender;
+    const asking: Asking = { target: hostOf(first.url), signal, place, fallbackDeadline: Infinity };
+    await place?.enter(asking.target);
+    let turn = await this.#take(asking);
     // If this report is lost, the forwarder forgets the turn by itself. That is no reason to lose the page.
     const finish = (report = {}) => this.forwarder.turn({ id: turn.id, browser, ...report }).catch(() => {});
+    const outageEnd = performance.now() + OUTAGE_MS;
     let restarts = 0;
-    let fallbackDeadline = Infinity;
-    let page: Attempt<T> | undefined;
+    // A retry sends the last request of `start` again, and so follows the later redirects anew.
+    let start = [first];
+    let next = start;
+    let refused: (Attempt<T> & { chain: R[] }) | undefined;
     try {
       do {
+        if (turn.action === "Fetch") start = next;
+        const chain = turn.action === "Control" ? (refused?.chain ?? next) : next;
+        const request = chain.at(-1) as R;
+        const host = hostOf(request.url);
         const control = turn.action === "Control" ? this.#nextControl(host) : undefined;
         const attempt = await this.#attempt(control ?? request, turn, sender);
-        if (!page || !control) page = attempt;
         const { reply, report } = attempt;
-        if (page.isGood && reply) {
+        if (!control && attempt.isGood && reply) {
           if (request.method === "GET" && reply.status === 200 && reply.body !== undefined && !turn.fallback)
             this.#remember(host, request);
-          await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
-          return reply;
+          const hop = await sender.follow?.(chain, reply);
+          if (!hop) {
+            await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
+            return { ...reply, chain };
+          }
+          next = [...chain, hop];
+          asking.target = hostOf(hop.url);
+          await place?.enter(asking.target);
+          const retry = SAFE_METHODS.includes(request.method);
+          const fields = { id: turn.id, ...report, retry, target: asking.target };
+          turn = await this.#ask(asking, fields, { redirect: true }).catch((error) => this.#take(asking, error));
+          continue;
         }
         await reply?.discard?.();
-        const retry = (page.hadNoEffect && !sender.followsRedirects) || IDEMPOTENT_METHODS.includes(request.method);
+        if (!refused || !control) refused = { ...attempt, chain };
+        next = start;
+        asking.target = hostOf((start.at(-1) as R).url);
+        await place?.enter(asking.target);
+        const retry = (refused.hadNoEffect && !sender.followsRedirects) || IDEMPOTENT_METHODS.includes(request.method);
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
-        turn = await this.forwarder.turn(fields, signal).catch((error) => {
+        const mayBeOutage = !refused.reply && performance.now() < outageEnd;
+        turn = await this.#ask(asking, fields).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
-          if (error.causes.includes("FallbackPool")) {
-            fallbackDeadline = Math.min(fallbackDeadline, performance.now() + 1000 * (this.options.wait ?? Infinity));
-            if (performance.now() >= fallbackDeadline) throw error;
-          } else restarts++;
+          if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);
+          else if (!mayBeOutage) restarts++;
           if (!retry || restarts > MAX_RESTARTS) return { ...turn, action: "Stop" as const };
-          return this.#take(host, signal, error.reason === "UnknownTurn" ? undefined : error);
+          return this.#take(asking, error.reason === "UnknownTurn" ? undefined : error);
         });
       } while (turn.action !== "Stop");
     } catch (error) {
       await finish();
       throw signal?.aborted ? signal.reason : error;
     }
-    if (!page.reply) throw page.error;
-    if (page.reply.status >= 400) return page.reply;
-    throw new LeaseError("PageRefused", `your rule still says ${page.report.result} for this page of ${host}`);
+    if (!refused) throw new LeaseError("NoResponse", turn.message ?? `this page of ${asking.target} was given up`);
+    const { reply, error, report, chain } = refused;
+    if (reply && reply.status >= 400) return { ...reply, chain };
+    if (reply) {
+      const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
+      throw new LeaseError("PageRefused", text);
+    }
+    // Libraries and browsers drop the details of a refused tunnel.
+    if (turn.message && error instanceof Error && !(error instanceof LeaseError)) error.message += ` (${turn.message})`;
+    throw error;
   }
 
   async #attempt<T>(request: R, turn: Turn, sender: Sender<R, T>): Promise<Attempt<T>> {
@@ -135,25 +191,74 @@ export class Turns<R extends { url: string; method: string }> {
   }
 
   /** Asks for a turn until there is an exit. `error` is the forwarder's answer if a report has asked already. */
-  async #take(target: string, signal?: AbortSignal, error?: unknown): Promise<Turn> {
+  async #take(asking: Asking, error?: unknown): Promise<Turn> {
+    const { target, signal } = asking;
     for (const start = performance.now(); ; ) {
       if (error) {
         if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
         const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
         const seconds = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
         if (isPermanent || performance.now() - start >= 1000 * seconds) throw error;
-        if (this.forwarder.hasAnswered && Date.now() - this.#warnedAt > WARN_EVERY_MS) {
-          this.#warnedAt = Date.now();
-          process.emitWarning(`requests to ${target} are waiting for an exit. ${error.message}`, "LeaseWarning");
-        }
-        await sleep(ASK_AGAIN_MS, undefined, { signal }).catch(() => signal?.throwIfAborted());
+        if (this.forwarder.hasAnswered) this.#warn(`requests to ${target} are waiting for an exit. ${error.message}`);
+        await this.#stepAside(asking, () => pause(ASK_AGAIN_MS, signal));
       }
       try {
-        return await this.forwarder.turn({ target }, signal);
+        return await this.#ask(asking, { target });
       } catch (caught) {
         error = caught;
       }
     }
+  }
+
+  /** Sends fields to the forwarder, and waits for as long as it says. The result is never `Wait`. */
+  async #ask(asking: Asking, fields: object, newFields: object = {}): Promise<Turn> {
+    const { target, signal } = asking;
+    let turn = await this.forwarder.turn(fields, signal, { ...newFields, wait: true });
+    const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });
+    const wait = async () => {
+      while (turn.seconds) {
+        if (turn.message) this.#warn(turn.message);
+        const error = parseError(turn.error ?? "");
+        if (error) this.#checkFallbackDeadline(asking, error);
+        await pause(1000 * turn.seconds, signal);
+        turn = await askAgain();
+      }
+    };
+    try {
+      while (turn.action === "Wait") {
+        await this.#stepAside(asking, wait);
+        if (turn.action === "Wait") turn = await askAgain();
+      }
+      return turn;
+    } catch (error) {
+      await this.forwarder.turn({ id: turn.id }).catch(() => {});
+      throw error;
+    }
+  }
+
+  /** Leaves the page's place to another page while it waits. */
+  async #stepAside({ place, target }: Asking, wait: () => Promise<void>): Promise<void> {
+    if (!place || this.#waitingPages >= this.maxWaitingPages) return wait();
+    this.#waitingPages++;
+    place.leave();
+    try {
+      await wait();
+    } finally {
+      await place.enter(target).finally(() => this.#waitingPages--);
+    }
+  }
+
+  /** Throws the error of a fallback pool once the option `wait` has passed since the first one. */
+  #checkFallbackDeadline(asking: Asking, error: LeaseError): void {
+    const now = performance.now();
+    asking.fallbackDeadline = Math.min(asking.fallbackDeadline, now + 1000 * (this.options.wait ?? Infinity));
+    if (now >= asking.fallbackDeadline) throw error;
+  }
+
+  #warn(text: string): void {
+    if (performance.now() < this.#warnedAt + WARN_EVERY_MS) return;
+    this.#warnedAt = performance.now();
+    process.emitWarning(text, "LeaseWarning");
   }
 
   #remember(host: string, request: R): void {
