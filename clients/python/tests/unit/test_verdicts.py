@@ -8,10 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases._crawling import crawl, page, refusals, unpaced
+from crawl_leases._crawling import crawl, fallback, paced, page, unpaced
 from crawl_leases._crawling.crawl import Crawl, wanted_for
-from crawl_leases._crawling.outcome import StatusCodes
+from crawl_leases._crawling.outcome import Outcome, StatusCodes
 from crawl_leases._crawling.page import Page
+from crawl_leases._leases.backoff import LeaseBackoff
 from crawl_leases._leases.exit import Exit
 from crawl_leases._leases.lease_set import ExitHistory, Use
 from crawl_leases._leases.login import Login, LoginSign
@@ -25,11 +26,12 @@ LATENCY = 0.1
 class Simulation:
     """Workers fetch pages as an adapter does. It is also their LeaseManager, and holds a lease on every exit."""
 
-    def __init__(self, monkeypatch, site, exits=10, *, pace=True):
-        """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After."""
-        for module in (crawl, page, refusals, unpaced):
+    def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
+        """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After, or
+        an Outcome."""
+        for module in (crawl, fallback, paced, page, unpaced):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
-        self.now, self._site, self._pace = 0.0, site, pace
+        self.now, self._site, self._pace, self._is_gateway = 0.0, site, pace, is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
         self._crawl = Crawl(self)
         self._members = [self._member(number) for number in range(exits)]
@@ -39,10 +41,11 @@ class Simulation:
     def _member(self, number):
         keeper = Timekeeper(Gate(), 0)
         pacer = SimpleNamespace(
-            can_pause=self._pace, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
+            can_pause=not self._is_gateway, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
         )
         facts = {"history": ExitHistory(), "free_at": 0, "is_busy": False, "began": None, "witnessed": False}
-        return SimpleNamespace(number=number, keeper=keeper, pacer=pacer, rate=float("inf"), **facts)
+        facts |= {"pace": None, "backoff": LeaseBackoff()}
+        return SimpleNamespace(number=number, keeper=keeper, pacer=self._pace and pacer or None, **facts)
 
     def run(self, paths, workers=16):
         paths, order = iter(paths), itertools.count()
@@ -64,7 +67,7 @@ class Simulation:
                     yield max(LATENCY, min(member.free_at for member in members) - self.now)
                 outcome = yield from self._send(use, path)
                 page.remember("GET", outcome, lambda path=path: path)
-                evidence, control_path = page.observe(use, "GET", outcome, may_retry=page.retries < 5)
+                evidence, control_path = page.observe(use, "GET", outcome, may_retry=page.retries < 5, may_repeat=True)
                 control = (yield from self._send(use, control_path)) if control_path else None
                 self._path = path
                 tries_again = page.decide(use, evidence, control, LoginSign.NONE)
@@ -76,7 +79,7 @@ class Simulation:
         status, retry_after = response if isinstance(response, tuple) else (response, None)
         self.requests[path] += 1
         yield LATENCY * random.uniform(0.5, 1.5)
-        return self._codes.read(SITE + path, status, retry_after)
+        return status if isinstance(status, Outcome) else self._codes.read(SITE + path, status, retry_after)
 
     def _take(self, tried):
         members = [member for member in self._members if member.number not in self.resting]
@@ -88,17 +91,20 @@ class Simulation:
             return None
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
-        exit = Exit("", str(member.number), "", 0)
+        exit = Exit("", None if self._is_gateway else str(member.number), "", member.number)
         leases = SimpleNamespace(wanted=self._wanted, login=Login(), kept=None)
         return Use(leases, member, exit, member.history, member.pacer, self.now)
 
     def put_back_soon(self, use, result, **_):
-        use.member.is_busy, use.member.free_at = False, max(use.member.free_at, self.now)
+        use.member.is_busy, use.member.free_at = False, max(use.member.free_at, self.now, use.member.backoff.until)
         if result == "OK":
             use.member.keeper.succeed(use.started, self.now)
             use.member.began, use.member.witnessed = None, False
 
     def count_soon(self, use, **counts):
+        pass
+
+    def report_soon(self, use, report):
         pass
 
     def pause_soon(self, use, refusal):
@@ -253,7 +259,7 @@ def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
     for now in (10.0, 1000.0):
         crawl.now, crawl._path = now, "/late"
         use, refused = crawl._take(None), crawl._codes.read(SITE, 403, None)
-        evidence, _ = page.observe(use, "GET", refused, may_retry=True)
+        evidence, _ = page.observe(use, "GET", refused, may_retry=True, may_repeat=True)
         assert page.decide(use, evidence, refused, LoginSign.NONE)
 
 
@@ -279,17 +285,14 @@ def test_an_exit_that_keeps_getting_an_unknown_status_causes_one_warning(simulat
     assert warning.startswith("4 keeps getting status 451") and warning.endswith("add 451 to banned_status")
 
 
-@pytest.mark.parametrize(("rate", "attempts"), [(float("inf"), range(6, 7)), (5, range(7, 17))])
-def test_a_page_gets_up_to_ten_more_attempts_while_a_paced_site_refuses_good_pages(simulate, rate, attempts):
+def test_a_page_gets_up_to_ten_more_attempts_while_a_site_refuses_good_pages(simulate):
     def site(crawl, _, path):
         return 503 if path == "/bad" or (path.endswith("0") and not crawl.requests[path]) else 200
 
     crawl = simulate(site)
-    for member in crawl._members:
-        member.rate = rate
     crawl.run([*pages(200), "/bad", *pages(3000, "later")], 4)
     assert crawl.lost == {"/bad"}
-    assert crawl.requests["/bad"] in attempts
+    assert crawl.requests["/bad"] in range(7, 17)
 
 
 def test_a_page_leaves_an_exit_that_is_banned_just_after_its_control_request(monkeypatch):

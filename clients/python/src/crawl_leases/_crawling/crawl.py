@@ -20,6 +20,8 @@ from .._leases.wanted import Wanted
 from ..errors import ConfigurationError
 from .odd_status import OddStatuses
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict
+from .rule.attempt import DEFAULT_RETRIES, RETRY_DEADLINE
+from .rule.host import Host
 from .site_record import SiteRecord, Streak
 
 log = logging.getLogger("crawl_leases")
@@ -30,7 +32,6 @@ R = TypeVar("R")
 GOOD_PAGES, HOSTS = 16, 1000
 #: So many refused pages are remembered, in case a redirect leads to one.
 REFUSED_PAGES = 10_000
-RECENT_ATTEMPTS = 100
 SAFE_METHODS = ("GET", "HEAD")
 #: These may be sent again although the site may have processed them (RFC 9110, section 9.2.2).
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
@@ -71,34 +72,33 @@ class FailedAttempt:
 
 
 @dataclass(eq=False)
-class Site:
-    """What a crawler knows about one host."""
-
-    #: The latest start of a request that has worked, and since when all requests are refused.
-    worked_from: float = -math.inf
-    refused_since: float = math.inf
-    #: When an exit was last found at fault, or a page last came after a refusal.
-    refused_good_page_at: float = -math.inf
-    #: Whether each of the last attempts was refused.
-    attempts: deque[bool] = field(default_factory=lambda: deque(maxlen=RECENT_ATTEMPTS))
-    #: Only for exits that cannot pause.
-    record: SiteRecord = field(default_factory=SiteRecord)
-    statuses: OddStatuses = field(default_factory=OddStatuses)
-    #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
-    left: FailedAttempt | None = None
-    #: By pool: when a page last came through an ordinary lease, and when a detour first worked after it fell silent.
-    came_at: dict[str | None, float] = field(default_factory=dict)
-    rescued_since: dict[str | None, float] = field(default_factory=dict)
-    #: The pools through which a detour has worked, and when the server was last told of one.
-    rescuers: set[str] = field(default_factory=set)
-    detour_reported_at: float = -math.inf
+class Warnings:
     #: When each kind of warning was last logged.
-    warned_at: dict[str, float] = field(default_factory=dict)
+    warned_at: dict[str, float] = field(default_factory=dict, kw_only=True)
 
     def warn(self, message: str, *arguments: object) -> None:
         if message not in self.warned_at or monotonic() > self.warned_at[message] + WARN_AGAIN_AFTER:
             self.warned_at[message] = monotonic()
             log.warning(message, *arguments)
+
+
+@dataclass(eq=False)
+class Site(Warnings):
+    """What a crawler knows about one host."""
+
+    host: Host
+    #: When the server was last told that the host fails.
+    reported_at: float = -math.inf
+    #: Only for a crawl without pacing.
+    record: SiteRecord = field(default_factory=SiteRecord)
+    statuses: OddStatuses = field(default_factory=OddStatuses)
+    #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
+    left: FailedAttempt | None = None
+    #: By pool: when a page last came through an ordinary lease, and when a fallback first worked after it fell silent.
+    came_at: dict[str | None, float] = field(default_factory=dict)
+    rescued_since: dict[str | None, float] = field(default_factory=dict)
+    #: When the server was last told that a fallback pool has worked.
+    fallback_reported_at: float = -math.inf
 
 
 class Crawl(Generic[R]):
@@ -112,7 +112,15 @@ class Crawl(Generic[R]):
         leases: LeaseManager,
         on_verdict: Callable[[Verdict], None] = lambda _: None,
         banned_status_option: str = "banned_status",
+        *,
+        retries: int = DEFAULT_RETRIES,
+        patience: float = math.inf,
     ) -> None:
+        """`patience` is the time for which the program wants to wait for an exit that the site accepts."""
+        self.retries, self.patience = retries, patience
+        self.warnings = Warnings()
+        #: When each host that has never worked was first given up. The oldest comes first.
+        self._dead_hosts: OrderedDict[Site, float] = OrderedDict()
         self.leases = leases
         self.on_verdict = on_verdict
         #: The name by which the user sets the status codes of bans.
@@ -126,17 +134,27 @@ class Crawl(Generic[R]):
     def hosts(self) -> int:
         return len(self._sites)
 
-    def site(self, wanted: Wanted, host: str | None) -> Site:
-        key = wanted.pool, host if wanted.pace else wanted.target
+    @property
+    def dead_hosts(self) -> int:
+        """How many hosts it has recently given up."""
+        while self._dead_hosts and monotonic() > next(iter(self._dead_hosts.values())) + RETRY_DEADLINE:
+            self._dead_hosts.popitem(last=False)
+        return len(self._dead_hosts)
+
+    def count_dead_host(self, site: Site) -> None:
+        self._dead_hosts.setdefault(site, monotonic())
+
+    def site(self, wanted: Wanted, origin: str) -> Site:
+        key = wanted.pool, origin if wanted.pace else wanted.target
         if (site := self._sites.get(key)) is None:
-            site = self._sites[key] = Site()
+            site = self._sites[key] = Site(Host(self.patience))
             if len(self._sites) > HOSTS:
                 self._sites.popitem(last=False)
         self._sites.move_to_end(key)
         return site
 
-    def remember_result(self, host_and_path: str, result: Result, *, can_pause: bool) -> None:
-        if result == Result.ERROR or (result == Result.RATE_LIMITED and can_pause):
+    def remember_result(self, host_and_path: str, result: Result) -> None:
+        if result == Result.ERROR:
             return
         self._refused.pop(host_and_path, None)
         if result in REFUSALS:
@@ -154,6 +172,9 @@ class Crawl(Generic[R]):
                 self._good.popitem(last=False)
         pages.appendleft(page)
         self._good.move_to_end(host)
+
+    def has_good_page(self, host: object) -> bool:
+        return host in self._good
 
     def most_similar(self, host: object, url: str) -> GoodPage[R] | None:
         """A site may ban an exit from its search, but not from its images."""

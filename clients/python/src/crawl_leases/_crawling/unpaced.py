@@ -1,27 +1,24 @@
-"""The verdicts for exits that cannot pause: gateways, and all exits if pacing is off or the server is older than 0.3.0.
+"""The verdicts for a crawl whose exits cannot pause, because pacing is off or the server is older than 0.3.0.
 
 The server cannot find a ban by waiting then, so the client has to prove it with several pages. The caller holds the
-lock of the crawl.
+lock of the crawl. This is the released behaviour of `pace=False`, and it gets no further work.
 """
 
 from dataclasses import replace
-from statistics import fmean
 from time import monotonic
 from typing import Generic
 
 from .._leases.holding import MAX_ERRORS
 from .._leases.lease_set import Use
-from .attempts import MAX_PAGE_PAUSE, Attempts
 from .crawl import WARN_AFTER, FailedAttempt, R
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict
-from .refusals import FICKLE_SECONDS
+from .page_state import PageState
 from .site_record import MIN_REFUSALS, Blackout
 
 #: A success shows a ban of an exit that was left at most so many seconds ago. Later, an outage may have ended.
 LEFT_SECONDS = 5.0
-#: Each attempt through a gateway draws another address. Refusals of a page use up no retry while bad luck explains them
-#: with this chance, at the site's recent share of refusals, or at most at this share.
-BAD_LUCK, MAX_REFUSED_SHARE = 1e-4, 0.9
+#: A page waits for a `Retry-After` of up to so many seconds.
+MAX_PAGE_PAUSE = 60
 
 
 def needs_control(evidence: Evidence) -> bool:
@@ -68,15 +65,40 @@ def _is_forbidden_again(evidence: Evidence) -> bool:
 class UnpacedRule(Generic[R]):
     """Judges the failed attempts of one page."""
 
-    def __init__(self, page: Attempts[R]) -> None:
+    def __init__(self, page: PageState[R]) -> None:
         self._page = page
-        self._refusals = 0
 
-    def succeed(self) -> None:
-        if self._refusals:
-            self._page.site.refused_good_page_at = monotonic()
+    def add_evidence(self, use: Use, evidence: Evidence) -> Evidence:
+        page, record, exit = self._page, self._page.site.record, use.exit.name
+        refusals = [failure for failure in page.failures if failure.evidence.outcome.result in REFUSALS]
+        unexplained = sum(not (it.control in REFUSALS or it.evidence.site_refuses_all) for it in refusals)
+        return replace(
+            evidence,
+            attempt=page.retries + 1,
+            is_robots_txt=page.is_robots_txt,
+            page_was_refused=bool(refusals),
+            is_same_exit=any(failure.use.exit.name == exit for failure in refusals),
+            page_is_refused_often=unexplained + 1 >= record.refusals_needed,
+            control_has_worked=any(failure.control == Result.OK for failure in refusals),
+            site_refuses_all=record.blackout(monotonic()) != Blackout.NONE,
+            exit_is_suspect=exit in record.suspects,
+            exit_was_refused=use.history.was_refused,
+            has_fixed_address=use.exit.exit_ip is not None,
+        )
 
-    def blame(self, failure: FailedAttempt, working: Use) -> None:
+    def succeed(self, use: Use, outcome: Outcome) -> bool:
+        """Returns whether this clears an exit that was suspected of a ban."""
+        page, site = self._page, self._page.site
+        is_cleared = outcome.is_served and site.record.succeed(use.exit.name, page.section)
+        if outcome.is_served and (left := site.left) is not None:
+            site.left = None
+            self._blame(left, use)
+        for failure in {failure.use.exit: failure for failure in page.failures}.values():
+            if outcome.is_served or failure.streaks is None:
+                self._blame(failure, use)
+        return is_cleared
+
+    def _blame(self, failure: FailedAttempt, working: Use) -> None:
         """The page has come after this failure."""
         use, outcome, record = failure.use, failure.evidence.outcome, self._page.site.record
         reason = f"the page came through {working.exit.name}"
@@ -91,7 +113,7 @@ class UnpacedRule(Generic[R]):
             self._page.log(Verdict.BROKEN_PROXY, use, outcome, reason)
             use.history.strikes += 1
             if use.history.strikes == MAX_ERRORS:
-                self._page.replace_exit(use, outcome)
+                self._replace_exit(use, outcome)
         elif not failure.evidence.is_robots_txt:
             # The exit of this rate limit cannot pause.
             self._ban(use, outcome, reason)
@@ -126,21 +148,11 @@ class UnpacedRule(Generic[R]):
             self._page.log(verdict, use, outcome, reason, gives_up=not tries_again)
         if verdict == Verdict.UNDECIDED:
             self._keep_undecided(failure, blackout)
-        self._refusals += outcome.result in REFUSALS
-        is_free = blackout in (Blackout.RECENT, Blackout.OF_BANS) or self._may_be_bad_luck(failure)
+        is_free = blackout in (Blackout.RECENT, Blackout.OF_BANS)
         self._page.retries += tries_again and not is_free
         # A site that is down needs time.
         self._page.is_urgent = bool(self._page.failures) and (outcome.result != Result.ERROR or self._page.retries == 1)
         return verdict, tries_again
-
-    def _may_be_bad_luck(self, failure: FailedAttempt) -> bool:
-        site = self._page.site
-        is_draw = (
-            self._page.wanted.pace and not failure.use.exit.is_fixed and failure.evidence.outcome.result in REFUSALS
-        )
-        if not is_draw or failure.at > site.refused_good_page_at + FICKLE_SECONDS:
-            return False
-        return min(fmean(site.attempts), MAX_REFUSED_SHARE) ** self._refusals > BAD_LUCK
 
     def _record_refusal(self, failure: FailedAttempt) -> Blackout:
         site, exit, now = self._page.site, failure.use.exit.name, failure.at
@@ -195,7 +207,7 @@ class UnpacedRule(Generic[R]):
             )
         if self._must_leave(failure, blackout):
             # This starts no cooldown.
-            self._page.replace_exit(failure.use, Outcome(Result.OK))
+            self._replace_exit(failure.use, Outcome(Result.OK))
             failure.was_left = True
             if evidence.is_last_attempt and failure.control in REFUSALS and self._page.wanted.session is None:
                 self._page.site.left = failure
@@ -217,4 +229,8 @@ class UnpacedRule(Generic[R]):
     def _ban(self, use: Use, outcome: Outcome, reason: str, *, gives_up: bool = False) -> None:
         self._page.log(Verdict.BANNED_EXIT, use, outcome, reason, gives_up=gives_up)
         self._page.site.record.close_case(use.exit.name)
-        self._page.replace_exit(use, outcome)
+        self._replace_exit(use, outcome)
+
+    def _replace_exit(self, use: Use, outcome: Outcome) -> None:
+        report = {"result": outcome.result, "httpStatus": outcome.status, "retryAfterSeconds": outcome.retry_after}
+        self._page.crawl.leases.replace_soon(use, {key: value for key, value in report.items() if value is not None})

@@ -36,6 +36,9 @@ class Exit:
     #: The pool of the proxy, and the fallback pools of the lease. Servers before 0.4.0 name neither.
     pool: str | None = field(default=None, repr=False, compare=False)
     fallback_pools: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    #: Host and port for a control CONNECT, and whether the server knows that the lease's target has served pages.
+    probe_target: str | None = field(default=None, repr=False, compare=False)
+    host_has_worked: bool = field(default=False, repr=False, compare=False)
 
     @classmethod
     def of(cls, lease: Lease, url: str) -> "Exit":
@@ -44,7 +47,9 @@ class Exit:
         allowed, denied = (tuple(status.get(name) or ()) for name in ("allowedTargets", "deniedTargets"))
         exit_ip, has_unknown_ip = status.get("exitIP"), status.get("fixedExit", False)
         pools = status.get("pool"), tuple(status.get("fallbackPools") or ())
-        return cls(url, exit_ip, status["proxy"]["uid"], token, lease.name, allowed, denied, has_unknown_ip, *pools)
+        hints = status.get("probeTarget"), status.get("hostHasWorked", False)
+        uid = status["proxy"]["uid"]
+        return cls(url, exit_ip, uid, token, lease.name, allowed, denied, has_unknown_ip, *pools, *hints)
 
     @property
     def next_pools(self) -> tuple[str, ...]:

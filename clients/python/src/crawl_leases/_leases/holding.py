@@ -228,6 +228,11 @@ class Holding:
         self._reported = (used, spec["result"])
         return self._send(f"a report on {used.name}", lambda patience: self._api.report(name, spec, patience))
 
+    def start_report(self, used: Exit, report: Mapping[str, Any]) -> asyncio.Task[Any]:
+        """Sends a report that counts as no request, and keeps the exit."""
+        spec = {**report, "binding": used.binding, "inTraffic": True}
+        return self._send("a report", lambda _: self._api.report(used.lease_name, spec, 0), logging.DEBUG)
+
     async def replace(self, used: Exit, report: Mapping[str, Any]) -> Exit:
         reporting = self.start_replace(used, report)
         if reporting and not self.is_changing:
@@ -300,9 +305,20 @@ class Holding:
             self.add_counts(used, counts)
 
     def count(
-        self, result: str | None, used: Exit, started: float, ended: float, size: int, host: str | None = None
+        self,
+        result: str | None,
+        used: Exit,
+        started: float,
+        ended: float,
+        size: int,
+        host: str | None = None,
+        *,
+        has_backoff: bool = False,
     ) -> asyncio.Task[Any] | None:
-        """Counts a request for the next renewal. If its result differs from the last one, a task reports it at once."""
+        """Counts a request for the next renewal. If its result differs from the last one, a task reports it at once.
+
+        With `has_backoff`, the caller decides what follows from errors.
+        """
         if not (bound := self._bound_to(used)):
             return self._report_counts(used, {"bytes": size} | ({COUNTED_AS[result]: 1} if result else {}))
         if size:
@@ -313,7 +329,7 @@ class Holding:
             bound.pacer.succeed(host, started, ended)
         # If the exit pauses because of its errors, the server decides when the lease gets another one.
         is_paused = bound.pacer is not None and bound.pacer.is_pausing(host)
-        bound.errors = bound.errors + 1 if result == "Error" and not is_paused else 0
+        bound.errors = bound.errors + 1 if result == "Error" and not (is_paused or has_backoff) else 0
         if bound.errors == MAX_ERRORS:
             bound.errors, bound.last_result = 0, ""
             # A session keeps its exit, unless a site bans it. But its password may have changed.

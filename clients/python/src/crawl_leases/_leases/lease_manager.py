@@ -21,9 +21,10 @@ from .. import _background
 from .._kube.api import Api, exceeds_quota
 from ..errors import LeaseError, NoProxyAvailable
 from .holding import wait_for_releases
-from .lease_set import EXPLAIN_AFTER, MAX_PACED, LeaseSet, Tried, Use, Waiter
+from .lease_set import EXPLAIN_AFTER, MAX_PACED, LeaseSet, Use, Waiter
 from .login import LoginSign
 from .pace import Refusal
+from .retry_exits import Tried
 from .rotation import Policy
 from .wanted import Wanted
 
@@ -172,6 +173,9 @@ class LeaseManager:
         """Reports on the exit, and gets another one."""
         _background.call(self._replace, use, report)
 
+    def report_soon(self, use: Use, report: Mapping[str, Any]) -> None:
+        _background.call(lambda: self._finish_before_close(use.member.holding.start_report(use.exit, report)))
+
     def report_fallback_soon(self, wanted: Wanted, pool: str | None) -> None:
         """Replaces the exits of this pool whose last request has failed. The page's own exits may be gone by now."""
 
@@ -240,7 +244,8 @@ class LeaseManager:
         if result == "OK":
             self._worked_at[use.leases.wanted.pool, use.exit.name] = ended
             use.history.add_page(ended - use.started)
-        reporting = use.member.holding.count(result, use.exit, use.started, ended, size, use.host)
+        holding, has_backoff = use.member.holding, use.pacer is not None
+        reporting = holding.count(result, use.exit, use.started, ended, size, use.host, has_backoff=has_backoff)
         self._finish_before_close(reporting)
         return reporting
 

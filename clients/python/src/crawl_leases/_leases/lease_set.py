@@ -20,6 +20,7 @@ from .holding import Bound, Holding, Lost, Unheld
 from .login import Login, LoginSign
 from .member import ExitHistory, Member
 from .pacer import Pacer
+from .retry_exits import Tried, best_for_retry
 from .rotation import GIVE_WAY_SECONDS, Policy, Rotation
 from .wanted import Wanted
 
@@ -35,8 +36,6 @@ EXPLANATION_SECONDS = 5.0
 HANDOVER_SECONDS = 2.0
 #: The same if its own exits may be broken, and the other one is known to work. A busy server needs some seconds.
 SLOW_HANDOVER_SECONDS = 15.0
-#: Seconds that a retry waits for the pause of an untried exit, if exits that work have refused its page.
-RETRY_PATIENCE = 5.0
 #: A create is repeated with the same request ID for so many seconds, so that an outage leaves no second lease.
 OUTAGE_SECONDS = 3600.0
 #: Unless the user sets a number, a lease takes so many requests at a time if no more leases can be had.
@@ -84,12 +83,6 @@ class Use:
     def is_pausing(self) -> bool:
         return self.pacer is not None and self.pacer.is_pausing(self.host)
 
-    @property
-    def pauses_in_a_row(self) -> int:
-        """How often the exit has paused since it last worked."""
-        keeper = self.pacer.turns.of(self.host) if self.pacer else None
-        return max(keeper.refusals_in_a_row, keeper.is_doubtful) if keeper else 0
-
     def mark_sent(self) -> None:
         """The request leaves now, and the next turn is counted from here. Any thread may call it."""
         if self.pacer is not None:
@@ -100,21 +93,6 @@ class Use:
         """Requests with the same route may share connections. The hash of a string is salted."""
         route = (self.exit.url, self.leases.wanted.session or self.exit.name, self.history.generation)
         return f"{abs(hash(route)):x}"
-
-
-@dataclass(frozen=True)
-class Tried:
-    """The exits through which a page has failed, by name."""
-
-    exits: Collection[str]
-    #: Those of them that may be broken.
-    with_error: Collection[str]
-    #: When the last attempt ended.
-    at: float
-    #: None of them is tried again before this time.
-    not_before: float
-    #: Whether a crawl that may have logged in tries its own exit again.
-    may_stay: bool = False
 
 
 @dataclass(eq=False)
@@ -394,7 +372,8 @@ class LeaseSet:
                 continue
             for member in with_room:
                 next_turn = min(next_turn, member.turn_for(waiter.host))
-                if member.pacer is not None:
+                # The server would take a backoff for a wait that a higher rate could end.
+                if member.pacer is not None and member.backoff.until <= now:
                     member.pacer.hold_back(waiter.host)
             if waiter.tried is None:
                 if waiter.host is None or not with_room:
@@ -465,31 +444,23 @@ class LeaseSet:
             self._timer = asyncio.get_running_loop().call_at(turn, wake)
 
     def _suitable(self, tried: Tried | None, host: str | None, ready: list[Member]) -> list[Member]:
+        """The leases that a request may take. It waits until one of them has room."""
         if (tried is None or tried.may_stay) and (kept := self.kept):
             return [kept] if tried is None or monotonic() >= tried.not_before else []
         if tried is None:
             return ready[: self._most_leases]
-        members = [member for member in ready if member.exit.name not in tried.exits]
-        if not members and self._must_repeat_exit(tried):
-            members = ready
-            if self._expects_better_exit(tried):
-                # Until it comes, a broken one must not use up the retries.
-                members = [m for m in ready if m.history.has_worked or m.exit.name not in tried.with_error]
-        patience = max(tried.at + RETRY_PATIENCE, monotonic())
-        if members and all(member.paused_until(host) > patience for member in members):
-            members = _working_refusers(tried, ready) or members
-        members = [member for member in members if not (member.pacer and member.pacer.is_pausing(host))] or members
-        if self.wanted.pace and not tried.with_error and not any(member.exit.is_fixed for member in members):
-            # A new address of a gateway is as likely to work as one that has had its requests.
-            return members
-        # Above its rate, a limiter without a burst accepts only the requests that follow a refusal.
-        if after_refusal := [member for member in members if member.follows_refusal]:
-            return after_refusal
-        # At a slow rate, leases leave their exits after each page, so all retries would queue for the few that stay.
-        has_rate = any(member.has_own_rate for member in ready)
-        members = [member for member in members if member.history.has_worked or has_rate] or members
-        # Refusals come sooner than pages, so the exits that are free first are often the banned ones.
-        return [member for member in members if not member.history.has_failed] or members
+        return best_for_retry(self._allowed_for_retry(tried, ready), tried, host, ready)
+
+    def _allowed_for_retry(self, tried: Tried, ready: list[Member]) -> list[Member]:
+        """A retry takes another exit if one can be had."""
+        if untried := [member for member in ready if tried.is_new(member)]:
+            return untried
+        if not self._must_repeat_exit(tried):
+            return []
+        if self._expects_better_exit(tried):
+            # Until it comes, a broken one must not use up the retries.
+            return [it for it in ready if it.history.has_worked or it.exit.name not in tried.with_error]
+        return ready
 
     def _must_repeat_exit(self, tried: Tried) -> bool:
         if monotonic() < tried.not_before:
@@ -518,7 +489,7 @@ class LeaseSet:
 
     def _retries_without_exit(self) -> list[Tried]:
         leaving = [tried for tried in self._retries() if not (tried.may_stay and self.kept)]
-        return [tried for tried in leaving if all(member.exit.name in tried.exits for member in self.ready)]
+        return [tried for tried in leaving if not any(map(tried.is_new, self.ready))]
 
     def _warn_of_rate(self, now: float) -> None:
         """Says once that other exits would make the crawl faster."""
@@ -645,13 +616,6 @@ class LeaseSet:
 
 def _load(member: Member) -> tuple[int, float]:
     return member.requests, member.last_used
-
-
-def _working_refusers(tried: Tried, ready: list[Member]) -> list[Member]:
-    """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
-    refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
-    working = [it for it in refusing if it.history.has_worked and not it.has_paused]
-    return working if len(working) > 1 and monotonic() >= tried.not_before else []
 
 
 def _is_site_blocked(denial: LeaseError | None) -> TypeGuard[NoProxyAvailable]:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 
+from .backoff import LeaseBackoff
 from .exit import Exit
 from .holding import Bound, Holding
 from .pace import Pace
@@ -64,22 +65,23 @@ class Member:
     last_used: float = field(default_factory=monotonic)
     #: The pacer of `exit`.
     pacer: Pacer | None = None
+    backoff: LeaseBackoff = field(default_factory=LeaseBackoff)
 
     @property
     def turn(self) -> float:
         """When its next request to any host may start."""
         if self.pacer is None:
             return -math.inf
-        return math.inf if self.pacer.waiting else max(keeper.turn for keeper in self.pacer.turns.all)
+        return math.inf if self.pacer.waiting else max(self.backoff.until, *(it.turn for it in self.pacer.turns.all))
 
     def turn_for(self, host: str | None) -> float:
         """Extra requests of those that use it now come first."""
         if self.pacer is None:
             return -math.inf
-        return math.inf if self.pacer.waiting else self.pacer.turns.turn(host)
+        return math.inf if self.pacer.waiting else max(self.backoff.until, self.pacer.turns.turn(host))
 
     def paused_until(self, host: str | None) -> float:
-        return self.pacer.turns.of(host).paused_until if self.pacer else -math.inf
+        return max(self.backoff.until, self.pacer.turns.of(host).paused_until) if self.pacer else -math.inf
 
     @property
     def has_paused(self) -> bool:

@@ -1,7 +1,6 @@
-"""What the attempts to fetch one page have shown so far. The rules for refusals read and change it."""
+"""What the attempts to fetch one page have shown so far. The rules for failures read and change it."""
 
 import logging
-import math
 from typing import Generic
 from urllib.parse import urlsplit
 
@@ -12,11 +11,8 @@ from .outcome import Outcome, Verdict
 
 log = logging.getLogger("crawl_leases")
 
-#: A page waits for a `Retry-After` of up to so many seconds.
-MAX_PAGE_PAUSE = 60
 
-
-class Attempts(Generic[R]):
+class PageState(Generic[R]):
     def __init__(self, crawl: Crawl[R], wanted: Wanted, url: str, retries: int) -> None:
         parts = urlsplit(url)
         hostname, path = parts.hostname, parts.path or "/"
@@ -25,12 +21,16 @@ class Attempts(Generic[R]):
         #: Without a login, for messages.
         self.url = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl() if "@" in parts.netloc else url
         self.hostname = hostname
+        #: Each port of a host has its own circuit breaker, because a host may serve HTTP but not HTTPS.
+        self.origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}"
         #: Pages with the same key can serve as control requests for each other.
         self.key = (wanted.pool, wanted.session, hostname)
         self.host_and_path = f"{hostname}{path}"
         self.section = f"{hostname}/{path[1:].partition('/')[0]}"
         self.is_robots_txt = path == "/robots.txt"
-        #: Without those that only wait for the end of a rate limit or of an outage.
+        #: Whether its request follows a redirect, and whether its method is safe to repeat.
+        self.was_redirected, self.is_idempotent = False, True
+        #: Without those after a failure of a proxy, of the host or of an exit.
         self.retries = retries
         #: Whether the request could be sent again if it had a retry left.
         self.may_repeat = False
@@ -38,10 +38,10 @@ class Attempts(Generic[R]):
         self.is_urgent = False
         #: Whether its next attempt goes through the same exit, because the crawl may have logged in there.
         self.may_stay = False
-        #: The seconds for which the program wants to wait for an exit that the site accepts.
-        self.patience = math.inf
+        #: The seconds for which the program wants to wait for a lease.
+        self.patience = crawl.patience
         with crawl.lock:
-            self.site = crawl.site(wanted, hostname)
+            self.site = crawl.site(wanted, self.origin)
         self.failures: list[FailedAttempt] = []
         self.failed_at = 0.0
         #: Before these times, the page does not try the same exit again, or no exit at all.
@@ -53,18 +53,13 @@ class Attempts(Generic[R]):
 
     @property
     def has_good_page(self) -> bool:
-        return self.crawl.most_similar(self.key, self.url) is not None
-
-    def replace_exit(self, use: Use, outcome: Outcome) -> None:
-        report = {"result": outcome.result, "httpStatus": outcome.status, "retryAfterSeconds": outcome.retry_after}
-        given = {key: value for key, value in report.items() if value is not None}
-        self.crawl.leases.replace_soon(use, given)
+        return self.crawl.has_good_page(self.key)
 
     def log(self, verdict: Verdict, use: Use, outcome: Outcome, reason: str, *, gives_up: bool = False) -> None:
         if gives_up and self.has_fallback:
             verdict, gives_up = Verdict.UNDECIDED if verdict == Verdict.BAD_PAGE else verdict, False
         self.crawl.on_verdict(verdict)
-        is_routine = verdict in (Verdict.UNDECIDED, Verdict.PAUSED_EXIT)
+        is_routine = verdict in (Verdict.UNDECIDED, Verdict.PAUSED_EXIT, Verdict.FAILING_HOST)
         level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO
-        response, ending = outcome.status or "no response", "; giving up" if gives_up else ""
-        log.log(level, "%s: %s from %s through %s: %s%s", verdict, response, self.url, use.exit.name, reason, ending)
+        reason += "; giving up" if gives_up else ""
+        log.log(level, "%s: %s through %s: %s: %s", verdict, self.url, use.exit.name, outcome.answer, reason)

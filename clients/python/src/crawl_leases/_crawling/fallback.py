@@ -1,45 +1,49 @@
 """The attempts of one page through the fallback pools. The server decides whether the whole site follows.
 
-A detour proves nothing against an exit, because a site may close some of its pages to a whole pool. The methods that
+A fallback proves nothing against an exit, because a site may close some of its pages to a whole pool. The methods that
 take the result of an attempt need the lock of the crawl.
 """
 
 import logging
 import math
+from collections.abc import Callable
 from dataclasses import replace
 from time import monotonic
 from typing import Generic
 
-from .._leases.lease_set import Tried, Use
+from .._leases.backoff import backoff
+from .._leases.lease_set import Use
 from .._leases.pace import Refusal
+from .._leases.retry_exits import Tried
 from .._leases.wanted import Wanted
-from .attempts import Attempts
 from .crawl import FailedAttempt, R
 from .outcome import Outcome, Result
-from .refusals import RATE_LIMITED_TRIES
+from .page_state import PageState
+from .rule.attempt import RETRY_DEADLINE
+from .rule.host import PROMISING_FALLBACK_ATTEMPTS
+from .rule.retry import RATE_LIMITED_STRIKES
 
 log = logging.getLogger("crawl_leases")
 
 #: A pool is silent if no page of the host has come through it for so many seconds.
 SILENT_SECONDS = 120.0
-#: The attempts in each fallback pool, and their number if there is a reason to expect the page there.
-TRIES, HOPEFUL_TRIES = 2, 6
 #: A page that has waited so many seconds for a fallback pool tries its own pool again.
 WAIT_SECONDS = 60.0
-#: Seconds between two pages of a host that tell the server of their detour.
+#: Seconds between two pages of a host that tell the server of their fallback.
 REPORT_SECONDS = 1.0
 
 
-class Detour(Generic[R]):
-    def __init__(self, page: Attempts[R]) -> None:
-        self._page = page
-        #: The pools that the present detour has left to try. Without any, the page uses its ordinary leases.
+class Fallback(Generic[R]):
+    def __init__(self, page: PageState[R], on_end: Callable[..., None]) -> None:
+        self._page, self._on_end = page, on_end
+        #: The pools that the page has left to try. Without any, the page uses its ordinary leases.
         self.pools: list[str] = []
         self._unusable: set[str] = set()
         #: The failed attempts through ordinary leases that have a next pool.
         self._causes: list[FailedAttempt] = []
-        #: Whether the page is given up if this detour fails, and whether it has made one before.
-        self._is_last = self._has_started = False
+        #: Whether the page is given up if these pools fail, and whether it has tried them before.
+        self._is_last = self.has_started = False
+        self._started_at = math.inf
         #: The exit of each failed attempt in the present pool.
         self._exits: list[str] = []
         self._waits_since = math.inf
@@ -67,20 +71,17 @@ class Detour(Generic[R]):
         site.rescued_since.pop(pool, None)
 
     def note_failure(self, failure: FailedAttempt) -> bool:
-        """Returns whether a detour is possible."""
+        """Returns whether the page could fall back."""
         offered = failure.use.exit.fallback_pools
         self._causes = [cause for cause in self._causes if cause.use.exit.fallback_pools == offered]
         if failure.use.exit.next_pools:
             self._causes.append(failure)
-        return bool(self._causes and self._next_pools()) and (self._page.wanted.session is None or self._is_silent())
+        return bool(self._causes and self._next_pools())
 
-    def start_if_due(self, failure: FailedAttempt, *, is_last: bool) -> None:
-        """An early detour tells a site that is closed from one that is down."""
-        is_exit_refused = failure.use.is_pausing if failure.control is None else failure.control != Result.OK
-        may_be_closed = is_exit_refused and self._is_silent() and not failure.evidence.outcome.is_rate_limit
-        if is_last or (may_be_closed and failure is self._cause and not self._has_started):
-            self.pools, self._exits, self._waits_since = self._next_pools(), [], math.inf
-            self._is_last, self._has_started, self._page.is_urgent = is_last, True, True
+    def start(self, *, is_last: bool) -> None:
+        self.pools, self._exits, self._waits_since = self._next_pools(), [], math.inf
+        self._is_last, self.has_started, self._page.is_urgent = is_last, True, True
+        self._page.waits_until, self._started_at = 0, math.inf
 
     # --- The wait for a lease ------------------------------------------------------------------
 
@@ -103,33 +104,44 @@ class Detour(Generic[R]):
 
     def succeed(self) -> None:
         page, site, now = self._page, self._page.site, monotonic()
-        if (pool := self.pools[0]) not in site.rescuers:
-            site.rescuers.add(pool)
+        if site.host.rescued_at == -math.inf:
+            pool = self.pools[0]
             log.warning("%s has failed in pool %s, and has come through pool %s", page.url, page.wanted.pool, pool)
-        if not self._is_silent() or self._cause.evidence.outcome.is_rate_limit:
+        self._on_end(has_come=True)
+        if not self.is_pool_silent or self._cause.evidence.outcome.is_rate_limit:
             return
-        # An outage may have ended during the first detour. Only a refusal after it shows that the pool is the cause.
+        # An outage may have ended during the first fallback. Only a refusal after it shows that the pool is the cause.
         is_proven = self._cause.use.started > site.rescued_since.setdefault(self._cause.use.exit.pool, now)
-        if is_proven and (page.wanted.session is not None or now > site.detour_reported_at + REPORT_SECONDS):
-            site.detour_reported_at = now
+        if is_proven and (page.wanted.session is not None or now > site.fallback_reported_at + REPORT_SECONDS):
+            site.fallback_reported_at = now
             page.crawl.leases.report_fallback_soon(page.wanted, self._cause.use.exit.pool)
 
     def fail(self, use: Use, outcome: Outcome, *, may_repeat: bool) -> bool:
         """Returns whether to try again."""
         page, pool = self._page, self.pools[0]
         page.failed_at, self._waits_since, self.waited = monotonic(), math.inf, 0.0
+        self._started_at = min(self._started_at, page.failed_at)
+        has_time = page.failed_at < self._started_at + RETRY_DEADLINE
+        if use.pacer is not None and outcome.is_proxy_at_fault and may_repeat and has_time:
+            use.member.backoff.fail(page.failed_at)
+            page.waits_until = page.failed_at + backoff(use.member.backoff.failures)
+            page.site.warn("%s waits for fallback pool %s: %s", page.hostname, pool, outcome.answer)
+            return True
         self._exits.append(use.exit.name)
-        is_hopeful = pool in page.site.rescuers or (outcome.result == Result.BANNED and self._is_silent())
-        tries = HOPEFUL_TRIES if is_hopeful else TRIES
+        tries = page.site.host.fallback_attempts(page.failed_at)
+        if use.pacer is None and outcome.result == Result.BANNED and self.is_pool_silent:
+            tries = PROMISING_FALLBACK_ATTEMPTS
         if outcome.is_rate_limit and use.keeps_pace and not self._cause.evidence.outcome.is_rate_limit:
             refusal = Refusal(use.started, page.failed_at, outcome.status, outcome.retry_after, is_unexplained=False)
             page.crawl.leases.pause_soon(use, refusal)
-            tries = RATE_LIMITED_TRIES
+            tries = RATE_LIMITED_STRIKES
         if len(self._exits) >= tries:
             self._leave_pool()
+        if not self.pools:
+            self._on_end(has_come=False)
         if may_repeat and (self.pools or not self._is_last):
             return True
-        log.warning("%s from %s, also through pool %s; giving up", outcome.status or "no response", page.url, pool)
+        log.warning("%s has failed in pool %s, too: %s; giving up", page.url, pool, outcome.answer)
         return False
 
     @property
@@ -144,5 +156,6 @@ class Detour(Generic[R]):
         self._exits, self._waits_since = [], math.inf
         return self.pools.pop(0)
 
-    def _is_silent(self) -> bool:
+    @property
+    def is_pool_silent(self) -> bool:
         return monotonic() > self._page.site.came_at.get(self._cause.use.exit.pool, -math.inf) + SILENT_SECONDS

@@ -26,7 +26,7 @@ class Pools(Server):
         lease.status.update(pool=pool, fallbackPools=["b", "c"] if pool == "a" else [])
         return lease
 
-    def has_heard_of_detour(self):
+    def has_heard_of_fallback(self):
         return any(spec.get("fallbackWorked") for spec in self.reports)
 
 
@@ -87,14 +87,14 @@ def test_a_page_tries_the_pools_that_it_may_use_in_their_order(forbidden, status
 
 
 @pytest.mark.parametrize(("later", "is_closed"), [(503, True), (200, False)])
-def test_an_outage_that_ends_during_a_detour_is_not_reported(later, is_closed):
+def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed):
     with crawler(server := Pools()) as fetch:
         assert fetch(a=503, b=200)[0] == fetch(a=later)[0] == 200
-    assert server.has_heard_of_detour() == is_closed
+    assert server.has_heard_of_fallback() == is_closed
 
 
-def test_a_page_that_waits_for_a_silent_pool_makes_an_early_detour(monkeypatch):
-    monkeypatch.setattr("crawl_leases._crawling.detour.SILENT_SECONDS", 0)
+def test_a_page_that_waits_for_a_silent_pool_makes_an_early_fallback(monkeypatch):
+    monkeypatch.setattr("crawl_leases._crawling.fallback.SILENT_SECONDS", 0)
     with crawler(Pools()) as fetch:
         assert fetch(a=200) == (200, "a")
         # The third request is the control request.

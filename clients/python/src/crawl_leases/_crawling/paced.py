@@ -1,0 +1,207 @@
+"""Hands the attempts at a page to the rule for failures, and carries out its decisions with leases, reports and logs.
+
+The caller holds the lock of the crawl.
+"""
+
+import random
+from dataclasses import replace
+from functools import partial
+from time import monotonic
+from typing import Generic
+
+from .._leases.lease_set import Use
+from .._leases.pace import Refusal
+from .crawl import WARN_AFTER, FailedAttempt, R
+from .outcome import Evidence, Outcome, Result, Verdict
+from .page_state import PageState
+from .rule.attempt import Attempt, Kind
+from .rule.host import IN_A_ROW
+from .rule.retry import Decision, Owner, Retries
+
+#: The server hears of a host that has failed so often in a row, and again after so many seconds.
+REPORTED_FAILURES, REPORT_SECONDS = 16, 10.0
+#: A retry that waits for up to so many seconds still comes before new pages.
+URGENT_SECONDS = 3.0
+
+_KINDS = {Result.OK: Kind.OK, Result.BANNED: Kind.FORBIDDEN, Result.RATE_LIMITED: Kind.RATE_LIMITED}
+_VERDICTS = {
+    Owner.PROXY: (Verdict.BROKEN_PROXY, "the request has not reached the site"),
+    Owner.HOST: (Verdict.FAILING_HOST, "no exit gets a page from this host"),
+    Owner.EXIT: (Verdict.PAUSED_EXIT, "the site refuses this exit"),
+    Owner.PAGE: (Verdict.BAD_PAGE, "it has failed again and again, while other pages work"),
+    Owner.UNKNOWN: (Verdict.UNDECIDED, "the cause may be the page or the exit"),
+}
+
+
+def kind_of(use: Use, outcome: Outcome) -> Kind:
+    if outcome.is_proxy_at_fault or outcome.status == 407:
+        return Kind.PROXY_ERROR
+    if outcome.no_tunnel:
+        return Kind.NO_TUNNEL
+    if outcome.may_be_outage:
+        return Kind.BUSY
+    if outcome.result != Result.ERROR:
+        return _KINDS[outcome.result]
+    if outcome.status is None:
+        return Kind.NO_RESPONSE
+    # Without TLS, an error page may be that of a broken proxy.
+    may_be_proxy = outcome.status > 500 and not (outcome.is_overload or use.history.has_worked)
+    return Kind.NO_TUNNEL if may_be_proxy else Kind.SERVER_ERROR
+
+
+class PacedRule(Generic[R]):
+    def __init__(self, page: PageState[R]) -> None:
+        self._page = page
+        self._retries = Retries(page.crawl.retries, page.retries, is_robots_txt=page.is_robots_txt)
+        self._failures: dict[Attempt, FailedAttempt] = {}
+        self._effects = 0
+        #: When the last attempt ended, which is before its control request.
+        self._ended = 0.0
+
+    def needs_control_connect(self, use: Use, outcome: Outcome) -> bool:
+        return self._retries.needs_control_connect(self._page.site.host, self._attempt(use, outcome))
+
+    def needs_control(self, use: Use, evidence: Evidence) -> bool:
+        self._ended = monotonic()
+        self._retries.was_redirected = self._page.was_redirected
+        self._retries.is_idempotent = self._page.is_idempotent
+        return self._retries.needs_control(self._page.site.host, self._attempt(use, evidence.outcome))
+
+    def succeed(self, use: Use, outcome: Outcome) -> None:
+        attempt = Attempt(use.exit.name, Kind.OK, use.started, monotonic(), dead_hosts=self._page.crawl.dead_hosts)
+        for strike in self._retries.succeed(self._page.site.host, use.member.backoff, attempt):
+            self._pause(self._failures[strike])
+
+    def blame(self, use: Use, outcome: Outcome) -> None:
+        """This exit was redirected to a page with this refusal, and the page has come through another one."""
+        now = monotonic()
+        self._page.site.host.blame(Attempt(use.exit.name, kind_of(use, outcome), use.started, now), now)
+        use.history.has_failed = True
+        if use.keeps_pace:
+            self._pause(FailedAttempt(use, Evidence(outcome), None, now))
+
+    def fail(self, failure: FailedAttempt, control: Outcome | None) -> Decision:
+        page, use, outcome, host = self._page, failure.use, failure.evidence.outcome, self._page.site.host
+        attempt, tested = self._attempt(use, outcome), None
+        self._effects += self._may_have_effect(outcome)
+        if control is not None:
+            # The control request began after the attempt had ended.
+            tested = replace(self._attempt(use, control), started=self._ended + 1e-6, ended=failure.at)
+            if control.result != Result.OK and page.control is not None:
+                page.crawl.distrust(page.key, page.control)
+        self._failures[attempt] = failure
+        decision = self._retries.fail(host, use.member.backoff, attempt, tested)
+        decision = self._keep_login(use, outcome, decision)
+        if decision.pauses_exit:
+            self._pause(failure)
+        self._tell(use, outcome, decision)
+        page.failures.append(failure)
+        page.failed_at, page.waits_until = failure.at, failure.at + (decision.delay or 0)
+        page.retries = self._retries.used_retries(host)
+        # While all pages fail, new ones must get through, in case those that wait are bad ones.
+        is_open_case = decision.owner is Owner.UNKNOWN or len(page.failures) == 1
+        page.is_urgent = is_open_case and (decision.delay or 0) <= URGENT_SECONDS
+        return decision
+
+    def end_fallback(self, *, has_come: bool) -> None:
+        self._retries.end_fallback(self._page.site.host, monotonic(), has_come=has_come)
+
+    def _attempt(self, use: Use, outcome: Outcome) -> Attempt:
+        page, pace = self._page, use.member.pace
+        has_rate = pace is not None and pace.limited_by in ("SitePerExit", "SiteTotal")
+        page.site.host.has_worked |= has_rate or (use.exit.host_has_worked and page.hostname == page.wanted.target)
+        has_effects_left = not self._may_have_effect(outcome) or self._effects < page.crawl.retries
+        return Attempt(
+            use.exit.name,
+            kind_of(use, outcome),
+            use.started,
+            max(self._ended, use.started),
+            outcome.status,
+            outcome.retry_after or 0,
+            is_gateway=not use.exit.is_fixed,
+            has_session=page.wanted.session is not None,
+            has_login=use.has_login,
+            is_pausing=use.is_pausing,
+            has_rate=has_rate,
+            has_control_page=page.has_good_page,
+            has_fallback=page.has_fallback,
+            may_repeat=page.may_repeat and has_effects_left,
+            dead_hosts=page.crawl.dead_hosts,
+            jitter=random.random(),
+        )
+
+    def _may_have_effect(self, outcome: Outcome) -> bool:
+        """Scrapy repeats a POST after an error, but each such attempt uses a retry."""
+        return outcome.result == Result.ERROR and not (outcome.no_tunnel or self._page.is_idempotent)
+
+    def _keep_login(self, use: Use, outcome: Outcome, decision: Decision) -> Decision:
+        """Another exit would get the login form. So a crawl that has logged in stays, unless it may be banned."""
+        page = self._page
+        may_recover = outcome.result == Result.ERROR and (decision.owner is not Owner.UNKNOWN or not page.failures)
+        has_stayed, page.may_stay = page.may_stay, use.has_login and (outcome.is_overload or may_recover)
+        if decision.delay is not None or decision.owner is Owner.PAGE or not (has_stayed and page.may_repeat):
+            return decision
+        # The page is not given up before it has tried another exit.
+        use.leases.login.give_up()
+        page.may_stay = False
+        return replace(decision, delay=0.0, falls_back=False)
+
+    def _pause(self, failure: FailedAttempt) -> None:
+        page, outcome = self._page, failure.evidence.outcome
+        refusal = Refusal(
+            failure.use.started,
+            failure.at,
+            outcome.status,
+            outcome.retry_after,
+            is_unexplained=not outcome.is_rate_limit,
+            worked_from=page.site.host.worked_from,
+            on_cooldown=partial(page.crawl.on_verdict, Verdict.BANNED_EXIT),
+            may_move=not failure.use.has_login,
+        )
+        page.crawl.leases.pause_soon(failure.use, refusal)
+
+    def _tell(self, use: Use, outcome: Outcome, decision: Decision) -> None:
+        """Tells the user and the server what has happened, and leaves the exit if that is the decision."""
+        page, site, now = self._page, self._page.site, monotonic()
+        verdict, reason = _VERDICTS[decision.owner]
+        page.has_fallback = decision.falls_back
+        page.log(verdict, use, outcome, reason, gives_up=decision.delay is None)
+        is_reported = False
+        if decision.owner is Owner.PROXY:
+            is_reported = use.member.backoff.failures >= IN_A_ROW
+            if is_reported or outcome.is_proxy_at_fault:
+                message = "%s does not pass requests for %s on: %s. They take another proxy or wait, and use no retry"
+                page.crawl.warnings.warn(message, use.exit.name, page.hostname, outcome.answer)
+        elif decision.owner is not Owner.PAGE:
+            self._warn_of_host(outcome)
+        if decision.owner is Owner.HOST:
+            if decision.delay is None and not site.host.has_worked:
+                page.crawl.count_dead_host(site)
+            is_due = site.host.is_open and now >= site.reported_at + REPORT_SECONDS
+            if is_reported := is_due and site.host.streak.failures >= REPORTED_FAILURES:
+                site.reported_at = now
+        failure = {"owner": decision.owner, "host": page.hostname, "answer": outcome.answer}
+        report = {"result": "OK"} | ({"failure": failure} if is_reported and use.exit.has_full_counts else {})
+        if decision.leaves_exit:
+            # This starts no cooldown.
+            page.crawl.leases.replace_soon(use, report)
+        elif "failure" in report:
+            page.crawl.leases.report_soon(use, report)
+
+    def _warn_of_host(self, outcome: Outcome) -> None:
+        page, host = self._page, self._page.site.host
+        if host.is_down:
+            message = "%s is down or closed to all exits: %s. Each of its pages now gets one attempt"
+        elif host.is_open and not host.has_worked:
+            message = "%s has served no page through any exit: %s. Its pages wait, and one at a time tests it"
+        elif host.has_worked and host.streak.time.seconds > WARN_AFTER and host.streak.failures > 2 * IN_A_ROW:
+            if outcome.is_rate_limit and not host.is_open:
+                return
+            message = (
+                "%s fails through every exit in use, also for pages that worked before: %s. Unless a learned rate or "
+                "cooldowns follow, the cause is probably not the address, but an outage, a cookie or a login. Its "
+                "pages wait for up to five minutes"
+            )
+        else:
+            return
+        page.site.warn(message, page.hostname, outcome.answer)

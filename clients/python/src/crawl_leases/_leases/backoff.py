@@ -1,0 +1,31 @@
+"""The exponential backoff of pages, and of leases whose proxy fails. No I/O and no clock."""
+
+import math
+from dataclasses import dataclass
+
+MAX_BACKOFF = 16.0
+
+
+def backoff(failures: int) -> float:
+    """The seconds to wait after so many failures: none after the first two, and then 1, 2, 4, 8 and 16."""
+    return 0.0 if failures < 3 else min(2.0 ** min(failures - 3, 10), MAX_BACKOFF)
+
+
+@dataclass
+class LeaseBackoff:
+    """The failures in a row of a lease's proxies. It outlasts an exit, because a vendor may refuse all of them."""
+
+    failures: int = 0
+    failing_since: float = math.inf
+    failed_at: float = math.inf
+
+    @property
+    def until(self) -> float:
+        """Before this time, the lease takes no request."""
+        return self.failed_at + backoff(self.failures) if self.failures else -math.inf
+
+    def fail(self, now: float) -> None:
+        self.failures, self.failing_since, self.failed_at = self.failures + 1, min(self.failing_since, now), now
+
+    def reset(self) -> None:
+        self.failures, self.failing_since, self.failed_at = 0, math.inf, math.inf

@@ -1,0 +1,62 @@
+"""Which of a crawl's exits are the best ones for a retry."""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from time import monotonic
+
+from .member import Member
+
+#: Seconds that a retry waits for the pause of an untried exit, if exits that work have refused its page.
+LONGEST_WAIT = 5.0
+
+
+@dataclass(frozen=True)
+class Tried:
+    """The exits through which a page has failed, by name."""
+
+    exits: Collection[str]
+    #: Those of them that may be broken.
+    with_error: Collection[str]
+    #: When the last attempt ended.
+    at: float
+    #: None of them is tried again before this time.
+    not_before: float
+    #: Whether a crawl that may have logged in tries its own exit again.
+    may_stay: bool = False
+
+    def is_new(self, member: Member) -> bool:
+        """A proxy that has worked again since its error is as good as an untried one."""
+        if member.exit.name not in self.exits:
+            return True
+        has_recovered = member.history.has_worked and not member.history.has_failed
+        return member.exit.name in self.with_error and member.pacer is not None and has_recovered
+
+
+def best_for_retry(allowed: list[Member], tried: Tried, host: str | None, ready: list[Member]) -> list[Member]:
+    """Narrows the allowed exits down, one preference after the other."""
+    longest = max(tried.at + LONGEST_WAIT, monotonic())
+    if allowed and all(member.paused_until(host) > longest for member in allowed):
+        allowed = _working_refusers(tried, ready) or allowed
+    members = _prefer(allowed, lambda it: it.paused_until(host) <= monotonic())
+    if not tried.with_error and all(it.pacer and not it.exit.is_fixed for it in members):
+        # A new address of a gateway is as likely to work as one that has had its requests.
+        return members
+    # Above its rate, a limiter without a burst accepts only the requests that follow a refusal.
+    if after_refusal := [member for member in members if member.follows_refusal]:
+        return after_refusal
+    # At a slow rate, leases leave their exits after each page, so all retries would queue for the few that stay.
+    if not any(member.has_own_rate for member in ready):
+        members = _prefer(members, lambda it: it.history.has_worked)
+    # Refusals come sooner than pages, so the exits that are free first are often the banned ones.
+    return _prefer(members, lambda it: not it.history.has_failed)
+
+
+def _prefer(members: list[Member], is_better: Callable[[Member], bool]) -> list[Member]:
+    return [member for member in members if is_better(member)] or members
+
+
+def _working_refusers(tried: Tried, ready: list[Member]) -> list[Member]:
+    """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
+    refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
+    working = [it for it in refusing if it.history.has_worked and not it.has_paused]
+    return working if len(working) > 1 and monotonic() >= tried.not_before else []

@@ -1,0 +1,119 @@
+"""The cases of testing/retry-cases.json, which the forwarder passes too. That file describes their format."""
+
+import ast
+import json
+import re
+import sys
+from collections import defaultdict
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+
+import pytest
+
+from crawl_leases._crawling.rule import attempt, host, retry
+from crawl_leases._leases.backoff import LeaseBackoff
+
+CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
+RULE = SimpleNamespace(**{**vars(attempt), **vars(host), **vars(retry)})
+FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
+STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "Busy": 503}
+
+
+def snake(name):
+    return re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), name)
+
+
+def run(case, rule=RULE):
+    site, now = rule.Host(case.get("patience", rule.RETRY_DEADLINE)), 0.0
+    site.has_worked = case.get("hostHasWorked", False)
+    pages, leases = {}, defaultdict(LeaseBackoff)
+
+    def request(step, exit, kind, started, ended, status):
+        facts = {snake(name): step[name] for name in (*FACTS, "retryAfter", "deadHosts", "jitter") if name in step}
+        return rule.Attempt(exit, rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
+
+    for number, given in enumerate(case["steps"]):
+        step = case.get("defaults", {}) | given
+        for round in range(step.get("repeat", 1)):
+            name, exit = (step.get(key, "").replace("#", str(round)) for key in ("page", "exit"))
+            if name not in pages:
+                options = case.get("retries", rule.DEFAULT_RETRIES), step.get("usedRetries", 0)
+                page = pages[name] = rule.Retries(*options, is_robots_txt=name == "robots.txt")
+                page.was_redirected, page.is_idempotent = step.get("wasRedirected", False), not step.get("isPost")
+            page, lease = pages[name], leases[step.get("lease", exit)]
+            now += step.get("after", 0.125)
+            seen = {}
+            if "fallback" in step:
+                page.end_fallback(site, now, has_come=step["fallback"] == "Ok")
+            elif "kind" not in step:
+                seen["wait"] = site.take_turn(now)
+            else:
+                started, now = now, now + step.get("seconds", 0.125)
+                sent = request(step, exit, step["kind"], started, now, step.get("status"))
+                if step["kind"] == "Ok":
+                    seen["blamed"] = [strike.exit for strike in page.succeed(site, lease, sent)]
+                else:
+                    seen["needsControlConnect"] = page.needs_control_connect(site, sent)
+                    seen["needsControl"] = page.needs_control(site, sent)
+                    control = None
+                    if seen["needsControl"] and step.get("control"):
+                        control = request(step, exit, step["control"], now + 0.125, now + 0.25, None)
+                        now += 0.25
+                    decision = page.fail(site, lease, sent, control)
+                    seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
+                    seen |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
+                    seen["leaseDelay"] = max(0, lease.until - sent.ended)
+            seen |= {"isOpen": site.is_open, "fallbackAttempts": site.fallback_attempts(now)}
+        expected = step.get("expect", {})
+        assert {key: seen[key] for key in expected} == expected, f"step {number}"
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
+def test_the_shared_case(case):
+    run(case)
+
+
+def without_one_condition(tree):
+    """Changes the tree for each condition in turn, and yields its line and text."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.BoolOp):
+            for number, value in enumerate(node.values):
+                node.values[number] = ast.Constant(isinstance(node.op, ast.And))
+                yield value.lineno, ast.unparse(value)
+                node.values[number] = value
+        elif isinstance(node, ast.If | ast.IfExp) and not isinstance(test := node.test, ast.BoolOp):
+            node.test = ast.Constant(False)
+            yield test.lineno, ast.unparse(test)
+            node.test = test
+
+
+def load(trees, monkeypatch):
+    names = {}
+    for original, tree in trees.items():
+        module = ModuleType(original.__name__)
+        module.__package__ = original.__package__
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        exec(compile(ast.fix_missing_locations(tree), original.__file__, "exec"), vars(module))
+        names |= vars(module)
+    return SimpleNamespace(**names)
+
+
+def passes(rule):
+    try:
+        for case in CASES:
+            run(case, rule)
+    except (AssertionError, ArithmeticError, AttributeError, IndexError, NameError, TypeError, ValueError):
+        return False
+    return True
+
+
+def test_each_condition_of_the_rule_has_a_case_that_fails_without_it(monkeypatch):
+    trees = {module: ast.parse(Path(module.__file__).read_text()) for module in (attempt, host, retry)}
+    assert passes(load(trees, monkeypatch))
+    needless = [
+        f"{Path(module.__file__).name}:{line}: {text}"
+        for module, tree in trees.items()
+        for line, text in without_one_condition(tree)
+        if passes(load(trees, monkeypatch))
+    ]
+    assert not needless, "\n".join(needless)
