@@ -6,13 +6,13 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        broad-crawl | hostile-site | rate-limit | replicas | fallback)
+        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures)
             in_python+=("$bench")
             continue
             ;;
@@ -23,7 +23,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas and fallback" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback and failures" >&2
             exit 2
             ;;
     esac
@@ -42,6 +42,11 @@ for bench in "${in_python[@]}"; do
         module=(crawling.bench_replicas)
     elif [ "$bench" = fallback ]; then
         module=(crawling.bench_fallback)
+    elif [ "$bench" = failures ]; then
+        # It starts its systems itself, because it may need a second one for the last release.
+        PYTHONPATH=$PWD/clients/python/src:$PWD/clients/python/tests \
+            "$step" "Benchmark $bench" "$(hack/setup/python.sh)/python" -m crawling.bench_failures
+        continue
     fi
     "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "${module[@]}"
 done

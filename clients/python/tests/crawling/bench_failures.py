@@ -1,0 +1,187 @@
+"""The benchmark `failures` of docs/benchmarks.md: python -m crawling.bench_failures
+
+It starts a system, in which it runs itself with the argument `ours`. If our client has lost pages, it then does the
+same for those seeds with the argument `release`, and with the programs and clients of the last release.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from pathlib import Path
+from typing import Any
+
+from .failures.cases import Case, draw
+from .failures.crawl import Crawl, read_last_status, with_our_client, with_round_robin
+from .failures.gates import judge
+from .limiters import REPOSITORY
+
+FOLDER = REPOSITORY / (os.environ.get("FAILURES_BENCH_DIR") or "target/bench/failures")
+DEFAULT_SEEDS, DEFAULT_JOBS = "0-59", "6"
+#: The variables that name the last release, by the variables that they replace in its run.
+RELEASE = {"BENCH_PROGRAMS": "BENCH_RELEASE_PROGRAMS", "BENCH_CLIENT_SOURCE": "BENCH_RELEASE_CLIENT_SOURCE"}
+#: Round robin counts as better only if it needs less than this share of our time or our requests.
+CLEARLY_LESS = 0.9
+#: The start of a crawl needs much processor time, so the first cases begin so many seconds apart.
+START_SECONDS = 3
+Row = dict[str, Any]
+
+
+def parse_seeds(text: str) -> list[int]:
+    seeds: list[int] = []
+    for part in text.replace(",", " ").split() or [text]:
+        found = re.fullmatch(r"(\d+)(?:-(\d+))?", part)
+        if not found or int(found[2] or found[1]) < int(found[1]):
+            sys.exit(f"error: SEEDS has {part!r}; give numbers and rising ranges, such as SEEDS=17 or SEEDS=3,100-159")
+        seeds += range(int(found[1]), int(found[2] or found[1]) + 1)
+    return list(dict.fromkeys(seeds))
+
+
+def _figures(crawl: Crawl) -> Row:
+    return {"lost": crawl.lost, "seconds": round(crawl.seconds, 1), "requests": crawl.requests}
+
+
+def _measure(case: Case) -> Row:
+    folder = FOLDER / str(case.seed)
+    ours = with_our_client(case, folder / "ours", case.time_limit)
+    read_last_status(case, ours)
+    round_robin = with_round_robin(case, folder / "round-robin", case.time_limit)
+    findings = judge(case, ours, round_robin)
+    return {
+        "ours": _figures(ours),
+        "round robin": _figures(round_robin),
+        "gates": [finding.text for finding in findings if finding.is_gate],
+        "goals": [finding.text for finding in findings if not finding.is_gate],
+    }
+
+
+def _measure_release(case: Case) -> Row:
+    return {"release": _figures(with_our_client(case, FOLDER / str(case.seed) / "release", case.time_limit))}
+
+
+def _file(seed: int) -> Path:
+    return FOLDER / str(seed) / "result.json"
+
+
+def _load(seed: int) -> Row:
+    return json.loads(_file(seed).read_text()) if _file(seed).exists() else {"gates": ["it did not run"]}
+
+
+def _failed_gates(row: Row) -> list[str]:
+    lost = row.get("ours", {}).get("lost")
+    if lost and "release" not in row:
+        when = "not yet" if _release_variables() else "not"
+        return [*row["gates"], f"{when} compared with the last release"]
+    if lost and lost > row["release"]["lost"]:
+        return [*row["gates"], f"{lost} pages lost, more than with the last release"]
+    return row["gates"]
+
+
+def _line(seed: int, row: Row) -> str:
+    parts = [f"seed {seed}: {draw(seed)}"]
+    for name in ("ours", "round robin", "release"):
+        if name in row:
+            parts.append("{}: {lost} lost, {seconds:.0f} s, {requests} requests".format(name, **row[name]))
+    if gates := _failed_gates(row):
+        parts += [f"GATES FAILED: {'; '.join(gates)}", f"logs: {FOLDER / str(seed)}"]
+    if goals := row.get("goals"):
+        parts.append(f"goals missed: {'; '.join(goals)}")
+    return " | ".join(parts)
+
+
+def _crawl_side_by_side(seeds: list[int], jobs: int, is_release: bool) -> None:
+    """Runs in the system. The cases that may take longest begin first."""
+
+    def run(number: int, case: Case) -> Row:
+        time.sleep(START_SECONDS * number if number < jobs else 0)
+        return _load(case.seed) | _measure_release(case) if is_release else _measure(case)
+
+    cases = sorted(map(draw, seeds), key=lambda case: -case.time_limit)
+    threads = ThreadPoolExecutor(jobs)
+    running = {threads.submit(run, number, case): case.seed for number, case in enumerate(cases)}
+    try:
+        for future in as_completed(running):
+            seed = running[future]
+            if error := future.exception():
+                traceback.print_exception(error)
+                row = (_load(seed) if is_release else {}) | {"gates": [f"the benchmark failed with {error!r}"]}
+            else:
+                row = future.result()
+            _file(seed).parent.mkdir(parents=True, exist_ok=True)
+            _file(seed).write_text(json.dumps(row, indent=2))
+            print(_line(seed, row), flush=True)
+    finally:
+        threads.shutdown(cancel_futures=True)
+
+
+def _in_system(argument: str, seeds: list[int], variables: dict[str, str]) -> None:
+    command = [REPOSITORY / "hack/lib/with-local-system.sh", "-m", __spec__.name, argument]
+    if subprocess.run(command, env=os.environ | variables | {"SEEDS": ",".join(map(str, seeds))}).returncode:
+        sys.exit("error: the system or the benchmark has failed; the lines above say why")
+
+
+def _advantages_of_round_robin(row: Row) -> list[str]:
+    """To be quick or cheap is no advantage for a crawl that has lost more pages."""
+    if "ours" not in row or row["round robin"]["lost"] > row["ours"]["lost"]:
+        return []
+    ours, peer = row["ours"], row["round robin"]
+    shares = {"lost": 1, "seconds": CLEARLY_LESS, "requests": CLEARLY_LESS}
+    return [f"{key} {peer[key]} against {ours[key]}" for key, share in shares.items() if peer[key] < share * ours[key]]
+
+
+def summary(rows: dict[int, Row]) -> str:
+    sections = {
+        "Failed gates": _failed_gates,
+        "Missed goals": lambda row: row.get("goals"),
+        "Round robin is better": _advantages_of_round_robin,
+    }
+    lines = []
+    for title, find in sections.items():
+        found = {seed: texts for seed, row in rows.items() if (texts := find(row))}
+        lines += ["", f"{title}: {len(found)} of {len(rows)} cases"]
+        lines += [f"- seed {seed} ({draw(seed)}): {'; '.join(texts)}" for seed, texts in found.items()]
+    lines.append("")
+    for name in ("ours", "round robin"):
+        lost = [row[name]["lost"] for row in rows.values() if name in row]
+        lines.append(f"Good pages lost, {name}: {sum(lost)}, in {sum(map(bool, lost))} of {len(lost)} cases")
+    return "\n".join(
+        [*lines, f"To repeat a case: make bench BENCH=failures SEEDS=NUMBER. The logs are in {FOLDER}.", ""]
+    )
+
+
+def _release_variables() -> dict[str, str]:
+    given = {name: os.environ[source] for name, source in RELEASE.items() if os.environ.get(source)}
+    for name, source in RELEASE.items() if given else ():
+        if name not in given or not (REPOSITORY / given[name]).is_dir():
+            sys.exit(f"error: {source} must name a folder; set both {' and '.join(RELEASE.values())}, or neither")
+    return {name: str(REPOSITORY / path) for name, path in given.items()}
+
+
+def main() -> None:
+    seeds, jobs = parse_seeds(os.environ.get("SEEDS") or DEFAULT_SEEDS), os.environ.get("JOBS") or DEFAULT_JOBS
+    if not jobs.isdecimal() or int(jobs) < 1:
+        sys.exit("error: JOBS must be a whole number above 0. It says how many cases run side by side")
+    if sys.argv[1:]:
+        return _crawl_side_by_side(seeds, int(jobs), is_release=sys.argv[1] == "release")
+    release = _release_variables()
+    for seed in seeds:
+        shutil.rmtree(FOLDER / str(seed), ignore_errors=True)
+    _in_system("ours", seeds, {})
+    if losing := [seed for seed in seeds if _load(seed).get("ours", {}).get("lost")]:
+        if release:
+            _in_system("release", losing, release)
+        else:
+            print(f"\nTo compare the lost pages with the last release, set {' and '.join(RELEASE.values())}.")
+    rows = {seed: _load(seed) for seed in seeds}
+    print(text := summary(rows))
+    (FOLDER / "summary.txt").write_text("\n".join([*(_line(seed, row) for seed, row in rows.items()), text]))
+    sys.exit(any(map(_failed_gates, rows.values())))
+
+
+if __name__ == "__main__":
+    main()

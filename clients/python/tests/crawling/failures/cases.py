@@ -1,0 +1,288 @@
+"""Draws a case from a seed. The seed's remainder chooses a theme, so that any 15 seeds in a row cover all of them."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import NamedTuple
+
+from . import answers
+from .answers import Answer, Software
+
+CLIENTS = ("scrapy", "requests", "fetch")
+LISTS, GATEWAYS = ("1", "4", "20", "100"), ("rotating", "sessions")
+PAGES, BROAD_HOSTS = 200, 300
+LONGEST_OUTAGE = 240
+#: So many of the outages last for minutes, in the themes that allow it.
+LONG_OUTAGE_SHARE = 0.2
+
+
+class Outage(NamedTuple):
+    answer: Answer
+    #: It begins when the site has served so many good pages.
+    after_pages: int
+    seconds: int
+
+    def __str__(self) -> str:
+        start = f"after page {self.after_pages}" if self.after_pages else "at the start"
+        return f"{self.answer} for {self.seconds} s {start}"
+
+
+class Share(NamedTuple):
+    """A share of the exits or of the requests gets this answer."""
+
+    share: float
+    answer: Answer
+
+    def __str__(self) -> str:
+        return f"{self.answer} for {self.share:.0%}"
+
+
+class RateLimit(NamedTuple):
+    """It applies to each address. Without a burst, it counts the requests in a window of ten seconds."""
+
+    rate: float
+    burst: int | None
+    answer: Answer
+
+
+class Flakiness(NamedTuple):
+    share_of_proxies: float
+    failed_connects: float
+    cuts: float
+
+
+@dataclass
+class Case:
+    seed: int
+    client: str
+    #: The number of exits, or the kind of gateway.
+    pool: str
+    scheme: str
+    page_seconds: float
+    software: Software
+    may_be_long: bool
+    #: One description for each behaviour.
+    site_traits: list[str] = field(default_factory=list)
+    proxy_trait: str = ""
+
+    #: What the site answers to every request.
+    closed: Answer | None = None
+    outage: Outage | None = None
+    banned: Share | None = None
+    forbidden_share: float = 0
+    rate_limit: RateLimit | None = None
+    #: The pages a second that an overloaded server can make.
+    capacity: float | None = None
+    random_errors: Share | None = None
+    is_broad: bool = False
+
+    flakiness: Flakiness | None = None
+    dead_proxies: Share | None = None
+    vendor_outage: Outage | None = None
+    #: If this is set, the vendor's outage refuses only the connections beyond this number.
+    max_connections: int | None = None
+
+    def __str__(self) -> str:
+        pool = f"{self.pool} gateway" if self.is_gateway else f"{self.pool} exit{'s' * (self.exits > 1)}"
+        site = " and ".join(self.site_traits) or "refuses nothing"
+        proxies = f"{self.proxy_trait or 'perfect'} ({self.software.name})"
+        return f"{self.client}, {self.scheme}, {pool}; site: {site}; proxies: {proxies}"
+
+    @property
+    def is_gateway(self) -> bool:
+        return self.pool in GATEWAYS
+
+    @property
+    def exits(self) -> int:
+        """A gateway counts as one."""
+        return 1 if self.is_gateway else int(self.pool)
+
+    @property
+    def time_limit(self) -> int:
+        """The seconds after which a crawl is stopped."""
+        if self.closed:
+            return 90
+        outages = sum(outage.seconds for outage in (self.outage, self.vendor_outage) if outage)
+        return outages + (300 if self.rate_limit or self.capacity or self.is_broad else 180)
+
+
+#: Adds itself to a case, and returns its description. It returns nothing if it does not suit the case.
+Behaviour = Callable[[Case, Random], str | None]
+
+
+def _outage(case: Case, chance: Random, answer: Answer, after_pages: int) -> Outage:
+    is_long = case.may_be_long and chance.random() < LONG_OUTAGE_SHARE
+    return Outage(answer, after_pages, chance.randint(120, LONGEST_OUTAGE) if is_long else chance.randint(5, 60))
+
+
+def _vendor_answer(case: Case, chance: Random, choices: list[Answer]) -> Answer:
+    """Over plain HTTP, no client could tell the other answers from those of the site."""
+    return chance.choice([one for one in choices if case.scheme == "https" or one.shows_its_author or not one.status])
+
+
+def nothing(case: Case, chance: Random) -> str:
+    return ""
+
+
+def dead_host(case: Case, chance: Random) -> str:
+    case.closed = chance.choice([answers.NO_NAME, answers.NO_LISTENER])
+    return f"dead with {case.closed}"
+
+
+def closed_host(case: Case, chance: Random) -> str:
+    case.closed = chance.choice([answers.FORBIDDEN, answers.CHALLENGE_403] * 3 + [answers.CHALLENGE_429])
+    return f"closed with {case.closed}"
+
+
+def early_outage(case: Case, chance: Random) -> str:
+    case.outage = _outage(case, chance, chance.choice([answers.UNAVAILABLE, answers.UNAVAILABLE_FOR_NOW]), 0)
+    return str(case.outage)
+
+
+def later_outage(case: Case, chance: Random) -> str:
+    kinds = [answers.UNAVAILABLE, answers.CRASH, answers.BAD_GATEWAY, answers.FORBIDDEN, answers.TOO_MANY]
+    kinds += [answers.CUT, answers.HANG, answers.NO_NAME, answers.NO_LISTENER]
+    # A proxy that fails may keep the very first page from the crawler.
+    earliest = 10 if case.proxy_trait else 1
+    after_pages = chance.choice([earliest, chance.randint(10, 80)])
+    case.outage = _outage(case, chance, chance.choice(kinds), after_pages)
+    return str(case.outage)
+
+
+def banned_exits(case: Case, chance: Random) -> str | None:
+    if case.pool == "1" or case.banned:
+        return None
+    answer = chance.choice([answers.FORBIDDEN, answers.FORBIDDEN, answers.CHALLENGE_403, answers.CUT])
+    # A firewall that rejects nearly all exits looks like a dead host, which is a known limit.
+    case.banned = Share(chance.uniform(0.25, 0.5 if answer == answers.CUT else 0.8), answer)
+    return f"{case.banned} of the exits"
+
+
+def block_page(case: Case, chance: Random) -> str | None:
+    if case.pool == "1" or case.banned:
+        return None
+    case.banned = Share(chance.uniform(0.25, 0.6), answers.REDIRECT)
+    return f"{case.banned} of the exits"
+
+
+def forbidden_pages(case: Case, chance: Random) -> str:
+    case.forbidden_share = chance.uniform(0.05, 0.3) if case.site_traits else 0.3
+    return f"{case.forbidden_share:.0%} of the pages forbidden"
+
+
+def rate_limit(case: Case, chance: Random) -> str:
+    # All exits together may send a few requests a second, so that the crawl meets the limit and still ends soon.
+    rate = chance.uniform(0.5, 2) if case.is_gateway else max(0.2, chance.uniform(4, 10) / case.exits)
+    kinds = [answers.TOO_MANY, answers.TOO_MANY_FOR_NOW, answers.FORBIDDEN, answers.UNAVAILABLE, answers.CUT]
+    limit = case.rate_limit = RateLimit(rate, chance.choice([None, 1, 2, 5]), chance.choice(kinds))
+    return f"{limit.answer} above {rate:.1f} a second ({f'burst {limit.burst}' if limit.burst else 'window'})"
+
+
+def overload(case: Case, chance: Random) -> str:
+    case.capacity = chance.uniform(4, 7)
+    return f"overloaded above {case.capacity:.1f} a second"
+
+
+def random_errors(case: Case, chance: Random) -> str:
+    answer = chance.choice([answers.CRASH, answers.BAD_GATEWAY, answers.UNAVAILABLE])
+    case.random_errors = Share(chance.uniform(0.01, 0.1), answer)
+    return f"{case.random_errors} of the requests"
+
+
+def many_hosts(case: Case, chance: Random) -> str:
+    case.is_broad = True
+    return f"{BROAD_HOSTS} hosts, a fifth dead"
+
+
+def flaky(case: Case, chance: Random) -> str:
+    if case.exits >= 4 and chance.random() < 0.3:
+        case.flakiness = Flakiness(0.25, chance.uniform(0.2, 0.5), chance.uniform(0, 0.2))
+    else:
+        case.flakiness = Flakiness(1, chance.uniform(0.03, 0.15), chance.uniform(0, 0.03))
+    return "{:.0%} are flaky, with {:.0%} failed connections and {:.0%} cuts".format(*case.flakiness)
+
+
+def dead_proxies(case: Case, chance: Random) -> str | None:
+    if case.exits == 1:
+        return None
+    answer = chance.choice([answers.NO_LISTENER, case.software.no_connection])
+    case.dead_proxies = Share(chance.uniform(0.25, 0.5), answer)
+    return f"{case.dead_proxies.share:.0%} dead with {answer}"
+
+
+def vendor_outage(case: Case, chance: Random) -> str:
+    answer = _vendor_answer(case, chance, answers.VENDOR_OUTAGES)
+    case.vendor_outage = _outage(case, chance, answer, chance.choice([0, chance.randint(1, 80)]))
+    return str(case.vendor_outage)
+
+
+def connection_limit(case: Case, chance: Random) -> str:
+    answer = _vendor_answer(case, chance, answers.TOO_MANY_CONNECTIONS)
+    case.max_connections = chance.randint(4, 10)
+    case.vendor_outage = Outage(answer, 0, chance.choice([chance.randint(20, 60), LONGEST_OUTAGE]))
+    return f"above {case.max_connections} connections, {case.vendor_outage}"
+
+
+class Theme(NamedTuple):
+    """One behaviour is drawn from each of the first three fields."""
+
+    site: Sequence[Behaviour]
+    second_site: Sequence[Behaviour]
+    proxies: Sequence[Behaviour]
+    pools: Sequence[str] = LISTS + GATEWAYS
+    may_be_long: bool = False
+
+
+NOTHING = [nothing]
+REFUSALS = [banned_exits, block_page, forbidden_pages, rate_limit, overload, random_errors]
+MAYBE_REFUSALS = NOTHING * 4 + REFUSALS
+ORDINARY_PROXIES = [nothing, nothing, flaky, flaky, dead_proxies]
+ANY_PROXIES = [*ORDINARY_PROXIES, vendor_outage, connection_limit]
+SEVERAL_EXITS = LISTS[1:] + GATEWAYS
+THEMES = [
+    Theme(NOTHING, NOTHING, [flaky], LISTS[1:]),
+    Theme(NOTHING, NOTHING, [vendor_outage], may_be_long=True),
+    Theme([dead_host], NOTHING, ORDINARY_PROXIES),
+    Theme([closed_host], NOTHING, ORDINARY_PROXIES),
+    Theme([early_outage], MAYBE_REFUSALS, ORDINARY_PROXIES, may_be_long=True),
+    Theme([later_outage], MAYBE_REFUSALS, ORDINARY_PROXIES, may_be_long=True),
+    # A limit on connections is left out, because it is known to cost a broad crawl some pages.
+    Theme([many_hosts], [nothing, nothing, random_errors], [*ORDINARY_PROXIES, vendor_outage], SEVERAL_EXITS),
+    Theme([forbidden_pages], NOTHING, ORDINARY_PROXIES),
+    Theme(NOTHING, MAYBE_REFUSALS, [connection_limit]),
+    Theme([rate_limit], MAYBE_REFUSALS, ANY_PROXIES),
+    Theme([banned_exits], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
+    Theme([overload, random_errors], MAYBE_REFUSALS, ANY_PROXIES),
+    Theme(NOTHING, NOTHING, [flaky, flaky, dead_proxies], SEVERAL_EXITS),
+    Theme([*REFUSALS, early_outage, later_outage], NOTHING, [vendor_outage]),
+    Theme([block_page], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
+]
+
+
+def draw(seed: int) -> Case:
+    chance = Random(seed)
+    turn, number = divmod(seed, len(THEMES))
+    theme, scheme = THEMES[number], "https" if chance.random() < 0.8 else "http"
+    software = [one for one in answers.SOFTWARE if scheme == "https" or one.no_name.shows_its_author]
+    case = Case(
+        seed,
+        client=CLIENTS[(turn + number) % len(CLIENTS)],
+        pool=chance.choice(theme.pools),
+        scheme=scheme,
+        page_seconds=chance.uniform(0.2, 0.6),
+        software=chance.choice(software),
+        may_be_long=theme.may_be_long,
+    )
+
+    def add(choices: Sequence[Behaviour]) -> tuple[Behaviour, str]:
+        while True:
+            behaviour = chance.choice(choices)
+            if (trait := behaviour(case, chance)) is not None:
+                return behaviour, trait
+
+    _, case.proxy_trait = add(theme.proxies)
+    first, trait = add(theme.site)
+    case.site_traits += filter(None, [trait])
+    _, trait = add([one for one in theme.second_site if one is not first or one is nothing])
+    case.site_traits += filter(None, [trait])
+    return case

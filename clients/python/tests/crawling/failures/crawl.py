@@ -1,0 +1,248 @@
+"""Runs one crawl of a case, with our client or with round robin, and keeps its logs in a folder."""
+
+import json
+import math
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+from typing import IO, Any
+
+from crawl_leases._kube.api import GROUP_VERSION
+
+from ..limiters import REPOSITORY
+from ..node import write_program
+from ..system import TIMEOUT, administer, pod, reserve_port, wait_for
+from .cases import Case
+from .network import Network
+from .site import text_of
+
+HERE = Path(__file__).resolve().parent
+OWN_SOURCE = REPOSITORY / "clients/python/src"
+#: With this variable, the benchmark measures the clients of another release.
+SOURCE = Path(os.environ.get("BENCH_CLIENT_SOURCE") or OWN_SOURCE).resolve()
+GATEWAY_EXITS = {
+    "rotating": {"mode": "Rotating"},
+    "sessions": {"mode": "Session", "session": {"usernameTemplate": "{{username}}-{{session}}"}},
+}
+#: Round robin goes through so many sessions of a gateway.
+SESSIONS = 20
+#: How often the server is asked about a crawl, and how long it may need to write the status of a ProxySite.
+SAMPLE_SECONDS, STATUS_SECONDS = 1, 6
+_packing = threading.Lock()
+
+
+@dataclass
+class Crawl:
+    """What has happened in a crawl. Times are seconds since its start."""
+
+    network: Network
+    #: What the program got for each URL, and when.
+    results: dict[str, dict[str, Any]] = field(default_factory=dict)
+    seconds: float = 0
+    was_stopped: bool = False
+    exit_status: int = 0
+    #: The log of the crawler, and that of its forwarder.
+    log: str = ""
+    learned_rate: float | None = None
+    cooldowns: set[str] = field(default_factory=set)
+    #: When an AutoScaler would have added a machine.
+    demand_times: list[float] = field(default_factory=list)
+
+    @property
+    def lost(self) -> int:
+        """A good page counts only if the site has served it, and the program has got exactly that."""
+        site = self.network.site
+        texts = {url: result["text"] for url, result in self.results.items() if result.get("status") == 200}
+        return sum(url not in site.served or texts.get(url) != text_of(url) for url in site.good)
+
+    @property
+    def requests(self) -> int:
+        """The attempts that have reached the site, or that a proxy has answered."""
+        site = self.network.site
+        return len(site.log) + sum(
+            bool(entry.answer.status) for entry in self.network.log if entry.target in site.hosts
+        )
+
+
+def with_round_robin(case: Case, folder: Path, time_limit: float) -> Crawl:
+    with Network(case) as network:
+        proxies, crawl = network.proxy_urls, Crawl(network)
+        if case.pool == "sessions":
+            proxies = [proxies[0].replace("//me:", f"//me-{number}:") for number in range(SESSIONS)]
+        with _logs(crawl, folder) as log:
+            _run(crawl, {"client": "round robin", "proxies": proxies}, {}, log, time_limit, lambda: None)
+    return crawl
+
+
+def with_our_client(case: Case, folder: Path, time_limit: float) -> Crawl:
+    with Network(case) as network, _pool(case, network) as pool, pod() as kubeconfig:
+        crawl, job = Crawl(network), {"client": case.client, "pool": pool}
+        environment = {"KUBECONFIG": kubeconfig}
+        with _logs(crawl, folder) as log, ExitStack() as stack:
+            if case.client == "fetch":
+                job["forwarder"] = stack.enter_context(_forwarder(pool, environment, log))
+            _run(crawl, job, environment, log, time_limit, lambda: _ask_server(case, crawl, pool))
+        _ask_server(case, crawl, pool)
+    return crawl
+
+
+def read_last_status(case: Case, crawl: Crawl) -> None:
+    """A rate from the last seconds of a crawl appears in the ProxySite only later."""
+    if not case.site_traits:
+        time.sleep(STATUS_SECONDS)
+        _read_rate(crawl)
+
+
+def _read_rate(crawl: Crawl) -> None:
+    status = administer("GET", f"proxysites/{crawl.network.site.hosts[0]}").get("status", {})
+    crawl.learned_rate = status.get("learnedRequestsPerSecond", crawl.learned_rate)
+
+
+@cache
+def _address(proxy: str) -> str:
+    return administer("GET", f"proxyendpoints/{proxy}")["status"]["endpoint"]["host"]
+
+
+def _ask_server(case: Case, crawl: Crawl, pool: str) -> None:
+    """Rates, cooldowns and demand come and go, so they are read throughout the crawls whose gates need them."""
+    site = crawl.network.site
+    if case.site_traits and not case.closed:
+        return
+    _read_rate(crawl)
+    # A review also shows the short cooldowns after a replacement, which have no ProxyCooldown.
+    spec = {"poolRef": {"name": pool}, "target": site.hosts[0]}
+    review = administer("POST", "leasereviews", {"apiVersion": GROUP_VERSION, "kind": "LeaseReview", "spec": spec})
+    verdicts = review["status"].get("proxies", [])
+    crawl.cooldowns |= {_address(one["proxy"]["name"]) for one in verdicts if one.get("reason") == "InCooldown"}
+    demand = administer("GET", f"leasedemands/{pool}")["status"]["forScaling"]
+    if demand["waiting"] or demand["denied"]:
+        crawl.demand_times.append(site.now)
+
+
+@contextmanager
+def _pool(case: Case, network: Network) -> Iterator[str]:
+    """Unlike `system.pools`, this does not mind that other pools come, go and fail meanwhile."""
+    name = f"seed-{case.seed}-{uuid.uuid4().hex[:6]}"
+    gateway = {"maxLeases": 100, "exit": GATEWAY_EXITS[case.pool]} if case.is_gateway else {}
+    source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
+    spec = {"external": source, "template": {"spec": {"mode": "External", **gateway}}}
+    items = [
+        ("secrets", "v1", {"kind": "Secret", "stringData": {"proxies": "\n".join(network.proxy_urls)}}),
+        ("proxypools", "crawl.example.com/v1alpha1", {"kind": "ProxyPool", "spec": spec}),
+    ]
+
+    def is_ready() -> bool:
+        return administer("GET", f"leasedemands/{name}").get("status", {}).get("leasable") == case.exits
+
+    with ExitStack() as stack:
+        for resource, version, item in items:
+            administer("POST", resource, {"apiVersion": version, "metadata": {"name": name}, **item}, version)
+            stack.callback(administer, "DELETE", f"{resource}/{name}", version=version)
+        wait_for(f"the proxies of the pool {name}", is_ready, 2 * TIMEOUT + case.exits)
+        yield name
+
+
+@contextmanager
+def _logs(crawl: Crawl, folder: Path) -> Iterator[IO[str]]:
+    folder.mkdir(parents=True)
+    file, network = folder / "crawler.log", crawl.network
+    try:
+        with file.open("a") as log:
+            yield log
+    finally:
+        crawl.log = file.read_text(errors="replace")
+        for name, entries in (("site.log", network.site.log), ("proxies.log", network.log)):
+            start = time.strftime("%X", time.localtime(time.time() - max(0, network.site.now)))
+            lines = [f"Seconds since {start}, exit, target and answer:", *sorted(entries, key=lambda entry: entry.at)]
+            (folder / name).write_text("".join(f"{line}\n" for line in lines))
+        (folder / "pages.jsonl").write_text("".join(f"{json.dumps(page)}\n" for page in crawl.results.values()))
+
+
+@contextmanager
+def _process(command: list[Any], environment: dict[str, str], **streams: Any) -> Iterator[subprocess.Popen[str]]:
+    with subprocess.Popen(command, env=os.environ | environment, text=True, **streams) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(10)
+            process.kill()
+
+
+@contextmanager
+def _forwarder(pool: str, environment: dict[str, str], log: IO[str]) -> Iterator[str]:
+    """Unlike `node.connect`, this keeps the forwarder's log."""
+    port = reserve_port()
+    command = ["kubectl-px", "connect", f"--pool={pool}", f"--listen=127.0.0.1:{port}", "--listen-without-auth=none"]
+
+    def listens() -> bool:
+        assert process.poll() is None, f"the forwarder has ended; see {log.name}"
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    with _process(command, environment, stdout=subprocess.DEVNULL, stderr=log) as process:
+        wait_for("the forwarder", listens)
+        yield f"http://127.0.0.1:{port}"
+
+
+@cache
+def _node_program() -> Path:
+    """If the Python client is from another checkout, the npm package of that checkout lies nearest to the program."""
+    program = write_program((HERE / "crawlers.mjs").read_text())
+    if SOURCE != OWN_SOURCE:
+        (package := program.parent / "node_modules/crawl-leases").mkdir(parents=True)
+        npm = SOURCE.parents[2] / "hack/lib/npm-in-package.sh"
+        subprocess.run([npm, "pack", "--silent", "--pack-destination", package], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run(["tar", "-xf", *package.glob("*.tgz"), "--strip-components=1"], cwd=package, check=True)
+    return program
+
+
+def _run(
+    crawl: Crawl,
+    job: dict[str, Any],
+    environment: dict[str, str],
+    log: IO[str],
+    time_limit: float,
+    sample: Callable[[], None],
+) -> None:
+    site, job_file = crawl.network.site, Path(log.name).with_name("job.json")
+    job_file.write_text(json.dumps(job | {"urls": site.urls}))
+    command = [sys.executable, "-m", f"{__package__}.crawlers", job_file]
+    if job["client"] == "fetch":
+        with _packing:
+            command = ["node", _node_program(), job_file]
+    # Parsing the system's CA certificates takes long, and no crawl uses them.
+    environment = environment | {"PYTHONPATH": f"{SOURCE}:{HERE.parents[1]}", "SSL_CERT_FILE": os.devnull}
+
+    def read_results() -> None:
+        for result in map(json.loads, process.stdout):
+            if site.now <= time_limit:
+                crawl.results[result["url"]] = result | {"at": round(site.now, 2)}
+
+    with _process(command, environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log) as process:
+        assert process.stdout.readline(), f"the crawler has not started; see {log.name}"
+        crawl.network.start()
+        print(file=process.stdin, flush=True)
+        (reader := threading.Thread(target=read_results, daemon=True)).start()
+        while reader.is_alive() and site.now < time_limit:
+            reader.join(SAMPLE_SECONDS)
+            sample()
+        is_complete = len(crawl.results) == len(site.urls)
+        crawl.was_stopped = reader.is_alive() and not is_complete
+        crawl.exit_status = 0 if reader.is_alive() else process.wait()
+        last = max((result["at"] for result in list(crawl.results.values())), default=math.inf)
+        crawl.seconds = last if is_complete else min(site.now, time_limit)
+        process.terminate()
+        reader.join(10)
+        process.kill()
+        reader.join()

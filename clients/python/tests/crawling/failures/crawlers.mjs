@@ -1,0 +1,21 @@
+// The crawler of crawlers.py for Node.js: node crawlers.mjs JOB_FILE
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { leaseFetch } from "crawl-leases/fetch";
+
+const { urls, forwarder } = JSON.parse(readFileSync(process.argv[2], "utf8"));
+const fetch = leaseFetch({ forwarder, tls: { rejectUnauthorized: false } });
+
+async function load(url) {
+  try {
+    const response = await fetch(url);
+    return { url, status: response.status, text: await response.text() };
+  } catch (error) {
+    return { url, error: `${error} (${error.cause})` };
+  }
+}
+
+console.log();
+await once(process.stdin, "data");
+process.stdin.destroy();
+await Promise.all(urls.map(async (url) => console.log(JSON.stringify(await load(url)))));

@@ -1,0 +1,104 @@
+"""Judges our crawl of a case. A failed gate fails the benchmark, and a missed goal is only reported."""
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ..web import SECRETS
+from . import answers
+from .cases import Case
+from .crawl import Crawl
+
+#: A closed host has so many seconds for all of its pages, and a crawl so many to recover from a vendor's outage.
+CLOSED_SECONDS, RECOVERY_SECONDS = 60, 45
+#: Every client sends at least so many requests at a time when it is at full speed.
+LEAST_CONCURRENCY = 8
+#: How the libraries and the system say that nothing listens on a port.
+CONNECTION_REFUSED = r"connection ?(was )?refused|ECONNREFUSED"
+
+
+class Finding(NamedTuple):
+    text: str
+    is_gate: bool = True
+    #: Such a finding depends on the speed of the machine, so tests ignore it.
+    is_about_time: bool = False
+
+
+def judge(case: Case, ours: Crawl, round_robin: Crawl) -> list[Finding]:
+    """Returns what is wrong. The comparison with the last release comes later, because it needs another system."""
+    findings = [*_every_case(case, ours, round_robin)]
+    if not case.site_traits:
+        findings += _site_that_refuses_nothing(case, ours, round_robin)
+    if case.vendor_outage:
+        findings += _vendor_outage(case, ours)
+    if case.closed:
+        findings += _closed_host(case, ours)
+    if case.is_broad and not case.vendor_outage and ours.seconds > 1.5 * round_robin.seconds:
+        findings.append(Finding(f"{ours.seconds / round_robin.seconds:.1f} times the time of round robin", False, True))
+    if case.forbidden_share and len(case.site_traits) == 1:
+        site = ours.network.site
+        # Control requests count too.
+        if (cost := (len(site.log) - len(site.served)) / len(site.forbidden)) > 2.5:
+            findings.append(Finding(f"{cost:.1f} requests for each forbidden page", is_gate=False))
+    return findings
+
+
+def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
+    if ours.lost > round_robin.lost:
+        yield Finding(f"{ours.lost} pages lost, more than with round robin")
+    elif ours.lost:
+        yield Finding(f"{ours.lost} pages lost", is_gate=bool(case.vendor_outage or case.outage or case.is_broad))
+    if ours.was_stopped and not case.closed:
+        yield Finding("stopped at the time limit", is_gate=False, is_about_time=True)
+    for name, crawl in (("our crawler", ours), ("round robin", round_robin)):
+        if crawl.exit_status:
+            yield Finding(f"{name} ended with status {crawl.exit_status}")
+    if any(secret in text for secret in SECRETS for text in (ours.log, str(ours.results))):
+        yield Finding("the proxy's password is in the log or in an error")
+
+
+def _site_that_refuses_nothing(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
+    # A single exit cannot tell its own cuts from those of the site.
+    is_gate = case.pool != "1" and not case.vendor_outage
+    if ours.learned_rate:
+        yield Finding(f"learned a rate of {ours.learned_rate:.2f}", is_gate)
+    if cooldowns := ours.cooldowns - ours.network.dead:
+        yield Finding(f"{len(cooldowns)} working exits in cooldown", is_gate)
+    if is_gate and (speed := round_robin.seconds / ours.seconds) < 0.9:
+        yield Finding(f"{speed:.0%} of the speed of round robin", is_gate=False, is_about_time=True)
+
+
+def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
+    site, answer = ours.network.site, case.vendor_outage.answer
+    if answer == answers.NO_LISTENER:
+        quotes = {"refused connection": CONNECTION_REFUSED}
+    else:
+        # Over plain HTTP, Scrapy shows no reason phrase to a middleware.
+        status = f"{answer.status} {answer.reason}" if case.scheme == "https" else str(answer.status)
+        quotes = {f'"{text}"': rf"\b{re.escape(text)}\b" for text in (status, answer.code) if text}
+    was_met = any(entry.answer == answer and entry.target in ("*", *site.hosts) for entry in ours.network.log)
+    for name, pattern in quotes.items():
+        if was_met and not re.search(pattern, ours.log, re.IGNORECASE):
+            yield Finding(f"the vendor's {name} is not in the log")
+    end = site.end_of(case.vendor_outage)
+    if case.site_traits or ours.seconds <= end:
+        return
+    pages_left = len(site.good) - sum(at < end for at in site.served.values())
+    if (delay := ours.seconds - end - pages_left * case.page_seconds / LEAST_CONCURRENCY) > RECOVERY_SECONDS:
+        yield Finding(f"full speed only {delay:.0f} s after the outage", is_gate=False, is_about_time=True)
+
+
+def _closed_host(case: Case, ours: Crawl) -> Iterator[Finding]:
+    site, is_gate = ours.network.site, case.closed != answers.CHALLENGE_429
+    if ours.was_stopped or ours.seconds > CLOSED_SECONDS:
+        text = f"{len(ours.results)} of {len(site.urls)} pages ended in {ours.seconds:.0f} s"
+        yield Finding(text, is_gate, is_about_time=True)
+    # What a proxy has failed to deliver is no attempt at the host.
+    if (attempts := len(site.log) / len(site.urls)) > 1.2:
+        yield Finding(f"{attempts:.2f} attempts a page", is_gate and attempts > 2)
+    if cooldowns := ours.cooldowns - ours.network.dead:
+        yield Finding(f"{len(cooldowns)} exits in cooldown", is_gate)
+    if times := ours.demand_times:
+        # An AutoScaler may rightly replace dead proxies.
+        text = f"demand for a machine between {times[0]:.0f} and {times[-1]:.0f} s"
+        yield Finding(text, is_gate and not case.dead_proxies)

@@ -1,0 +1,144 @@
+"""The site of a case, for one crawl. It serves all hosts of the case, and logs each request."""
+
+import asyncio
+import math
+import secrets
+import string
+import time
+from collections.abc import Callable
+from random import Random
+from typing import NamedTuple
+
+from ..limits import Bucket, Limit, Window
+from ..web import _read, _write
+from . import answers
+from .answers import Answer
+from .cases import BROAD_HOSTS, PAGES, Case, Outage
+
+BLOCK_PAGE = "/sorry/index"
+KEEP_ALIVE_SECONDS, REFUSAL_SECONDS, WINDOW_SECONDS = 30, 0.05, 10
+#: The front of an overloaded server answers 504 after so many seconds, and 502 if the queue is longer than this.
+FRONT_TIMEOUT, LONGEST_QUEUE = 2, 6
+
+
+class Entry(NamedTuple):
+    """A line in the log of the site or of the proxies."""
+
+    #: Seconds since the start of the crawl.
+    at: float
+    exit: str
+    target: str
+    answer: Answer
+
+    def __str__(self) -> str:
+        return f"{self.at:7.2f} {self.exit} {self.target} {self.answer}"
+
+
+def text_of(url: str) -> str:
+    return f"<h1>{url}</h1>{'<p>An item.</p>' * 20}"
+
+
+def send(writer: asyncio.StreamWriter, answer: Answer, text: str = "", **headers: str) -> None:
+    headers |= {"Content-Type": "text/html", **answer.headers}
+    _write(writer, f"HTTP/1.1 {answer.status} {answer.reason}", headers, text.encode())
+
+
+class Site:
+    def __init__(self, case: Case, is_banned: Callable[[str], bool]) -> None:
+        self._case, self._is_banned, self._chance = case, is_banned, Random(f"site {case.seed}")
+        # Each crawl has new names, so that the server knows nothing about them.
+        name = "".join(secrets.choice(string.ascii_lowercase) for _ in range(8))
+        self.hosts = [f"{name}{number}.example" for number in range(BROAD_HOSTS if case.is_broad else 1)]
+        pages = range(1 if case.is_broad else PAGES)
+        self.urls = [f"{case.scheme}://{host}/page/{page}" for host in self.hosts for page in pages]
+        dead = self._chance.sample(self.hosts, len(self.hosts) // 5)
+        self._dead = {host: self._chance.choice([answers.NO_NAME, answers.NO_LISTENER]) for host in dead}
+        self.forbidden = set(self._chance.sample(self.urls, round(case.forbidden_share * len(self.urls))))
+        alive = {url for url in self.urls if url.split("/")[2] not in self._dead}
+        #: The pages that a crawl can get.
+        self.good = set() if case.closed else alive - self.forbidden
+        #: When each good page was first served.
+        self.served: dict[str, float] = {}
+        self.log: list[Entry] = []
+        self.started = math.inf
+        self._limit, self._busy_until = self._make_limit(), 0.0
+
+    def _make_limit(self) -> Limit:
+        if not (limit := self._case.rate_limit):
+            return Limit()
+        if limit.burst:
+            return Bucket(limit.rate, limit.burst)
+        return Window(round(limit.rate * WINDOW_SECONDS), WINDOW_SECONDS)
+
+    @property
+    def now(self) -> float:
+        """Seconds since the start of the crawl. They are negative before it."""
+        return time.monotonic() - self.started
+
+    def end_of(self, outage: Outage) -> float:
+        """It is infinite until the outage has begun."""
+        if len(self.served) < outage.after_pages:
+            return math.inf
+        return [0, *self.served.values()][outage.after_pages] + outage.seconds
+
+    def is_in(self, outage: Outage | None) -> bool:
+        return outage is not None and 0 <= self.now < self.end_of(outage) < math.inf
+
+    def _failure_for_all(self, host: str) -> Answer | None:
+        outage = self._case.outage
+        return self._case.closed or self._dead.get(host) or (outage.answer if self.is_in(outage) else None)
+
+    def connect_error(self, host: str, exit: str) -> Answer | None:
+        """Why a proxy cannot connect to the host, if it cannot."""
+        failure = self._failure_for_all(host)
+        if failure not in (answers.NO_NAME, answers.NO_LISTENER):
+            return None
+        self.log.append(Entry(self.now, exit, host, failure))
+        return failure
+
+    def _refusal(self, exit: str, host: str, path: str, url: str) -> Answer | None:
+        case = self._case
+        if failure := self._failure_for_all(host):
+            return failure
+        if path.startswith(BLOCK_PAGE):
+            return answers.TOO_MANY
+        if case.banned and self._is_banned(exit):
+            return case.banned.answer
+        if self._limit.refusal(exit, self.now):
+            return case.rate_limit.answer
+        if case.random_errors and self._chance.random() < case.random_errors.share:
+            return case.random_errors.answer
+        return answers.FORBIDDEN if url in self.forbidden else None
+
+    async def _make_page(self) -> Answer:
+        seconds = self._case.page_seconds
+        if not self._case.capacity:
+            return await asyncio.sleep(seconds, answers.OK)
+        queue = max(0, self._busy_until - self.now)
+        if queue > LONGEST_QUEUE:
+            return answers.BAD_GATEWAY
+        # The server also makes the pages for which its front no longer waits.
+        self._busy_until = self.now + queue + 1 / self._case.capacity
+        await asyncio.sleep(min(queue + seconds, FRONT_TIMEOUT))
+        return answers.OK if queue + seconds <= FRONT_TIMEOUT else answers.GATEWAY_TIMEOUT
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        exit = writer.get_extra_info("peername")[0]
+        while True:
+            _, path, headers, _ = await asyncio.wait_for(_read(reader), KEEP_ALIVE_SECONDS)
+            host = headers["host"].partition(":")[0]
+            url, arrived = f"{self._case.scheme}://{host}{path}", self.now
+            refusal = self._refusal(exit, host, path, url)
+            answer = await (asyncio.sleep(REFUSAL_SECONDS, refusal) if refusal else self._make_page())
+            self.log.append(Entry(arrived, exit, url, answer))
+            if answer == answers.HANG:
+                await asyncio.sleep(self.end_of(self._case.outage) - self.now)
+            if not answer.status:
+                return writer.transport.abort()
+            if answer == answers.REDIRECT:
+                send(writer, Answer(302, "Found"), Location=f"{BLOCK_PAGE}?continue={path}")
+            elif answer == answers.OK:
+                self.served.setdefault(url, self.now)
+                send(writer, answer, text_of(url))
+            else:
+                send(writer, answer, answer.reason)
