@@ -315,7 +315,7 @@ def test_requests_stop_overlapping_when_the_site_has_refused_that():
         crawler.leases.pause_soon(refused, Refusal(refused.started, monotonic(), 503))
         crawler.leases.put_back_soon(refused)
         following = crawler.ask()
-        wait_for("the end of the pause", lambda: slow.pauses_in_a_row and not slow.is_pausing)
+        wait_for("the end of the pause", lambda: slow.member.has_paused and not slow.is_pausing)
         assert crawler.leases.take_soon(slow.leases.wanted, None, lambda: True).result(20) is None
         assert not following.done()
         crawler.leases.put_back_soon(slow)
@@ -355,7 +355,7 @@ def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_
         for use in (paused, *working):
             use.history.has_worked = True
             crawler.leases.put_back_soon(use)
-        wait_for("the pause", lambda: paused.pauses_in_a_row)
+        wait_for("the pause", lambda: paused.member.has_paused)
         tried = _lease_set.Tried({use.exit.name for use in working}, (), monotonic(), 0)
         retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False).result(20)
         assert (retry.exit == paused.exit) == waits

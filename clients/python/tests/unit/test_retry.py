@@ -78,6 +78,8 @@ def without_one_condition(tree):
     for node in ast.walk(tree):
         if isinstance(node, ast.BoolOp):
             for number, value in enumerate(node.values):
+                if isinstance(value, ast.Constant):
+                    continue
                 node.values[number] = ast.Constant(isinstance(node.op, ast.And))
                 yield value.lineno, ast.unparse(value)
                 node.values[number] = value

@@ -53,8 +53,9 @@ class Streak:
     #: Whether its last response was a 429 or a 503, and whether it was a 429.
     is_busy: bool = False
     is_rate_limited: bool = False
-    #: When the circuit breaker opened, or let its last probe through. It is None while the breaker is closed.
-    probed_at: float | None = None
+    is_open: bool = False
+    #: An attempt that began before this time is no probe.
+    probed_at: float = -math.inf
     probes: int = 0
     next_probe: float = -math.inf
     #: The pages that have failed in the fallback pools too, and when the next one may try them.
@@ -129,7 +130,7 @@ class Host:
             streak.has_responded, streak.is_rate_limited = True, attempt.kind is Kind.RATE_LIMITED
             streak.is_busy = attempt.asks_to_wait or attempt.status == 503
         if not self.is_open and self._should_open():
-            streak.probed_at = attempt.started
+            streak.is_open, streak.probed_at = True, attempt.started
 
     def blame(self, attempt: Attempt, now: float) -> None:
         """The page was not the cause of this failure."""
@@ -153,7 +154,7 @@ class Host:
 
     @property
     def is_open(self) -> bool:
-        return self.streak.probed_at is not None
+        return self.streak.is_open
 
     @property
     def is_down(self) -> bool:
@@ -197,7 +198,7 @@ class Host:
     def plan_probe(self, attempt: Attempt, *, pauses_exit: bool) -> None:
         """The attempt has failed while the circuit breaker is open."""
         streak = self.streak
-        if streak.probed_at is None or attempt.started < streak.probed_at:
+        if attempt.started < streak.probed_at:
             return
         streak.probes += 1
         # An exit that pauses has its own backoff, and the server needs to hear of each one to find a ban.

@@ -96,7 +96,7 @@ class Retries:
     def fail(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None = None) -> Decision:
         """Decides about a failed attempt. If that is the proxy's, it also starts the backoff of the lease."""
         is_exit_refused = self._is_exit_refused(host, attempt, control)
-        is_confirmed = self._is_confirmed(host, attempt) or (control is not None and control.kind is Kind.OK)
+        is_confirmed = self._is_confirmed(host, attempt) or control is not None
         is_last_strike = self._is_last_strike(host, attempt)
         self._record(host, lease, attempt, control)
         if attempt.kind is Kind.PROXY_ERROR:
@@ -106,8 +106,6 @@ class Retries:
             decision = self._proxy_fails(host, lease, attempt) if is_proxy else self._host_fails(host, attempt)
         elif is_exit_refused:
             decision = self._exit_fails(host, lease, attempt, control)
-        elif host.is_open:
-            decision = self._host_fails(host, attempt)
         else:
             decision = self._strike(host, attempt, is_last=is_last_strike, is_confirmed=is_confirmed)
         if host.is_open and attempt.kind is not Kind.PROXY_ERROR:
@@ -135,9 +133,9 @@ class Retries:
             host.record(attempt, is_new_page=not self._tries)
             is_slow = attempt.status is None and attempt.ended > attempt.started + SLOW_SECONDS
             self._tries += 2 if is_slow and attempt.dead_hosts else 1
-        if control is not None and control.kind is not Kind.PROXY_ERROR:
+        if control is not None:
             host.record(control)
-        if (control or attempt).kind not in (Kind.PROXY_ERROR, Kind.NO_TUNNEL, Kind.NO_RESPONSE):
+        if attempt.kind not in (Kind.PROXY_ERROR, Kind.NO_TUNNEL, Kind.NO_RESPONSE):
             lease.reset()
 
     def _is_out_of_time(self, host: Host, attempt: Attempt, owner: Owner) -> bool:
@@ -222,7 +220,7 @@ class Retries:
         misses_control = attempt.has_control_page and not (is_confirmed or self._is_robots_txt)
         if not is_last or misses_control:
             return Decision(Owner.UNKNOWN, self._delay_after_strike(host, attempt))
-        if is_confirmed and attempt.kind in (Kind.FORBIDDEN, Kind.SERVER_ERROR):
+        if is_confirmed:
             host.forbidden_status = attempt.status
         return Decision(Owner.PAGE if len(self._strikes) > 1 else Owner.UNKNOWN, None)
 
@@ -287,7 +285,7 @@ class Retries:
             is_due = decision.owner in (Owner.HOST, Owner.EXIT) and host.seems_closed and not self._has_fallen_back
             return is_due and host.take_fallback_probe(now)
         if decision.owner is not Owner.HOST:
-            return not attempt.has_session or host.seems_closed
+            return not attempt.has_session
         if self._has_fallen_back and not (host.has_worked or host.is_rescued(now)):
             return False
         return host.streak.fallback_failures < IN_A_ROW or host.take_fallback_probe(now)
