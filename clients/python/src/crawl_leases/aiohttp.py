@@ -5,9 +5,11 @@ async with lease_session(LeaseMiddleware("eu")) as session, session.get("https:/
 """
 
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from copy import copy
 from typing import Any, Unpack
+from urllib.parse import urljoin
+from weakref import WeakSet
 
 from . import _versions
 
@@ -15,19 +17,21 @@ _versions.require("aiohttp")
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
+from multidict import CIMultiDictProxy
 from yarl import URL
 
 from ._crawling.adapter import Adapter, Library, Options
 from ._crawling.meter import Meter, content_length
+from ._crawling.outcome import REDIRECTS
 from ._leases.exit import Exit
 from ._leases.lease_set import Use
 from .errors import ConfigurationError
 
-#: A total timeout would include the wait for a proxy.
-TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=30, sock_read=180)
+#: A total timeout would include the wait for a proxy. Only `connect` ends a CONNECT that hangs.
+TIMEOUT = aiohttp.ClientTimeout(total=None, connect=180, sock_connect=30, sock_read=180)
 
 _Request = tuple[ClientRequest, ClientHandlerType]
-_Transport = tuple[URL, Exit]
+_Transport = tuple[URL, Exit, WeakSet[Any]]
 
 
 class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
@@ -38,13 +42,16 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     def open(self, use: Use) -> _Transport:
         # aiohttp keeps connections apart by the URL of the proxy, and does not send the fragment.
-        return URL(use.exit.server).with_fragment(use.route), use.exit
+        return URL(use.exit.server).with_fragment(use.route), use.exit, WeakSet()
 
     async def close(self, transport: _Transport) -> None:
-        """The session owns the connections."""
+        """The session owns the connections, and drops the idle ones that are closed here."""
+        for protocol in list(transport[2]):
+            if not protocol.should_close:
+                protocol.close()
 
     async def send(self, transport: _Transport, request: _Request, meter: Meter) -> ClientResponse:
-        (url, exit), (original, handler) = transport, request
+        (url, exit, protocols), (original, handler) = transport, request
         # aiohttp adds the login to the headers, where the next proxy must not find it.
         attempt = copy(original)
         attempt.headers = original.headers.copy()
@@ -54,6 +61,8 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
             attempt.headers["Proxy-Authorization"] = exit.authorization
         response = await handler(attempt)
         _measure(attempt, response, meter)
+        if protocol := getattr(response, "_protocol", None):
+            protocols.add(protocol)
         if self._reads_body:
             await response.read()
         return response
@@ -66,6 +75,13 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     async def discard(self, response: ClientResponse) -> None:
         response.close()
+
+    def replace_request(self, hop: _Request, earlier: _Request, response: ClientResponse) -> None:
+        """The session would take a relative Location for one of the hop."""
+        if response.status in REDIRECTS and "Location" in (headers := response.headers.copy()):
+            with suppress(ValueError):
+                headers["Location"] = urljoin(str(response.url), headers["Location"])
+            response._headers = response._cache["headers"] = CIMultiDictProxy(headers)
 
     def is_streaming(self, response: ClientResponse) -> bool:
         return not response.closed

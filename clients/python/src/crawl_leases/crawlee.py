@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from operator import attrgetter
+from traceback import walk_tb
 from typing import Any, NamedTuple, TypeVar, Unpack
 from urllib.parse import unquote, urlsplit
 
@@ -97,6 +98,10 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
         return isinstance(error.__cause__ or error, impit.ConnectError | impit.ProxyError)
 
     def was_redirected(self, response: Any, url: str) -> bool:
+        if isinstance(response, Exception):
+            # Crawlee's loop still has the response with the last redirect.
+            frames = [frame for frame, _ in walk_tb((response.__cause__ or response).__traceback__)]
+            return any(it.f_code.co_name == "_request_with_redirects" and "response" in it.f_locals for it in frames)
         # Only the inner response has a URL, and impit spells it in its own way.
         parts = attrgetter("scheme", "host", "port", "path", "query")
         return parts(URL(response._response.url)) != parts(URL(url))

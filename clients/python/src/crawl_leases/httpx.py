@@ -75,6 +75,9 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)
 
+    def replace_request(self, hop: httpx.Request, earlier: httpx.Request, response: httpx.Response) -> None:
+        vars(hop).update(vars(earlier))
+
     def is_streaming(self, response: httpx.Response) -> bool:
         return not response.is_closed
 

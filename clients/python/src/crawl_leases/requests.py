@@ -5,7 +5,9 @@ with LeaseSession("eu") as session:
 """
 
 from collections.abc import Iterator, Mapping
+from http.client import HTTPResponse
 from typing import Any, Unpack
+from weakref import WeakSet
 
 from . import _versions
 
@@ -13,6 +15,7 @@ _versions.require("requests")
 
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
+from urllib3 import connection
 
 from ._crawling.adapter import Adapter, Library, Options, run_blocking
 from ._crawling.meter import Meter
@@ -24,7 +27,7 @@ from .errors import ConfigurationError
 TIMEOUT = 180
 
 _Request = tuple[PreparedRequest, dict[str, Any]]
-_Transport = tuple[HTTPAdapter, Exit]
+_Transport = tuple["_ExitAdapter", Exit]
 
 
 class _MeteredFile:
@@ -38,12 +41,41 @@ class _MeteredFile:
         return (lambda *size: self._meter.chunk(found(*size))) if name in ("read", "read1", "readline") else found
 
 
+class _TunnelResponse(HTTPResponse):
+    def _read_status(self) -> Any:
+        """http.client does not read the headers of a refused CONNECT, which often have the vendor's reason."""
+        self.head = self.fp.peek().partition(b"\r\n\r\n")[0]
+        return super()._read_status()  # type: ignore[misc]
+
+
+class _ExitAdapter(HTTPAdapter):
+    def __init__(self) -> None:
+        super().__init__()
+        self._pools: WeakSet[Any] = WeakSet()
+
+    def get_connection_with_tls_context(self, *arguments: Any, **options: Any) -> Any:
+        pool: Any = super().get_connection_with_tls_context(*arguments, **options)
+        self._pools.add(pool)
+        if pool.ConnectionCls is connection.HTTPSConnection:
+            pool.ConnectionCls = _TunnelConnection
+        return pool
+
+    def close(self) -> None:
+        """urllib3 leaves the connections of a pool open as long as the caller keeps one of its responses."""
+        super().close()
+        for pool in list(self._pools):
+            pool.close()
+
+
+_TunnelConnection = type("HTTPSConnection", (connection.HTTPSConnection,), {"response_class": _TunnelResponse})
+
+
 class _Requests(Library[_Request, Response, _Transport]):
     blocks = True
     network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ChunkedEncodingError)
 
     def open(self, use: Use) -> _Transport:
-        return HTTPAdapter(), use.exit
+        return _ExitAdapter(), use.exit
 
     async def close(self, transport: _Transport) -> None:
         transport[0].close()
@@ -73,6 +105,9 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     async def discard(self, response: Response) -> None:
         response.close()
+
+    def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:
+        vars(hop[0]).update(vars(earlier[0].copy()))
 
     def is_streaming(self, response: Response) -> bool:
         return getattr(response.raw, "connection", None) is not None

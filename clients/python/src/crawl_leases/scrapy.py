@@ -12,7 +12,7 @@ import asyncio
 import logging
 import uuid
 from collections import OrderedDict
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from time import monotonic
 from typing import Self, TypeVar
@@ -27,6 +27,7 @@ from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Response
 from scrapy.http.request import NO_CALLBACK
+from scrapy.settings import default_settings
 from scrapy.utils.defer import deferred_from_coro
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
@@ -48,16 +49,17 @@ from ._scrapy.browser import is_navigation_error, without_actions
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.redirects import Redirects
 from ._scrapy.refused import SETTING, RefusedPages
-from ._scrapy.slots import Place, forget_exit
+from ._scrapy.slots import Place
 from ._scrapy.targets import Targets, UnusableProxies
+from ._scrapy.waiting import PRIORITY, Waiting
 from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
 log = logging.getLogger("crawl_leases")
 
 T = TypeVar("T")
 
-#: Keys in `meta`: the number of retries, the ID of the earlier attempts, and the priority before the first retry.
-RETRIES, ATTEMPTS, PRIORITY = "lease_retries", "lease_attempts", "lease_priority"
+#: Keys in `meta`: the number of retries, and the ID of the earlier attempts.
+RETRIES, ATTEMPTS = "lease_retries", "lease_attempts"
 #: A request that has waited so many seconds for a proxy goes back to the scheduler, so that other sites get their turn.
 PATIENCE = 10.0
 #: The same while the spider closes.
@@ -90,12 +92,13 @@ class LeaseMiddleware:
         self._is_offline = settings.getbool("HTTPCACHE_IGNORE_MISSING")
         self._client = Client()
         self._crawl: Crawl[Request] | None = None
-        pace = _switch(crawler, "CRAWL_LEASES_PACE")
+        self._pace = pace = _switch(crawler, "CRAWL_LEASES_PACE")
         self._downloads = Downloads(crawler, lambda use, size: self._leases.count_soon(use, bytes=size), pace=pace)
         self._advice = Advice(crawler)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
         self._rotation = self._rotation_policy()
-        self._redirects = Redirects(crawler, self._reschedule)
+        self._redirects = Redirects(crawler, self._reschedule, self._retry_times if pace else 0)
+        self._waiting = Waiting(crawler)
         self._refused_pages = RefusedPages(crawler)
         self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
         #: Whether the spider closes, and no request gets a lease any more.
@@ -125,25 +128,23 @@ class LeaseMiddleware:
             return None
         account = session_name(request.meta.get("lease_account"))
         pool = request.meta.get("lease_pool", self._pool)
-        place = self._enter_slot(request)
+        place = self._place(request)
         try:
             page = self._page(request, self._targets.wanted(request, pool, account))
-            use = await self._take_suitable(request, page, place)
+            use = await self._take_suitable(request, page)
             # The spider may have yielded one object twice.
             if use is not None and request not in self._downloads.active:
                 self._downloads.start(request, use, page, place)
                 self._advice.observe(request, use)
                 return None
         except BaseException as error:
-            place.leave()
             if not isinstance(error, LeaseError) or pool != self._pool or _is_about_one_request(error):
                 raise
             self._close_spider(error)
             return self._turn_back(request)
-        place.leave()
         if use is not None:
             page.abandon(use)
-        elif page.detour.pools:
+        elif page.fallback.pools:
             # The pages that need no fallback pool go first.
             request.priority = request.meta.get(PRIORITY, request.priority) - 1
         return self._turn_back(request) if use is None and self._is_closing() else self._reschedule(request, page)
@@ -159,7 +160,9 @@ class LeaseMiddleware:
             page.abandon(download.use, was_sent=download.was_sent)
             if outcome is not None:
                 raise outcome
-            return self._check_cached(request, response, page) or self._downloads.decompress(request, response)
+            return self._check_cached(request, response, page, download.use) or self._downloads.decompress(
+                request, response
+            )
         if outcome.result in REFUSALS:
             self._count(outcome.result)
         page.remember(request.method, outcome, lambda: _control_request(request))
@@ -180,7 +183,11 @@ class LeaseMiddleware:
         if not download.was_sent or isinstance(exception, IgnoreRequest):
             page.abandon(download.use, was_sent=download.was_sent)
             return None
-        evidence = download.evidence or self._observe_error(request, download.use, page, exception)[0]
+        if (evidence := download.evidence) is None and self._is_network_error(exception):
+            evidence, _ = self._observe(request, download.use, page, self._downloads.read_error(download, exception))
+        elif evidence is None:
+            outcome = Outcome(Result.ERROR, answer=f"no response ({type(exception).__name__})")
+            evidence, _ = page.observe(download.use, request.method, outcome, may_retry=False)
         return self._decide(request, download, evidence, download.control)
 
     async def spider_closed(self) -> None:
@@ -208,8 +215,8 @@ class LeaseMiddleware:
             contexts.check(request)
         return True
 
-    def _enter_slot(self, request: Request) -> Place:
-        return self._downloads.slots.enter(request, urlparse_cached(request).hostname or "")
+    def _place(self, request: Request) -> Place:
+        return self._downloads.slots.place_of(request, urlparse_cached(request).hostname or "")
 
     def _page(self, request: Request, wanted: Wanted) -> Page[Request]:
         if self._crawl is None:
@@ -222,20 +229,24 @@ class LeaseMiddleware:
                 self._rotation,
             )
             self._crawl = Crawl(
-                leases, lambda verdict: self._count(f"verdict/{verdict.name.lower()}"), "CRAWL_LEASES_BANNED_STATUS"
+                leases,
+                lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
+                "CRAWL_LEASES_BANNED_STATUS",
+                retries=self._retry_times,
             )
         attempts = request.meta.pop(ATTEMPTS, None)
         if page := self._scheduled.pop(attempts, None):
             return page
         # Redirects and the spider copy `meta` to other pages, which have all their retries.
         is_retry = attempts is not None or "retry_times" in request.meta
-        return Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0, by_host=True)
+        page = Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0, by_host=True)
+        return self._redirects.page_of(request, page)
 
-    async def _take_suitable(self, request: Request, page: Page[Request], place: Place) -> Use | None:
+    async def _take_suitable(self, request: Request, page: Page[Request]) -> Use | None:
         while True:
             wanted = page.wanted
             try:
-                use = await self._take(page, place)
+                use = await self._take(request, page)
             except LeaseError as error:
                 if not self._has_other_way(request, wanted, error):
                     raise
@@ -252,23 +263,39 @@ class LeaseMiddleware:
             self._count("gave_up")
             raise
 
-    async def _take(self, page: Page[Request], place: Place) -> Use | None:
+    async def _take(self, request: Request, page: Page[Request]) -> Use | None:
         if self._has_stopped:
             return None
         started = monotonic()
+        taken_or_held: Future[None] = _background.Future()
+
+        def wake(_: object = None) -> None:
+            with suppress(InvalidStateError):
+                taken_or_held.set_result(None)
 
         def gives_up() -> bool:
-            if monotonic() - started > (CLOSING_PATIENCE if self._is_closing() else PATIENCE):
-                return True
-            is_held_back = page.is_held_back or self._leases.is_held_back(page.detour.wanted)
-            return is_held_back and self._downloads.slots.crowds_out_others(place)
+            if not taken_or_held.done() and self._is_held_back(page):
+                wake()
+            return monotonic() - started > (CLOSING_PATIENCE if self._is_closing() else PATIENCE)
 
         taken = page.take(gives_up)
+        taken.add_done_callback(wake)
         try:
-            return await _without_blocking(taken)
+            await _without_blocking(taken_or_held)
+            if taken.done():
+                return taken.result()
+            with self._waiting.without_counting(request):
+                return await _without_blocking(taken)
         except BaseException:
             page.cancel(taken)
             raise
+
+    def _is_held_back(self, page: Page[Request]) -> bool:
+        """Whether other pages could be fetched meanwhile. If the proxies are just busy, they would wait too."""
+        if page.is_held_back or page.fallback.pools or self._leases.is_held_back(page.wanted):
+            return True
+        obstacle = self._leases.obstacle(page.wanted)
+        return obstacle is not None and "AtCapacity" not in getattr(obstacle, "causes", ())
 
     @property
     def _leases(self) -> LeaseManager:
@@ -298,30 +325,30 @@ class LeaseMiddleware:
         """Sends a control request if the verdict on this response needs one."""
         download = self._downloads.active.get(request)
         if download is not None and download.page is not None and isinstance(download.outcome, Outcome):
-            download.evidence, control = self._observe(request, download.use, download.page, download.outcome)
-            if control is not None:
-                with self._downloads.contexts.without_counting(download.browser, request):
-                    download.control = await self._send_control(control, download)
+            download.outcome = await self._investigate(request, download, download.page, download.outcome)
         return response
 
     async def _collect_evidence_of_error(self, request: Request, exception: Exception) -> None:
         """A site may refuse an exit by dropping its connections."""
         download = self._downloads.active.get(request)
         if download and download.page and download.was_sent and self._is_network_error(exception):
-            download.evidence, control = self._observe_error(request, download.use, download.page, exception)
-            if control is not None:
-                with self._downloads.contexts.without_counting(download.browser, request):
-                    download.control = await self._send_control(control, download)
+            await self._investigate(request, download, download.page, self._downloads.read_error(download, exception))
+
+    async def _investigate(
+        self, request: Request, download: Download, page: Page[Request], outcome: Outcome
+    ) -> Outcome:
+        if outcome.no_tunnel:
+            outcome = await _without_blocking(page.check_proxy(download.use, outcome))
+        if outcome.is_proxy_at_fault:
+            self._downloads.handlers.close_unused_connections(request)
+        download.evidence, control = self._observe(request, download.use, page, outcome)
+        if control is not None:
+            with self._downloads.contexts.without_counting(download.browser, request):
+                download.control = await self._send_control(control, download)
+        return outcome
 
     def _is_network_error(self, exception: Exception) -> bool:
         return isinstance(exception, self._network_errors) or is_navigation_error(exception)
-
-    def _observe_error(
-        self, request: Request, use: Use, page: Page[Request], exception: Exception
-    ) -> tuple[Evidence, Request | None]:
-        if self._is_network_error(exception):
-            return self._observe(request, use, page, Outcome(Result.ERROR))
-        return page.observe(use, request.method, Outcome(Result.ERROR), may_retry=False)
 
     def _observe(
         self, request: Request, use: Use, page: Page[Request], outcome: Outcome
@@ -329,14 +356,16 @@ class LeaseMiddleware:
         may_retry, may_repeat = self._may_retry(request, page, outcome), self._may_repeat(request, outcome)
         return page.observe(use, request.method, outcome, may_retry=may_retry, may_repeat=may_repeat)
 
-    def _check_cached(self, request: Request, response: Response, page: Page[Request]) -> Request | None:
+    def _check_cached(self, request: Request, response: Response, page: Page[Request], use: Use) -> Request | None:
         """The response says nothing about the exit. Returns a retry for a ban page from an earlier crawl."""
         if "cached" not in response.flags or self._is_offline or request.meta.get(REFRESH):
             return None
-        outcome = self._downloads.read(request, response)
+        outcome = self._downloads.read(request, response, use.exit)
         if outcome.result == Result.OK:
             if outcome.redirect:
-                self._redirects.follow(request, page, None, may_retry=self._may_retry(request, page, outcome))
+                self._redirects.follow(
+                    request, page, None, outcome.redirect, may_retry=self._may_retry(request, page, outcome)
+                )
             else:
                 self._redirects.end(request, outcome)
             return None
@@ -347,17 +376,21 @@ class LeaseMiddleware:
         return page.retries < self._retry_times and self._may_repeat(request, outcome)
 
     def _may_repeat(self, request: Request, outcome: Outcome) -> bool:
-        is_enabled = self._retries_errors or outcome.result != Result.ERROR or outcome.status == 407
-        # RetryMiddleware decides whether the site may get a POST again.
-        may_have_effect = outcome.result == Result.ERROR and outcome.is_from_site and request.method not in IDEMPOTENT
-        is_enabled &= not may_have_effect
-        return is_enabled and self._retry_times > 0 and not request.meta.get("dont_retry")
+        if self._retry_times == 0 or request.meta.get("dont_retry") or self._may_have_effect(request, outcome):
+            return False
+        return self._retries_errors or outcome.result != Result.ERROR or (outcome.was_not_sent and bool(outcome.status))
+
+    def _may_have_effect(self, request: Request, outcome: Outcome) -> bool:
+        """If so, RetryMiddleware decides whether the site may get a POST again."""
+        if not self._pace or request.method in IDEMPOTENT or outcome.was_not_sent:
+            return False
+        return outcome.result == Result.ERROR or outcome.may_be_outage
 
     async def _send_control(self, request: Request, refused: Download) -> Outcome | None:
         """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
         if not await _without_blocking(_background.submit(self._leases.wait_turn(refused.use, self._is_closing))):
             return None
-        download = self._downloads.start(request, refused.use, None, self._enter_slot(request))
+        download = self._downloads.start(request, refused.use, None, self._place(request))
         self._count("control_requests")
         with suppress(Exception):
             await self._crawler.engine.download_async(request)
@@ -375,9 +408,11 @@ class LeaseMiddleware:
         if page.decide(download.use, evidence, control, sign):
             if download.browser is not None:
                 self._downloads.contexts.close_page(download.browser, request)
+            if first := self._redirects.restart(request, outcome):
+                return first
             retry = self._reschedule(request, page)
             retry.meta.update({RETRIES: page.retries, PRIORITY: priority})
-            if evidence.redirects_to_refusal:
+            if outcome.redirect:
                 # The cache has stored the redirect, which looked OK.
                 retry.meta[REFRESH] = True
             retry.priority = priority + (1 if page.is_urgent else max(1, page.retries) * self._retry_priority)
@@ -385,8 +420,8 @@ class LeaseMiddleware:
         request.meta.pop(REFRESH, None)
         if outcome.result == Result.OK and outcome.redirect:
             exit_works = control is not None and control.result == Result.OK and not control.redirect
-            may_retry = not evidence.is_last_attempt and not exit_works
-            self._redirects.follow(request, page, download.use.exit.name, may_retry=may_retry)
+            may_retry = self._may_retry(request, page, outcome) and (self._pace or not exit_works)
+            self._redirects.follow(request, page, download.use, outcome.redirect, may_retry=may_retry)
         elif origin := self._redirects.end(request, outcome):
             return origin
         if outcome.result == Result.OK:
@@ -396,9 +431,12 @@ class LeaseMiddleware:
             if self._refused_pages.raises_for(request):
                 raise _IgnoredPage(page.url, outcome.status or 0)
             log.warning("the spider gets the refused page %s. To call the errback instead, set %s", page.url, SETTING)
-        if outcome.result == Result.ERROR and not outcome.is_proxy_failure:
-            # It is the site's own error, so a higher RETRY_TIMES applies.
-            request.meta["retry_times"] = max(request.meta.get("retry_times", 0), page.retries)
+        if self._may_have_effect(request, outcome):
+            return None
+        if outcome.result == Result.ERROR and not (outcome.is_proxy_failure or outcome.no_tunnel):
+            # It is the site's own error, so a RETRY_TIMES above the default or above our own retries applies.
+            usual = min(default_settings.RETRY_TIMES, self._retry_times)
+            request.meta["retry_times"] = max(request.meta.get("retry_times", 0), page.retries, usual)
         else:
             # Otherwise RetryMiddleware would add its own retries.
             request.meta["dont_retry"] = True
@@ -407,8 +445,6 @@ class LeaseMiddleware:
     def _reschedule(self, request: Request, page: Page[Request]) -> Request:
         again = request.replace(dont_filter=True)
         again.headers.pop("Proxy-Authorization", None)
-        # The scheduler has a queue for each slot.
-        forget_exit(again)
         again.meta[ATTEMPTS] = uuid.uuid4().hex
         self._scheduled[again.meta[ATTEMPTS]] = page
         if len(self._scheduled) > MAX_SCHEDULED:

@@ -1,11 +1,17 @@
 """Sites that ban with a redirect to their ban page."""
 
+import asyncio
+
+import httpx
 import pytest
-from crawling.proxy_sites import wait_for_refusal
+from crawling.proxy_sites import site_status, wait_for_refusal
 from crawling.run import crawl, pages
 from crawling.system import cooldowns
+from crawling.web import EXITS
 from test_adapters import client, each_library
 
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.httpx import LeaseTransport
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
@@ -30,7 +36,7 @@ def test_a_redirect_to_a_refused_page_is_reported(library, shop):
     ban_by_redirect(shop, "/forbidden?from={}")
     with client(library, "six") as fetch:
         statuses = [fetch(url) for url in pages(shop.https, 10)]
-    assert statuses[2:] == [200] * 8
+    assert statuses == [200] * 10
     wait_for_refusal(shop)
     assert cooldowns(shop) <= set(shop.addresses()[:1])
 
@@ -73,12 +79,13 @@ def test_scrapy_replaces_cached_redirects_to_the_ban_page(shop, tmp_path):
     assert cooldowns(shop) == set()
 
 
-def test_scrapy_retries_a_redirect_for_everybody_once_and_a_form_never(shop, tmp_path):
+def test_scrapy_gives_up_a_redirect_for_everybody_and_never_repeats_a_form(shop, tmp_path):
     refused = {"/private": {}, "/form": {"method": "POST"}, "/once": {"dont_retry": True}}
     redirect(shop, {path: f"/forbidden{path}" for path in refused} | {"/a": "/login", "/b": "/login"})
     run = crawl(tmp_path, [(shop.http + path, refused.get(path, {})) for path in [*refused, "/a", "/b"]])
     paths = [visit.path for visit in shop.visits]
-    assert [paths.count(path) for path in [*refused, "/a", "/b"]] == [2, 1, 1, 1, 1]
+    assert [paths.count(path) for path in ["/form", "/once", "/a", "/b"]] == [1] * 4
+    assert 2 <= paths.count("/private") == paths.count("/forbidden/private") <= 6
     assert set(run.results) - run.parsed == {f"{shop.http}/forbidden{path}" for path in refused}
     assert cooldowns(shop) == set()
 
@@ -110,3 +117,75 @@ def test_a_form_is_not_sent_again_if_the_page_after_it_is_refused(library, shop)
     with client(library, "six") as fetch:
         assert fetch(f"{shop.https}/form", b"order") == 403
     assert sum(visit.body == b"order" for visit in shop.visits) == 1
+
+
+def send_to_block_page(shop, location):
+    """Two of the six exits get a redirect to a page that answers 429 to everybody."""
+    shop.policy = lambda visit: (
+        (302, {"Location": location.format(visit.path)}, "")
+        if visit.address in EXITS[:2] and visit.path.startswith("/page")
+        else None
+    )
+
+
+def assert_no_rate(shop):
+    assert "learned" not in str(site_status(shop)).lower(), site_status(shop)
+    assert cooldowns(shop) <= set(EXITS[:2])
+
+
+@pytest.mark.parametrize("location", ["/limited?continue={}", "/limited", "/limited{}"])
+def test_scrapy_gets_all_pages_past_a_block_page_with_429(shop, tmp_path, location):
+    send_to_block_page(shop, location)
+    urls = pages(shop.https, 200)
+    run = crawl(tmp_path, urls)
+    assert run.parsed == set(run.results) == set(urls)
+    assert sum(visit.path.startswith("/limited") for visit in shop.visits) < 60
+    assert_no_rate(shop)
+
+
+@each_library
+def test_an_adapter_gets_all_pages_past_a_block_page_with_429(library, shop):
+    send_to_block_page(shop, "/limited?continue={}")
+    with client(library, "six", rotate=True) as fetch:
+        assert [fetch(url) for url in pages(shop.https, 60)] == [200] * 60
+    assert any(visit.path.startswith("/limited") for visit in shop.visits)
+    assert_no_rate(shop)
+
+
+def with_requests(url):
+    with LeaseSession("six") as session:
+        return session.get(url).url
+
+
+def with_httpx(url):
+    with httpx.Client(transport=LeaseTransport("six"), follow_redirects=True) as session:
+        return str(session.get(url).url)
+
+
+def with_aiohttp(url):
+    async def fetch():
+        async with lease_session(LeaseMiddleware("six")) as session, session.get(url) as response:
+            return str(response.url)
+
+    return asyncio.run(fetch())
+
+
+@pytest.mark.parametrize("fetch", [with_requests, with_httpx, with_aiohttp])
+@pytest.mark.parametrize("path", ["/page/old", "/page/new"])
+def test_the_caller_sees_the_url_of_the_page_after_a_block_page_on_another_host(web, shop, fetch, path):
+    block_page = f"{web.site().http}/limited"
+
+    def policy(visit):
+        location = block_page if len(shop.visits) == 1 else {"/page/old": "new"}.get(visit.path)
+        return location and (302, {"Location": location}, "")
+
+    shop.policy = policy
+    assert fetch(shop.http + path) == f"{shop.http}/page/new"
+
+
+def test_the_attempts_are_bounded_if_the_block_page_has_a_new_path_each_time(shop):
+    with LeaseSession("six", retries=2) as session:
+        assert session.get(f"{shop.http}/page/0").ok
+        shop.policy = lambda visit: visit.path == "/gone" and (302, {"Location": f"/forbidden/{len(shop.visits)}"}, "")
+        assert session.get(f"{shop.http}/gone").status_code == 403
+    assert sum(visit.path == "/gone" for visit in shop.visits) == 3

@@ -31,6 +31,25 @@ def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop,
     assert len(shop.visits) <= 4 and all("text" in result for result in run.results.values())
 
 
+@pytest.mark.parametrize("obeys_robots_txt", [False, True])
+def test_pages_that_wait_hold_up_no_others_and_stay_in_the_scheduler(web, shop, tmp_path, obeys_robots_txt):
+    waiting, good = [web.site() for _ in range(3)], pages(shop.http, 60)
+    for site in waiting:
+        site.policy = lambda visit: (429, {"Retry-After": "60"}, "")
+    urls = [url for site in waiting for url in pages(site.http, 500)] + good
+    settings = {"CONCURRENT_REQUESTS": 4, "ROBOTSTXT_OBEY": obeys_robots_txt, "CRAWL_LEASES_POOL": "shared"}
+    middlewares = {**MIDDLEWARE, "crawling.spider.CountsRequests": 1}
+    with (
+        pools(web, {"shared": (web.static[:2], {})}),
+        Run(tmp_path, urls, DOWNLOADER_MIDDLEWARES=middlewares, **settings) as run,
+    ):
+        wait_for("the good pages", lambda: run.parsed == set(good), timeout=45)
+        run.process.send_signal(signal.SIGINT)
+    counts = [run.results[url]["meta"]["counts"] for url in good]
+    assert 4 < max(active for active, _ in counts) < 100
+    assert max(downloading for _, downloading in counts) <= 4
+
+
 def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
     hosts = ["shop.example.net", "www.example.net"]
     web.name(shop, hosts)

@@ -51,6 +51,15 @@ class ReadsSlot:
         return response
 
 
+class CountsRequests(ReadsSlot):
+    """A middleware that notes how many requests have left the scheduler, and how many of them are being downloaded."""
+
+    def process_response(self, request, response):
+        downloader = self.crawler.engine.downloader
+        request.meta["counts"] = len(downloader.active), sum(len(it.transferring) for it in downloader.slots.values())
+        return response
+
+
 class ListSpider(scrapy.Spider):
     name = "list"
     urls = json.loads(Path("urls.json").read_text())

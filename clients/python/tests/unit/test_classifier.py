@@ -4,6 +4,7 @@ import pytest
 
 from crawl_leases._crawling.outcome import Evidence, StatusCodes
 from crawl_leases._crawling.unpaced import classify, needs_control
+from crawl_leases._leases.exit import Exit
 
 CODES = StatusCodes([403], [429])
 AGAIN = {"attempt": 2, "page_was_refused": True}
@@ -58,3 +59,32 @@ def test_verdicts_without_pacing(status, facts, control, verdict):
 def test_with_pacing_a_503_is_a_refusal_that_does_not_name_the_rate(status, retry_after, result):
     outcome = StatusCodes([403], [429], paces=True).read("https://shop.example.com/", status, retry_after)
     assert outcome.result == result and not outcome.is_rate_limit
+
+
+SQUID = {"x-squid-error": "ERR_ACCESS_DENIED 0"}
+
+
+@pytest.mark.parametrize(
+    ("scheme", "status", "headers", "ruling", "owner"),
+    [
+        ("http", 402, {}, None, "certainly the proxy"),
+        ("http", 407, {}, "OK", "certainly the proxy"),
+        ("http", 429, {"x-brd-err-code": "client_10110"}, None, "certainly the proxy"),
+        ("http", 403, SQUID, None, "proxy"),
+        ("http", 401, {"server": "tinyproxy/1.11.1"}, None, "proxy"),
+        ("http", 502, {"proxy-status": "gateway; error=dns_error"}, None, "proxy"),
+        ("http", 502, {"proxy-status": "gateway; received-status=502"}, None, "site"),
+        ("http", 403, {"via": "1.1 tinyproxy", "server": "squid/5.7"}, None, "site"),
+        ("http", 500, {"x-error-message": "no such user"}, None, "site"),
+        ("http", 403, SQUID, "Banned", "site"),
+        ("http", 509, SQUID, None, "site"),
+        ("https", 403, SQUID, None, "site"),
+        ("https", 402, {}, None, "site"),
+    ],
+)
+def test_a_page_of_the_proxy_is_told_from_one_of_the_site(scheme, status, headers, ruling, owner):
+    url, exit = f"{scheme}://shop.example.com/", Exit("http://proxy:3128", None, "uid", 1)
+    outcome = StatusCodes([403, 509], [429], paces=True).read_response(url, status, headers, ruling, exit)
+    assert (outcome.no_tunnel, outcome.is_proxy_at_fault) == (owner != "site", owner == "certainly the proxy")
+    assert outcome.answer.startswith(f"status {status}" if owner == "site" else f"the proxy answered {status}")
+    assert CODES.read_response(url, status, headers, ruling, exit) == CODES.read(url, status, None, ruling)

@@ -22,6 +22,7 @@ from crawl_leases._scrapy.slots import Slots
 from crawl_leases.scrapy import LeaseMiddleware
 
 URL = "https://shop.example.com/"
+EXIT = Exit("http://proxy:3128", None, "uid", 1)
 
 
 def middleware(**settings):
@@ -39,13 +40,13 @@ def is_ban_page(response):
 )
 def test_a_rule_gets_the_decompressed_body_and_a_broken_one_does_not_hide_a_ban(status, body):
     response = Response(URL, status, headers={"Content-Encoding": "gzip"}, body=body)
-    assert middleware(CRAWL_LEASES_RULE=is_ban_page)._downloads.read(Request(URL), response).result == "Banned"
+    assert middleware(CRAWL_LEASES_RULE=is_ban_page)._downloads.read(Request(URL), response, EXIT).result == "Banned"
     assert response.headers["Content-Encoding"] == b"gzip", "Scrapy still has to decompress it"
 
 
 def test_a_rate_limit_is_read_with_its_retry_after():
     response = Response(URL, 429, headers={"Retry-After": "90"})
-    assert middleware()._downloads.read(Request(URL), response) == Outcome("RateLimited", 429, 90)
+    assert middleware()._downloads.read(Request(URL), response, EXIT) == Outcome("RateLimited", 429, 90)
 
 
 class Renamed(HTTP11DownloadHandler):
@@ -137,7 +138,7 @@ def test_the_slot_of_the_next_exit_goes_on_with_the_delay_of_the_last_one(monkey
 
     def slot_of(exit, history):
         request = Request(URL)
-        slots.assign(request, slots.enter(request, "shop.example.com"), Use(leases, None, exit, history))
+        slots.assign(request, slots.place_of(request, "shop.example.com"), Use(leases, None, exit, history))
         return crawler.engine.downloader._get_slot(request)[1]
 
     first, second = (Exit("http://proxy:3128", f"192.0.2.{number}", str(number), 1) for number in (1, 2))

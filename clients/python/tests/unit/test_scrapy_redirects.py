@@ -19,9 +19,9 @@ PAGE, TARGET = "https://shop.example.com/page#top", "https://shop.example.com/ta
 def test_a_dropped_redirect_is_retried_once_if_its_target_is_refused(is_known, outcome, retried):
     crawler = get_crawler(Spider)
     crawler.engine, crawler.spider = Mock(), Spider("shop")
-    redirects = Redirects(crawler, lambda request, page: request)
+    redirects = Redirects(crawler, lambda request, page: request, 5)
     request, response = Request(PAGE), Response(PAGE, 302, headers={"Location": TARGET})
-    redirects.follow(request, Mock(), "exit", may_retry=True)
+    redirects.follow(request, Mock(), Mock(), "shop.example.com/target", may_retry=True)
     redirected = RedirectMiddleware.from_crawler(crawler).process_response(request, response)
     if is_known:
         redirects.end(Request(TARGET), outcome)

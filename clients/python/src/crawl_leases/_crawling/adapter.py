@@ -9,11 +9,12 @@ from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from concurrent.futures import Future
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
-from typing import Any, ClassVar, Generic, TypedDict, TypeVar
-from urllib.parse import urlsplit
+from typing import Any, ClassVar, Generic, NamedTuple, TypedDict, TypeVar
+from urllib.parse import unquote, urlsplit
 
 from .. import _background
 from .._leases.exit import hide_password
@@ -25,10 +26,12 @@ from .._leases.login import LoginSign
 from .._leases.rotation import Policy
 from .._leases.wanted import session_name, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
-from .crawl import IDEMPOTENT, Crawl, at_least, wanted_for
+from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, at_least, wanted_for
 from .meter import Meter
 from .outcome import REFUSALS, Outcome, Result, StatusCodes
 from .page import Page
+from .redirects import RedirectChain
+from .tunnel import IDLE_SECONDS, NetworkError
 
 T = TypeVar("T")
 Request = TypeVar("Request")
@@ -41,6 +44,9 @@ MAX_LEASES = 16
 MAX_ROUTES = 32
 #: A crawl of up to FEW_HOSTS hosts returns to its exits, so it keeps more connections and saves their TLS handshakes.
 FEW_HOSTS, ROUTES_PER_LEASE, MAX_ROUTES_OF_FEW_HOSTS = 2, 8, 128
+
+#: The libraries follow a redirect with a new call. This has the crawl, the target and the chain of the last one.
+_last_redirect: ContextVar[list[tuple[object, str, RedirectChain[Any]]]] = ContextVar("last_redirect")
 
 
 class Options(TypedDict, total=False):
@@ -92,9 +98,12 @@ class Library(ABC, Generic[Request, Response, Transport]):
     def was_not_sent(self, error: Exception) -> bool:
         """Whether the site cannot have got the request."""
 
-    def was_redirected(self, response: Response, url: str) -> bool:
+    def was_redirected(self, response: Response | Exception, url: str) -> bool:
         """Whether `send` has followed a redirect from this URL."""
         return False
+
+    def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
+        """The library has asked for `hop`, but gets the response to a request from before the redirect."""
 
     def is_streaming(self, response: Response) -> bool:
         """Whether the body is still on its way, so that its transport and its exit must stay."""
@@ -105,7 +114,17 @@ class Library(ABC, Generic[Request, Response, Transport]):
 class Route(Generic[Response, Transport]):
     transport: Transport
     requests: int = 0
+    #: When a request last passed its proxy.
+    last_used: float = 0
     responses: "weakref.WeakSet[Response]" = field(default_factory=weakref.WeakSet)
+
+
+class _Call(NamedTuple):
+    request: Any
+    method: str
+    url: str
+    can_resend: bool
+    is_stream: bool
 
 
 class Adapter(Generic[Request, Response, Transport]):
@@ -169,40 +188,69 @@ class Adapter(Generic[Request, Response, Transport]):
         page = Page(crawl, wanted, url)
         # A free proxy takes a moment, too.
         page.patience = max(self._wait, MIN_REPLACE_SECONDS)
+        call = own = _Call(request, method, url, can_resend, is_stream)
+        if chain := _claim_redirect(crawl, page):
+            chain.add_hop(page, call)
         while True:
-            use = await self._take(crawl, page)
-            response: Response | Exception | None = None
-            try:
-                response, outcome = await self._send(crawl, use, request, url, has_body=not is_stream)
-                if can_resend and not is_stream:
-                    page.remember(method, outcome, lambda: request)
-                is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
-                may_repeat = self._retries > 0 and is_safe and can_resend
-                may_retry = may_repeat and page.retries < self._retries
-                evidence, control_request = page.observe(
-                    use, method, outcome, may_retry=may_retry, may_repeat=may_repeat
-                )
-                control = None
-                if control_request is not None and await self._result(_background.submit(crawl.leases.wait_turn(use))):
-                    control_response, control = await self._send(crawl, use, control_request, url)
-                    await self._discard(control_response)
-            except BaseException:
-                page.abandon(use, was_sent=True)
-                await self._discard(response)
-                raise
-            headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
-            sign = LoginSign.of(method, self._library.request_headers(request), headers)
-            if page.decide(use, evidence, control, sign):
-                await self._discard(response)
-                continue
-            if outcome.result != Result.OK:
-                on_give_up()
-            if isinstance(response, Exception):
-                raise response
-            if outcome.result != Result.OK and outcome.looks_like_success:
-                await self._discard(response)
-                raise PageRefused(page.url, outcome.status or 0)
-            return response
+            use, response, outcome, tries_again = await self._attempt(crawl, page, call)
+            if tries_again and chain and chain.may_restart(outcome):
+                chain.restart(outcome)
+                page, call = chain.first
+            elif not tries_again:
+                if not (self._pace and outcome.result == Result.OK and outcome.redirect):
+                    break
+                may_restart = call.method in SAFE_METHODS and call.can_resend
+                chain = chain or RedirectChain(page, call, restarts=self._retries if may_restart else 0)
+                chain.follow(page, use, outcome.redirect)
+                if chain.next is None:
+                    _last_redirect.set([(crawl, outcome.redirect, chain)])
+                    break
+                page, call = chain.next
+            await self._discard(response)
+        if outcome.result != Result.OK:
+            on_give_up()
+        if isinstance(response, Exception):
+            raise response
+        if outcome.result != Result.OK and outcome.looks_like_success:
+            await self._discard(response)
+            raise PageRefused(page.url, outcome.status or 0)
+        if chain and not outcome.redirect:
+            chain.end(outcome)
+        if chain and call is not own:
+            chain.forget(own)
+            self._library.replace_request(request, call.request, response)
+        return response
+
+    async def _attempt(
+        self, crawl: Crawl[Request], page: Page[Request], call: _Call
+    ) -> tuple[Use, Response | Exception, Outcome, bool]:
+        """The last result says whether to try again."""
+        request, method, url = call.request, call.method, call.url
+        use = await self._take(crawl, page)
+        response: Response | Exception | None = None
+        try:
+            response, outcome = await self._send(crawl, use, request, url, has_body=not call.is_stream)
+            if call.can_resend and not call.is_stream:
+                page.remember(method, outcome, lambda: request)
+            is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
+            if outcome.no_tunnel:
+                outcome = await self._result(page.check_proxy(use, outcome))
+            if outcome.is_proxy_at_fault:
+                await self._close_idle_routes()
+            may_repeat = self._retries > 0 and is_safe and call.can_resend
+            may_retry = may_repeat and page.retries < self._retries
+            evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry, may_repeat=may_repeat)
+            control = None
+            if control_request is not None and await self._result(_background.submit(crawl.leases.wait_turn(use))):
+                control_response, control = await self._send(crawl, use, control_request, url)
+                await self._discard(control_response)
+        except BaseException:
+            page.abandon(use, was_sent=True)
+            await self._discard(response)
+            raise
+        headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
+        sign = LoginSign.of(method, self._library.request_headers(request), headers)
+        return use, response, outcome, page.decide(use, evidence, control, sign)
 
     async def close(self) -> None:
         """Releases all leases. The next request starts anew."""
@@ -216,28 +264,31 @@ class Adapter(Generic[Request, Response, Transport]):
             await asyncio.shield(asyncio.wrap_future(releasing))
 
     def _was_not_processed(self, url: str, response: Response | Exception, outcome: Outcome) -> bool:
+        if self._library.was_redirected(response, url):
+            return False
         if isinstance(response, Exception):
-            return self._library.was_not_sent(response)
-        was_refused = outcome.result in REFUSALS or outcome.status == 407
-        return was_refused and not self._library.was_redirected(response, url)
+            return outcome.was_not_sent or self._library.was_not_sent(response)
+        return outcome.was_not_sent or (outcome.result in REFUSALS and not outcome.may_be_outage)
 
     def _crawl(self) -> Crawl[Request]:
         with self._lock:
             if os.getpid() not in self._crawls:
                 self._routes.clear()
                 self._crawls[os.getpid()] = Crawl(
-                    LeaseManager(self._client.api(), *self._limits, rotation=self._rotation)
+                    LeaseManager(self._client.api(), *self._limits, rotation=self._rotation),
+                    retries=self._retries,
+                    patience=max(self._wait, MIN_REPLACE_SECONDS),
                 )
             return self._crawls[os.getpid()]
 
     async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:
         patience = page.patience
-        deadline = monotonic() + patience - (page.detour.waited if page.detour.pools else 0)
+        deadline = monotonic() + patience - (page.fallback.waited if page.fallback.pools else 0)
 
         def gives_up() -> bool:
             nonlocal deadline
             # A request that waits for the pace has a proxy.
-            if patience < math.inf and (page.is_held_back or crawl.leases.is_held_back(page.detour.wanted)):
+            if patience < math.inf and (page.is_held_back or crawl.leases.is_held_back(page.fallback.wanted)):
                 deadline = monotonic() + patience
             return monotonic() > deadline
 
@@ -249,7 +300,7 @@ class Adapter(Generic[Request, Response, Transport]):
             raise
         if use is None:
             message = f"no proxy for {page.wanted.target} became free in time"
-            raise crawl.leases.obstacle(page.detour.wanted) or NoProxyAvailable(message, {}, retry_after=1)
+            raise crawl.leases.obstacle(page.fallback.wanted) or NoProxyAvailable(message, {}, retry_after=1)
         return use
 
     async def _result(self, future: "Future[T]") -> T:
@@ -260,6 +311,7 @@ class Adapter(Generic[Request, Response, Transport]):
         self, crawl: Crawl[Request], use: Use, request: Request, url: str, *, has_body: bool = True
     ) -> tuple[Response | Exception, Outcome]:
         route, unused = self._enter_route(use, crawl.hosts)
+        response: Response | Exception
         try:
             for transport in unused:
                 await self._library.close(transport)
@@ -268,20 +320,23 @@ class Adapter(Generic[Request, Response, Transport]):
             response = await self._library.send(route.transport, request, meter)
             with self._lock:
                 route.responses.add(response)
+        except self._library.network_errors as error:
+            response = error
         except Exception as error:
             hide_password(error, use.exit)
-            if isinstance(error, self._library.network_errors):
-                return error, Outcome(Result.ERROR)
             raise
         finally:
             with self._lock:
                 route.requests -= 1
+        if isinstance(response, Exception):
+            return response, self._codes.read_error(NetworkError(response), use.exit)
         try:
             ruling = self._rule(response) if self._rule and has_body else None
             if inspect.isawaitable(ruling) and not self._library.blocks:
                 ruling = await ruling
-            status, headers = self._library.head(response)
-            return response, self._codes.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
+            outcome = self._codes.read_response(url, *self._library.head(response), ruling, use.exit)
+            route.last_used = route.last_used if outcome.no_tunnel else monotonic()
+            return response, outcome
         except BaseException:
             await self._discard(response)
             raise
@@ -303,6 +358,16 @@ class Adapter(Generic[Request, Response, Transport]):
                     unused.append(self._routes.pop(name).transport)
             return route, unused
 
+    async def _close_idle_routes(self) -> None:
+        with self._lock:
+            idle = [
+                self._routes.pop(name)
+                for name, route in list(self._routes.items())
+                if not route.requests and monotonic() > route.last_used + IDLE_SECONDS and not self._is_streaming(route)
+            ]
+        for route in idle:
+            await self._library.close(route.transport)
+
     def _is_streaming(self, route: Route[Response, Transport]) -> bool:
         with self._lock:
             return any(map(self._library.is_streaming, route.responses))
@@ -310,6 +375,15 @@ class Adapter(Generic[Request, Response, Transport]):
     async def _discard(self, response: Response | Exception | None) -> None:
         if response is not None and not isinstance(response, Exception):
             await self._library.discard(response)
+
+
+def _claim_redirect(crawl: object, page: Page[Any]) -> RedirectChain[_Call] | None:
+    """Returns the chain if this page follows the last redirect. Tasks inherit the list, so only one of them gets it."""
+    try:
+        owner, target, chain = _last_redirect.get([]).pop()
+    except IndexError:
+        return None
+    return chain if owner is crawl and unquote(target) == unquote(page.host_and_path) else None
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -1,15 +1,17 @@
 """What one response looks like, and what is known after an attempt to fetch a page. No I/O and no state."""
 
 import math
-from collections.abc import Collection
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from urllib.parse import urljoin, urlsplit
 
+from .._leases.exit import Exit
 from .._leases.pace import MAX_PAUSE
 from ..errors import ConfigurationError
+from .tunnel import PROXY_FAULTS, NetworkError, build_head, names_proxy, quote_answer
 
 MAX_RETRY_AFTER = 86_400
 REDIRECTS = (301, 302, 303, 307, 308)
@@ -33,6 +35,7 @@ class Verdict(StrEnum):
     BANNED_EXIT = "banned exit"
     PAUSED_EXIT = "paused exit"
     BROKEN_PROXY = "broken proxy"
+    FAILING_HOST = "failing host"
     UNDECIDED = "undecided"
 
 
@@ -71,6 +74,11 @@ class Outcome:
     def is_proxy_failure(self) -> bool:
         """Whether it is certain that nothing came from the site."""
         return self.result == Result.ERROR and self.status in (None, 407)
+
+    @property
+    def was_not_sent(self) -> bool:
+        """Whether the site cannot have got the request. A proxy's 5xx may follow a cut, and a site may say 402 too."""
+        return self.status == 407 or (self.no_tunnel and self.status in (None, 401, 403, 429))
 
     @property
     def counted_as(self) -> str:
@@ -125,7 +133,37 @@ class StatusCodes:
             result = Result.OK
         redirect = host_and_path(url, location) if location and status in REDIRECTS else None
         is_from_site = result == Result.ERROR and has_tls and status != 407 and not ruling
-        return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site)
+        return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site, answer=f"status {status}")
+
+    def read_response(self, url: str, status: int, headers: Mapping[str, str], ruling: object, exit: Exit) -> Outcome:
+        """Also tells a proxy's own page from one of the site. The names of `headers` are in lower case or ignore it."""
+        outcome = self.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
+        if not self._is_from_proxy(url, status, headers, ruling):
+            return outcome
+        answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
+        if not self.paces:
+            return replace(outcome, answer=answer)
+        return Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=status in PROXY_FAULTS, answer=answer)
+
+    def read_error(self, error: NetworkError, exit: Exit) -> Outcome:
+        """This also takes the password out of the exception."""
+        outcome = Outcome(Result.ERROR, answer=error.explain(exit))
+        if not self.paces or (error.head is None and not error.is_unreachable):
+            return outcome
+        return replace(outcome, no_tunnel=True, is_proxy_at_fault=error.is_unreachable or error.status in PROXY_FAULTS)
+
+    def _is_from_proxy(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
+        if status < 400 or not url.startswith("http:"):
+            return False
+        if status == 407:
+            return True
+        if ruling:
+            return False
+        if status in (401, 403, 429):
+            return names_proxy(headers)
+        if status in self.banned or status in self.rate_limited:
+            return False  # The user knows that the site refuses in this way.
+        return status == 402 or (status >= 500 and names_proxy(headers))
 
 
 @dataclass(frozen=True)
@@ -154,8 +192,6 @@ class Evidence:
     has_fixed_address: bool = True
     #: Whether the response looks OK, but redirects to a page that was refused before. That may be the ban page.
     redirects_to_refusal: bool = False
-    #: Whether the site may have processed a request that must not be repeated without limit.
-    may_have_effect: bool = False
 
 
 def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:

@@ -1,16 +1,159 @@
-"""Tells whether a proxy opens tunnels."""
+"""Tells whether a request has passed its proxy, and quotes what the proxy has answered."""
 
 import asyncio
+import re
 import ssl
+import sys
+from base64 import b64encode
+from collections.abc import Iterable, Mapping
 from contextlib import closing
 from functools import cache
-from urllib.parse import urlsplit
+from traceback import walk_tb
+from types import FrameType
+from typing import Any
+from urllib.parse import unquote, urlsplit
 
-from .._leases.exit import Exit
+from .._leases.exit import Exit, hide_password
 
 CONTROL_SECONDS = 10
+MAX_ANSWER = 200
+#: A vendor may limit our connections. When a proxy is at fault, those that were idle for so many seconds are closed.
+IDLE_SECONDS = 1.0
+#: A proxy that refuses a CONNECT with one of these would refuse it for any site.
+PROXY_FAULTS = (402, 407, 429)
+#: Over plain HTTP, a response with one of these headers and such a value names a proxy as its author.
+AUTHORS = {"proxy-status": "error=", "x-squid-error": "ERR_", "server": "tinyproxy"} | dict.fromkeys(
+    ["x-brd-err-code", "x-soax-error", "x-webshare-reason", "zyte-error-type"], ""
+)
+#: Besides the header of RFC 9209, each vendor has its own, such as X-Error-Description or X-Webshare-Reason.
+ERROR_HEADER = re.compile(r"(?im)^(?:proxy-status|[\w-]{0,40}\b(?:err|reason)[\w-]*):[^\r\n]*")
+
+#: Most libraries show only by their traceback how far a request has got. In these functions, urllib3, httpcore and
+#: aiohttp connect to the proxy. In the next ones, urllib3 and aiohttp ask it for a tunnel.
+CONNECTING = {"_new_conn", "_connect_tls_proxy", "_connect", "_create_direct_connection"}
+TUNNELLING = {"_tunnel", "_create_proxy_connection"}
+#: impit, Chromium and Firefox show it by their messages.
+UNREACHABLE = re.compile(r'"(tcp connect|dns) error"|ERR_PROXY_CONNECTION_|UNKNOWN_PROXY_HOST')
+NO_TUNNEL = re.compile(r"Proxy rejected|\bTunnel[A-Z]|ERR_TUNNEL_|ERR_PROXY_|ERROR_PROXY_")
+NO_LOGIN = re.compile(r"Proxy authentication required|ERROR_PROXY_AUTHENTICATION_")
+
 #: To load the CAs takes long.
 _tls = cache(ssl.create_default_context)
+
+
+class TunnelFailure(Exception):
+    """The cause that we give to an error of Twisted, whose tracebacks do not show how far a request has got."""
+
+    def __init__(self, head: bytes | None) -> None:
+        super().__init__("the proxy is unreachable" if head is None else "the proxy has opened no tunnel")
+        self.head = head
+
+
+class NetworkError:
+    """What the exception of an HTTP library says about the proxy. Create it outside of the `except` block."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error, self._causes = error, [error]
+        # The caller may be handling an earlier error, which is then the context of this one.
+        unrelated = (None, sys.exception())
+        while (cause := self._causes[-1].__cause__ or self._causes[-1].__context__) not in (*unrelated, *self._causes):
+            self._causes.append(cause)  # type: ignore[arg-type]
+        frames = [frame for cause in self._causes for frame, _ in walk_tb(cause.__traceback__)]
+        functions = {frame.f_code.co_name for frame in frames}
+        self.is_unreachable = not CONNECTING.isdisjoint(functions)
+        #: The status line and the headers, as far as they have come. None if the CONNECT has not failed.
+        self.head: str | None = None
+        if "_start_tls_connection" not in functions:
+            self.head = next((head for head in map(_head_in_frame, frames) if head is not None), None)
+        for cause in self._causes:
+            self._read(cause)
+        line = re.match(r"HTTP/\S+ ([3-9]\d\d)([^\r\n]*)", self.head or "")
+        self.status: int | None = int(line[1]) if line else None
+        self._reason: str = line[2] if line else ""
+
+    def _read(self, cause: Any) -> None:
+        if isinstance(cause, TunnelFailure):
+            self.is_unreachable, self.head = cause.head is None, (cause.head or b"").decode(errors="replace")
+        elif type(cause).__name__ == "ClientHttpProxyError":
+            self.head = build_head(cause.status, cause.message, cause.headers.items())
+        elif type(cause).__module__.partition(".")[0] in ("impit", "playwright"):
+            # Playwright goes on with the URL, which may have any text.
+            message = str(cause).partition(" at ")[0].partition("\nCall log")[0]
+            self.is_unreachable = bool(UNREACHABLE.search(message))
+            if NO_LOGIN.search(message):
+                self.head = build_head(407)
+            elif NO_TUNNEL.search(message):
+                self.head = build_head(message.partition("status code ")[2][:3])
+
+    def explain(self, exit: Exit) -> str:
+        """Returns what happened. The exception says the same afterwards, and no longer shows the password."""
+        error, kind = self._error, type(self._error).__name__
+        if self.status is not None:
+            answer = quote_answer(self.status, self._reason, self.head or "", exit)
+        elif self.is_unreachable:
+            answer = f"the proxy is unreachable ({kind})"
+        else:
+            answer = f"no response ({kind})" if self.head is None else f"the proxy opened no tunnel ({kind})"
+        hide_password(error, exit)
+        texts = [self.head or "", *(f"{cause} {cause!r}" for cause in self._causes)]
+        is_unfit = len(self._reason) > MAX_ANSWER or not self._reason.isprintable()
+        if is_unfit or any(_hide(text, exit) != unquote(text) for text in texts):
+            error.args, error.__cause__, error.__context__ = (answer,), None, None
+            if hasattr(error, "request_info"):
+                vars(error).update(message=answer, headers=None)  # aiohttp shows these instead of `args`.
+        elif self.status is not None and hasattr(error, "request_info"):
+            vars(error).update(message=answer)
+        elif self.status is not None:
+            *others, last = error.args or [""]
+            error.args = (*others, f"{last}: {answer}".lstrip(": ")) if isinstance(last, str) else (*error.args, answer)
+        return answer
+
+
+def _head_in_frame(frame: FrameType) -> str | None:
+    if frame.f_code.co_name in TUNNELLING:
+        # Our adapter for requests keeps the head, which http.client does not read.
+        return getattr(frame.f_locals.get("response"), "head", b"").decode(errors="replace")
+    if not frame.f_code.co_filename.endswith("http_proxy.py"):
+        return None
+    # httpcore has a request while it asks for a tunnel, then a response, and a stream when the tunnel stands.
+    names = frame.f_locals
+    if "connect_request" not in names or "stream" in names:
+        return None
+    if (response := names.get("connect_response")) is None:
+        return ""
+    headers = [(name.decode(), value.decode(errors="replace")) for name, value in response.headers]
+    return build_head(response.status, response.extensions.get("reason_phrase", b"").decode(errors="replace"), headers)
+
+
+def build_head(status: object, reason: str = "", headers: Iterable[tuple[str, str]] = ()) -> str:
+    return "\n".join([f"HTTP/1.1 {status} {reason}", *(f"{name}: {value}" for name, value in headers)])
+
+
+def names_proxy(headers: Mapping[str, str]) -> bool:
+    return any(name in headers and text in headers[name] for name, text in AUTHORS.items())
+
+
+def quote_answer(status: int, reason: str, head: str, exit: Exit) -> str:
+    """The text comes from a stranger, who may repeat our login."""
+    errors = ", ".join(ERROR_HEADER.findall(head))
+    text = _hide(f"{reason.strip()} ({errors})" if errors else reason, exit).strip()[:MAX_ANSWER]
+    escaped = "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+    answer = f"the proxy answered {status} {escaped}".rstrip()
+    return answer if len(answer) <= MAX_ANSWER else f"{answer[: MAX_ANSWER - 3]}..."
+
+
+def _hide(text: str, exit: Exit) -> str:
+    """Encoders disagree about which characters need a percent sign, so the text is decoded and searched again."""
+    login = exit.playwright
+    if not (password := login.get("password")):
+        return unquote(text)
+    forms = {password, password.replace(" ", "+"), password.replace("\\", "\\\\").replace('"', '\\"')}
+    for encoding in ("utf-8", "latin-1"):
+        for secret in (password, f"{login['username']}:{password}"):
+            encoded = secret.encode(encoding, "replace")
+            forms |= {b64encode(encoded).decode().rstrip("="), encoded.decode(errors="replace")}
+    pattern = re.compile("|".join(map(re.escape, sorted(forms, key=len, reverse=True))))
+    return pattern.sub("***", unquote(pattern.sub("***", text)))
 
 
 async def control_connect(exit: Exit, target: str) -> bool:

@@ -19,6 +19,7 @@ from scrapy.utils.misc import load_object
 from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
 from .._crawling.outcome import Evidence, Outcome, Result, StatusCodes
 from .._crawling.page import Page
+from .._crawling.tunnel import NetworkError
 from .._leases.exit import Exit
 from .._leases.lease_set import Use
 from .browser import BrowserContexts
@@ -112,21 +113,20 @@ class Downloads:
     def finish(self, request: Request) -> Download | None:
         if download := self.active.pop(request, None):
             download.restore(request)
-            download.place.leave()
             if download.place.is_own:
                 request.meta[SLOT] = download.place.name
         return download
 
-    def read(self, request: Request, response: Response) -> Outcome:
+    def read(self, request: Request, response: Response, exit: Exit) -> Outcome:
         ruling = None
         if self._rule is not None and response.status not in (304, 407):
             ruling = self._rule(_decompress(self._decompression_for_rule, request, response.replace(request=request)))
-        retry_after = location = None
-        if ruling or response.status >= 300:
-            retry_after, location = (
-                (response.headers.get(name) or b"").decode("latin-1") or None for name in ("Retry-After", "Location")
-            )
-        return self._codes.read(request.url, response.status, retry_after, ruling, location)
+        names = response.headers if ruling or response.status >= 300 else ()
+        headers = {name.decode("latin-1").lower(): (response.headers[name] or b"").decode("latin-1") for name in names}
+        return self._codes.read_response(request.url, response.status, headers, ruling, exit)
+
+    def read_error(self, download: Download, error: Exception) -> Outcome:
+        return self._codes.read_error(NetworkError(error), download.use.exit)
 
     def read_changes(self, download: Download, request: Request, response: Response) -> None:
         """Reads the response again if another middleware or a subclass has changed it since the download."""
@@ -178,7 +178,7 @@ class Downloads:
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:
         download.response = response
         try:
-            download.outcome = self.read(request, response)
+            download.outcome = self.read(request, response, download.use.exit)
         except Exception as error:
             download.outcome = error
             return

@@ -2,14 +2,18 @@
 
 import logging
 from collections import Counter
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
 from scrapy import Request
 from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
+from twisted.internet import error
 
+from .._crawling.tunnel import IDLE_SECONDS, TunnelFailure
 from ..errors import ConfigurationError
 
 log = logging.getLogger("crawl_leases")
@@ -99,6 +103,13 @@ class Handlers:
             close()
         return close is not None
 
+    def close_unused_connections(self, request: Request) -> None:
+        """Only the default handler can do that."""
+        pool: Any = getattr(self._instance(request), "_pool", None)
+        for timeout in list(getattr(pool, "_timeouts", {}).values()):
+            if timeout.getTime() - timeout.seconds() < pool.cachedConnectionTimeout - IDLE_SECONDS:
+                timeout.reset(0)
+
     def limit_idle_connections(self, request: Request) -> None:
         """Lets the timeouts of the oldest ones end now."""
         timeouts = getattr(getattr(self._instance(request), "_pool", None), "_timeouts", {})
@@ -111,7 +122,8 @@ class Handlers:
         def connect(key: tuple[Any, ...], endpoint: object) -> Any:
             if key[0] == b"https" and len(key) > 4:
                 self._new_tunnels[key[1].decode().lower(), *key[3:5]] += 1
-            return type(pool)._newConnection(pool, key, endpoint)
+            start = partial(type(pool)._newConnection, pool, key, endpoint)
+            return _explain_failure(start, endpoint) if key[0] == b"http-proxy" or len(key) > 4 else start()
 
         pool: Any = getattr(self._instance(request), "_pool", None)
         if hasattr(pool, "_newConnection"):
@@ -123,6 +135,38 @@ class Handlers:
 
     def _instance(self, request: Request) -> Any:
         return self._crawler.engine.downloader.handlers._get_handler(urlparse_cached(request).scheme)
+
+
+def _explain_failure(connect: Callable[[], Any], endpoint: Any) -> Any:
+    """Scrapy drops the headers of a refused CONNECT, leaves its connection open, and waits if the proxy closes that."""
+
+    def request_tunnel(protocol: Any) -> Any:
+        def lose(reason: object) -> None:
+            type(protocol).connectionLost(protocol, reason)
+            if not connecting.called:
+                connecting.errback(error.ConnectionLost())
+
+        protocol.connectionLost = lose
+        return type(endpoint).requestTunnel(endpoint, protocol)
+
+    def time_out(_: object, seconds: float) -> NoReturn:
+        raise error.TimeoutError(string=f"connecting took longer than {seconds} seconds")  # type: ignore[no-untyped-call]
+
+    def explain(failure: Any) -> Any:
+        protocol = getattr(endpoint, "_protocol", None)
+        head = bytes(endpoint._connectBuffer).partition(b"\r\n\r\n")[0] if protocol else None
+        failure.value.__cause__ = TunnelFailure(head)
+        if protocol:
+            protocol.transport.abortConnection()
+        return failure
+
+    if hasattr(endpoint, "requestTunnel"):
+        endpoint.requestTunnel = request_tunnel
+    connecting = connect()
+    if hasattr(endpoint, "_timeout"):
+        # This ends just before Scrapy's own timeout, whose error would not say that no tunnel stood.
+        connecting.addTimeout(endpoint._timeout, endpoint._reactor, time_out)
+    return connecting.addErrback(explain)
 
 
 def _path(kind: Any) -> str:

@@ -1,9 +1,9 @@
-"""Retries a request once if its redirects end at a refused page, which may be the site's ban page."""
+"""Keeps the chain of redirects of each page, also if the duplicates filter drops one of them."""
 
 import uuid
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
@@ -11,82 +11,115 @@ from scrapy.crawler import Crawler
 from .._crawling.crawl import REFUSED_PAGES, SAFE_METHODS
 from .._crawling.outcome import REFUSALS, Outcome
 from .._crawling.page import Page
+from .._crawling.redirects import RedirectChain
+from .._leases.lease_set import Use
 from .download import REFRESH
 
-#: Key in `meta`, which redirects copy: the ID of the request that was redirected first, or RETRIED.
-ORIGIN, RETRIED = "lease_origin", "retried"
+#: Key in `meta`, which redirects copy: the ID of the request that was redirected first.
+ORIGIN = "lease_origin"
 #: So many redirected requests are kept.
 MAX_ORIGINS = 10_000
 
 
 @dataclass
 class _Origin:
-    request: Request
-    page: Page[Request]
-    #: None if the redirect came from the cache.
-    exit: str | None
+    chain: RedirectChain[Request]
+    #: Whether it still gets a retry if its last hop is given up.
+    may_retry: bool
+    #: The URLs that have led to a refusal.
+    dead_ends: dict[str, Outcome] = field(default_factory=dict)
     #: The URL at which the duplicates filter has dropped it. Another request shows where that leads.
     dropped_at: str | None = None
 
 
 class Redirects:
-    def __init__(self, crawler: Crawler, reschedule: Callable[[Request, Page[Request]], Request]) -> None:
+    def __init__(self, crawler: Crawler, reschedule: Callable[[Request, Page[Request]], Request], retries: int) -> None:
+        """`retries` is 0 if the retries of a hop never begin at the first URL."""
         self._crawler = crawler
         self._reschedule = reschedule
+        self._retries = retries
         self._origins: OrderedDict[str, _Origin] = OrderedDict()
-        #: URLs that were given up after a refusal, or that redirect to one.
-        self._dead_ends: OrderedDict[str, None] = OrderedDict()
+        #: URLs that have proved to be refused, or that redirect to one.
+        self._dead_ends: OrderedDict[str, Outcome] = OrderedDict()
         crawler.signals.connect(self._dropped, signal=signals.request_dropped)
 
-    def follow(self, request: Request, page: Page[Request], exit: str | None, *, may_retry: bool) -> None:
+    def page_of(self, request: Request, new: Page[Request]) -> Page[Request]:
+        """A hop goes on with its earlier attempts."""
+        origin = self._origin(request)
+        return origin.chain.add_hop(new, request) if origin else new
+
+    def follow(self, request: Request, page: Page[Request], use: Use | None, target: str, *, may_retry: bool) -> None:
         """The response to this request is a redirect."""
-        if request.meta.get(ORIGIN) == RETRIED:
-            # Any of its redirects may be the cached ban.
-            request.meta[REFRESH] = True
-        elif may_retry and request.method in SAFE_METHODS and self._key(request) is None:
+        if (origin := self._origin(request)) is None:
+            may_retry &= request.method in SAFE_METHODS
             key = request.meta[ORIGIN] = uuid.uuid4().hex
-            self._origins[key] = _Origin(request.copy(), page, exit)
+            chain = RedirectChain(page, request.copy(), restarts=self._retries if may_retry else 0)
+            origin = self._origins[key] = _Origin(chain, may_retry)
             if len(self._origins) > MAX_ORIGINS:
                 self._origins.popitem(last=False)
+        elif origin.dead_ends:
+            # Any of its redirects may be the cached ban.
+            request.meta[REFRESH] = True
+        origin.chain.follow(page, use, target)
+
+    def restart(self, request: Request, outcome: Outcome) -> Request | None:
+        """This request needs a retry. Returns the first request of its chain if the retry begins there."""
+        origin = self._origin(request)
+        return self._retry(origin, _urls(request), outcome) if origin and origin.chain.may_restart(outcome) else None
 
     def end(self, request: Request, outcome: Outcome) -> Request | None:
         """This is the last response to the request. Returns the retry that takes its place, if there is one."""
-        if outcome.result not in REFUSALS and not self._dead_ends and ORIGIN not in request.meta:
+        is_refused, origin = outcome.result in REFUSALS, self._origin(request)
+        if not is_refused and not self._dead_ends and ORIGIN not in request.meta:
             return None
-        key = self._key(request)
-        request.meta.pop(ORIGIN, None)
-        urls = {_without_fragment(url) for url in [*request.meta.get("redirect_urls", ())[1:], request.url]}
+        key, urls = request.meta.pop(ORIGIN, ""), _urls(request)
+        retry = self._retry(origin, urls, outcome) if origin and origin.may_retry and is_refused else None
+        if origin and not retry:
+            del self._origins[key]
+            if origin.chain.end(outcome):
+                self._add_dead_ends(origin.dead_ends)
         for url in urls:
             self._dead_ends.pop(url, None)
-        if outcome.result not in REFUSALS:
-            if key:
-                del self._origins[key]
-            return None
-        self._dead_ends.update(dict.fromkeys(urls))
-        while len(self._dead_ends) > REFUSED_PAGES:
-            self._dead_ends.popitem(last=False)
-        retry = self._retry(key) if key else None
-        for dropped in [other for other, origin in self._origins.items() if origin.dropped_at in urls]:
-            self._crawler.engine.crawl(self._retry(dropped))
+        if is_refused:
+            self._add_dead_ends(dict.fromkeys(urls, outcome))
         return retry
 
+    def _add_dead_ends(self, urls: dict[str, Outcome]) -> None:
+        self._dead_ends.update(urls)
+        while len(self._dead_ends) > REFUSED_PAGES:
+            self._dead_ends.popitem(last=False)
+        for origin in [origin for origin in self._origins.values() if origin.dropped_at in urls]:
+            self._retry_dropped(origin)
+
     def _dropped(self, request: Request) -> None:
-        if key := self._key(request):
-            url = self._origins[key].dropped_at = _without_fragment(request.url)
-            if url in self._dead_ends:
-                self._crawler.engine.crawl(self._retry(key))
+        if (origin := self._origin(request)) and origin.may_retry:
+            origin.dropped_at = _without_fragment(request.url)
+            self._retry_dropped(origin)
 
-    def _key(self, request: Request) -> str | None:
+    def _retry_dropped(self, origin: _Origin) -> None:
+        if (url := origin.dropped_at) and (refusal := self._dead_ends.get(url)):
+            self._crawler.engine.crawl(self._retry(origin, {url}, refusal))
+
+    def _origin(self, request: Request) -> _Origin | None:
         """A spider that handles redirects itself may copy `meta` to other pages."""
-        key: str = request.meta.get(ORIGIN, "")
-        origin = self._origins.get(key)
-        return key if origin and origin.request.url in request.meta.get("redirect_urls", ()) else None
+        origin = self._origins.get(request.meta.get(ORIGIN, ""))
+        urls = request.meta.get("redirect_urls", ())
+        if origin is None:
+            return None
+        first = origin.chain.first[1].url
+        return origin if first in urls or (first == request.url and origin.chain.is_at_start) else None
 
-    def _retry(self, key: str) -> Request:
-        origin = self._origins.pop(key)
-        origin.page.reopen(origin.exit)
-        origin.request.meta.update({ORIGIN: RETRIED, REFRESH: True})
-        return self._reschedule(origin.request, origin.page)
+    def _retry(self, origin: _Origin, urls: set[str], refusal: Outcome) -> Request:
+        origin.may_retry, origin.dropped_at = False, None
+        origin.dead_ends |= dict.fromkeys(urls, refusal)
+        origin.chain.restart(refusal)
+        page, request = origin.chain.first
+        request.meta[REFRESH] = True
+        return self._reschedule(request, page)
+
+
+def _urls(request: Request) -> set[str]:
+    return {_without_fragment(url) for url in [*request.meta.get("redirect_urls", ())[1:], request.url]}
 
 
 def _without_fragment(url: str) -> str:

@@ -1,9 +1,9 @@
 """Scrapy's downloader slots. Each exit gets its own, so that delays and concurrency count for each exit."""
 
-from typing import Any
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
-from scrapy import Request
+from scrapy import Request, signals
 from scrapy.crawler import Crawler
 
 from .._leases.exit import Exit
@@ -16,38 +16,25 @@ SLOT = "download_slot"
 THROUGH = " through "
 
 
-class Place:
-    """A request's place in the slot that it would have without a lease.
+class Place(NamedTuple):
+    """The slot that a request would have without a lease."""
 
-    Scrapy's scheduler prefers the slots with the fewest requests. Without these places, it would give more and more of
-    CONCURRENT_REQUESTS to the slowest site.
-    """
-
-    def __init__(self, name: str, slot: Any, *, is_own: bool) -> None:
-        self.name = name
-        #: Whether the spider has chosen the slot.
-        self.is_own = is_own
-        self._requests = slot.active
-        self._requests.add(self)
-
-    @property
-    def neighbours(self) -> int:
-        return len(self._requests)
-
-    def leave(self) -> None:
-        self._requests.discard(self)
+    name: str
+    #: Whether the spider has chosen the slot.
+    is_own: bool
 
 
 class Slots:
     def __init__(self, crawler: Crawler) -> None:
         settings = crawler.settings
         self._crawler = crawler
-        self._total = settings.getint("CONCURRENT_REQUESTS")
         self._slot_settings = settings.getdict("DOWNLOAD_SLOTS")
         self._concurrency = settings.getint("CONCURRENT_REQUESTS_PER_DOMAIN")
         #: The slots that have taken over from that of the exit before.
         self._inherited: WeakValueDictionary[str, ExitHistory] = WeakValueDictionary()
         self._has_delay = settings.getbool("AUTOTHROTTLE_ENABLED") or settings.getfloat("DOWNLOAD_DELAY") > 0
+        # The scheduler has a queue for each slot.
+        crawler.signals.connect(forget_exit, signal=signals.request_scheduled)
 
     @property
     def has_any_delay(self) -> bool:
@@ -63,12 +50,10 @@ class Slots:
         limits = (1 if slot.get("delay") else slot.get("concurrency", self._concurrency) for slot in slots)
         return max(1, min([self._concurrency, *limits]))
 
-    def enter(self, request: Request, hostname: str) -> Place:
+    def place_of(self, request: Request, hostname: str) -> Place:
         forget_exit(request)
-        downloader, own = self._crawler.engine.downloader, request.meta.get(SLOT)
-        name = hostname if own is None else own
-        slot = downloader.slots.get(name) or downloader._get_slot(request)[1]
-        return Place(name, slot, is_own=name != hostname)
+        name = hostname if (own := request.meta.get(SLOT)) is None else own
+        return Place(name, is_own=name != hostname)
 
     def assign(self, request: Request, place: Place, use: Use) -> None:
         downloader, settings = self._crawler.engine.downloader, self._slot_settings.get(place.name)
@@ -82,21 +67,6 @@ class Slots:
             if self._inherited.get(name) is not use.history:
                 self._inherited[name] = use.history
                 slot.delay, slot.lastseen = earlier.delay, max(slot.lastseen, earlier.lastseen)
-
-    def crowds_out_others(self, place: Place) -> bool:
-        """Whether this slot has most of CONCURRENT_REQUESTS, while requests of others are scheduled. For any thread."""
-        if not 0 < self._total < 2 * (place.neighbours - 1):
-            return False
-        engine = self._crawler.engine
-        scheduler = getattr(getattr(engine, "_slot", None), "scheduler", None)
-        # Only the default queue has one for each slot. The keys of the other one are priorities.
-        queues = (getattr(getattr(scheduler, kind, None), "pqueues", ()) for kind in ("mqs", "dqs"))
-        names = {name for queue in queues for name in list(queue) if isinstance(name, str)}
-        return engine.downloader.needs_backout() and any(self._has_room(name, place) for name in names)
-
-    def _has_room(self, name: str, crowded: Place) -> bool:
-        slot = self._crawler.engine.downloader.slots.get(name)
-        return THROUGH not in name and (slot is None or len(slot.active) + 1 < crowded.neighbours)
 
 
 def _slot_name(site: str | None, exit: Exit) -> str:

@@ -1,0 +1,149 @@
+"""A vendor that refuses tunnels, with each library."""
+
+import asyncio
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import pytest
+from crawling.run import crawl, pages
+from crawling.system import cooldowns, pools, wait_for
+from crawling.web import PASSWORD, SECRETS, _copy
+from test_adapters import client, each_library, shows_password
+from test_crawls import IN_BROWSER, browser  # noqa: F401
+
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+USED_UP = f"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nX-Error-Description: top up {SECRETS[1]}\r\nContent-Length: 0\r\n\r\n"
+QUOTED = "the proxy answered 407 TRAFFIC_EXHAUSTED (X-Error-Description: top up ***"
+HANG = "It sends no more than this."
+REACTORLESS = {"TWISTED_REACTOR_ENABLED": False}
+POOL = {"CRAWL_LEASES_POOL": "vendor"}
+
+
+class Vendor:
+    """Two lines in front of the usual proxies. Only the connections for the sites of the tests count, not the probes."""
+
+    def __init__(self, web):
+        #: Returns None, or what to send in place of a tunnel. An empty text closes the connection.
+        self.answer = lambda: None
+        self.host, self.open, self.refusals = None, 0, 0
+        self.urls = [self._line(web, urlsplit(url)) for url in web.static[:2]]
+
+    def _line(self, web, proxy):
+        async def serve(reader, writer):
+            head = await reader.readuntil(b"\r\n\r\n")
+            counts = f"{self.host}:".encode() in head.partition(b"\r\n")[0]
+            if counts and (answer := self.answer()) is not None:
+                self.refusals += 1
+                writer.write(answer.encode())
+                await reader.read(1 if answer else 0)
+                return
+            from_proxy, to_proxy = await asyncio.open_connection(proxy.hostname, proxy.port)
+            to_proxy.write(head)
+            self.open += counts
+            await asyncio.gather(_copy(reader, to_proxy), _copy(from_proxy, writer))
+            self.open -= counts
+
+        return f"http://me:{PASSWORD}@{proxy.hostname}:{web._listen(serve, proxy.hostname)}"
+
+    def refuse(self, *answers):
+        answers = iter(answers)
+        self.answer = lambda: next(answers, None)
+
+
+@pytest.fixture(scope="module")
+def lines(web):
+    vendor = Vendor(web)
+    with pools(web, {"vendor": (vendor.urls, {})}):
+        yield vendor
+
+
+@pytest.fixture
+def vendor(lines, shop):
+    lines.answer, lines.host, lines.refusals = lambda: None, shop.host, 0
+    return lines
+
+
+@each_library
+def test_a_form_outlasts_refused_tunnels_and_arrives_once(library, vendor, shop, caplog):
+    vendor.refuse(USED_UP, "", USED_UP)
+    with client(library, "vendor", retries=1) as fetch:
+        assert fetch(f"{shop.https}/form", b"order") == 200
+    assert [visit.body for visit in shop.visits] == [b"order"] and cooldowns(shop) == set()
+    assert ("answered 407" if library == "crawlee" else QUOTED) in caplog.text and SECRETS[1] not in caplog.text
+
+
+@each_library
+def test_the_exception_quotes_the_vendor(library, vendor, shop):
+    vendor.refuse(USED_UP)
+    with client(library, "vendor", retries=0) as fetch, pytest.raises(Exception, match="answered 407") as raised:
+        fetch(shop.https)
+    assert "Proxy" in type(raised.value).__name__ and not shows_password(raised.value)
+
+
+@each_library
+def test_a_form_is_not_sent_again_after_a_503_or_a_failed_tunnel_behind_its_redirect(library, vendor, shop):
+    answers = {b"busy": (503, {"Retry-After": "1"}, ""), b"order": (303, {"Location": shop.https}, "")}
+    shop.policy = lambda visit: answers.get(visit.body)
+    with client(library, "vendor") as fetch:
+        assert fetch(f"{shop.http}/form", b"busy") == 503
+        vendor.answer = lambda: USED_UP if len(shop.visits) == 2 and not vendor.refusals else None
+        # Crawlee cannot retry the redirect alone.
+        with suppress(Exception):
+            fetch(f"{shop.http}/form", b"order")
+    assert vendor.refusals == 1 and [visit.body for visit in shop.visits if visit.body] == [b"busy", b"order"]
+
+
+@each_library
+def test_idle_tunnels_make_room_at_a_limit_of_connections(library, vendor, shop):
+    vendor.answer = lambda: USED_UP if vendor.open else None
+    with client(library, "vendor") as fetch:
+        assert [fetch(shop.https), fetch(shop.http)] == [200, 200]
+    assert vendor.refusals
+
+
+def test_a_response_that_the_caller_keeps_holds_no_tunnel_open(vendor, shop):
+    with LeaseSession("vendor") as session:
+        response = session.get(shop.https, verify=False)
+    wait_for("the end of the tunnel", lambda: not vendor.open)
+    assert response.ok
+
+
+@pytest.mark.parametrize("settings", [{}, REACTORLESS], ids=["twisted", "reactorless"])
+def test_scrapy_uses_no_retry_for_a_tunnel_that_is_refused_closed_or_hangs(vendor, shop, tmp_path, settings):
+    vendor.refuse(USED_UP, "", HANG)
+    url = f"{shop.https}/form"
+    run = crawl(tmp_path, [(url, {"method": "POST"})], **POOL, DOWNLOAD_TIMEOUT=3, RETRY_TIMES=0, **settings)
+    assert run.parsed == {url} and len(shop.visits) == 1 and cooldowns(shop) == set()
+    assert QUOTED in run.log and run.log.count("the proxy opened no tunnel") >= 2
+
+
+def test_scrapy_gives_the_answer_to_the_errback(vendor, shop, tmp_path):
+    vendor.refuse(USED_UP)
+    run = crawl(tmp_path, [(shop.https, {"dont_retry": True})], **POOL)
+    assert run.results[shop.https]["error"].startswith(f"TunnelError('{QUOTED}")
+
+
+def test_scrapy_closes_idle_tunnels_at_a_limit_of_connections(vendor, shop, tmp_path):
+    vendor.answer = lambda: USED_UP if vendor.open else None
+    urls = [shop.https, shop.http]
+    assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls) and vendor.refusals
+
+
+@pytest.mark.parametrize("answer", [USED_UP, "HTTP/1.1 503 No\r\n\r\n"], ids=["407", "503"])
+def test_a_browser_tells_a_refused_tunnel_from_the_site(vendor, shop, tmp_path, browser, answer):  # noqa: F811
+    vendor.refuse(answer, answer)
+    run = crawl(tmp_path, [(shop.https, IN_BROWSER)], **browser, **POOL)
+    assert run.parsed == {shop.https} and " the proxy " in run.log
+
+
+def test_only_the_retry_middleware_sends_a_form_again_after_a_timeout(shop, tmp_path):
+    shop.delay = 2
+    run = crawl(tmp_path, [(shop.https, {"method": "POST"})], DOWNLOAD_TIMEOUT=1, RETRY_TIMES=1)
+    assert len(shop.visits) == 2 and not run.parsed
+
+
+def test_the_retry_middleware_adds_no_attempts_at_a_host_that_is_down(shop, tmp_path):
+    run = crawl(tmp_path, pages(shop.https, 100, "crash"))
+    assert len(run.results) == 100 and "retry/count" not in run.log

@@ -1,0 +1,138 @@
+"""What each library shows of a proxy that opens no tunnel."""
+
+import asyncio
+import socket
+import threading
+import traceback
+from base64 import b64encode
+from contextlib import AsyncExitStack, contextmanager, suppress
+from datetime import timedelta
+from types import SimpleNamespace
+from urllib.parse import quote
+
+import aiohttp
+import httpx
+import pytest
+import requests
+
+from crawl_leases._crawling.meter import Meter
+from crawl_leases._crawling.outcome import StatusCodes
+from crawl_leases._crawling.tunnel import NetworkError, control_connect
+from crawl_leases._leases.exit import Exit
+from crawl_leases.aiohttp import _Aiohttp
+from crawl_leases.crawlee import _Crawlee, _request_of
+from crawl_leases.httpx import _Async, _Blocking
+from crawl_leases.requests import _Requests
+
+PASSWORD = "s3cr\\et p@ss'wörd"
+HANG = object()
+each_library = pytest.mark.parametrize("library", ["requests", "httpx", "async httpx", "aiohttp", "crawlee"])
+
+
+@contextmanager
+def proxy(answer):
+    """Yields the exit of a proxy that gives this answer and closes the connection. With None, nothing listens."""
+
+    def serve():
+        with suppress(OSError), server.accept()[0] as connection:
+            connection.recv(9999)
+            if answer is not HANG:
+                connection.sendall(answer.encode())
+            if answer:
+                connection.recv(9999)
+
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        if answer is not None:
+            server.listen()
+            threading.Thread(target=serve, daemon=True).start()
+        yield Exit(f"http://me:{quote(PASSWORD)}@127.0.0.1:{server.getsockname()[1]}", None, "uid", 1)
+
+
+async def send(library, exit, url, seconds):
+    use, meter = SimpleNamespace(exit=exit, route="route"), Meter(lambda size: None)
+    async with AsyncExitStack() as stack:
+        match library:
+            case "requests":
+                inner = _Requests()
+                request = requests.Request("GET", url).prepare(), {"timeout": seconds, "stream": False}
+            case "httpx" | "async httpx":
+                inner = (_Blocking if library == "httpx" else _Async)(False, False, {})
+                request = httpx.Request("GET", url, extensions={"timeout": httpx.Timeout(seconds).as_dict()})
+            case "crawlee":
+                inner, timeout = _Crawlee({}), timedelta(seconds=seconds)
+                request = _request_of(lambda it, info: it.send_request(url, proxy_info=info, timeout=timeout), url, {})
+            case "aiohttp":
+                inner = _Aiohttp({})
+                session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=seconds))
+                await stack.enter_async_context(session)
+                await session.get(url, middlewares=[lambda *request: inner.send(inner.open(use), request, meter)])
+        await inner.send(inner.open(use), request, meter)
+
+
+def fail(library, answer, scheme="https"):
+    """Returns the outcome, and the exception as the user gets it."""
+    with proxy(answer) as exit, pytest.raises(Exception) as raised:
+        asyncio.run(send(library, exit, f"{scheme}://127.0.0.1:9/", 0.5 if answer is HANG else 60))
+    return StatusCodes([], [], paces=True).read_error(NetworkError(raised.value), exit), raised.value
+
+
+@each_library
+@pytest.mark.parametrize(("status", "is_at_fault"), [(402, True), (407, True), (429, True), (403, False), (503, False)])
+def test_a_refused_connect_is_quoted(library, status, is_at_fault):
+    outcome, error = fail(library, f"HTTP/1.1 {status} NO_RAY\r\nVia: us\r\nX-Error-Description: top up\r\n\r\n")
+    assert outcome.no_tunnel and outcome.was_not_sent and outcome.is_proxy_at_fault == is_at_fault
+    details = "" if library == "crawlee" else " NO_RAY (x-error-description: top up)"
+    assert outcome.answer.lower() == f"the proxy answered {status}{details}".lower()
+    assert outcome.answer in str(error)
+
+
+@each_library
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_an_unreachable_proxy_is_at_fault(library, scheme):
+    outcome, _ = fail(library, None, scheme)
+    assert outcome.no_tunnel and outcome.is_proxy_at_fault and "unreachable" in outcome.answer
+
+
+@each_library
+@pytest.mark.parametrize("answer", ["", "SSH-2.0\r\n\r\n", HANG], ids=["closed", "junk", "hangs"])
+def test_a_connect_without_an_answer_has_opened_no_tunnel(library, answer):
+    outcome, _ = fail(library, answer)
+    # impit has one timeout for everything.
+    assert outcome.no_tunnel == (library != "crawlee" or answer is not HANG) and not outcome.is_proxy_at_fault
+
+
+@each_library
+@pytest.mark.parametrize(
+    ("scheme", "answer"), [("https", "HTTP/1.1 200 OK\r\n\r\n"), ("http", "Tunnel connection failed: 407 No\r\n\r\n")]
+)
+def test_a_failure_behind_the_proxy_is_not_that_of_the_proxy(library, scheme, answer):
+    outcome, error = fail(library, answer, scheme)
+    assert not outcome.no_tunnel and outcome.answer == f"no response ({type(error).__name__})"
+
+
+def test_an_earlier_error_that_the_caller_is_handling_does_not_count():
+    try:
+        raise fail("requests", None)[1]
+    except requests.ConnectionError:
+        assert not fail("requests", "", "http")[0].no_tunnel
+
+
+@each_library
+@pytest.mark.parametrize(
+    "echo", [PASSWORD, quote(PASSWORD), *(b64encode(f"me:{PASSWORD}".encode(it)).decode() for it in ("utf8", "latin1"))]
+)
+def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo):
+    outcome, error = fail(library, f"HTTP/1.1 407 Not {echo}\r\nX-Error: \u009b{echo}{' and so on' * 50}\r\n\r\n")
+    shown = repr(error) + "".join(traceback.format_exception(error))
+    assert len(outcome.answer) <= 200 and outcome.answer.isprintable() and "answered 407" in str(error)
+    assert echo[:4] not in outcome.answer + shown
+
+
+@pytest.mark.parametrize(
+    ("answer", "stands"),
+    [("HTTP/1.0 200 OK\r\n\r\n", True), ("HTTP/1.1 502 No\r\n\r\n", False), ("", False), (None, False)],
+)
+def test_a_control_connect_says_whether_the_tunnel_stood(answer, stands):
+    with proxy(answer) as exit:
+        assert asyncio.run(control_connect(exit, "127.0.0.1:9")) == stands
