@@ -34,8 +34,8 @@ def run(case, rule=RULE):
 
     for number, given in enumerate(case["steps"]):
         step = case.get("defaults", {}) | given
-        for round in range(step.get("repeat", 1)):
-            name, exit = (step.get(key, "").replace("#", str(round)) for key in ("page", "exit"))
+        for turn in range(step.get("repeat", 1)):
+            name, exit = (step.get(key, "").replace("#", str(turn)) for key in ("page", "exit"))
             if name not in pages:
                 options = case.get("retries", rule.DEFAULT_RETRIES), step.get("usedRetries", 0)
                 page = pages[name] = rule.Retries(*options, is_robots_txt=name == "robots.txt")
@@ -65,7 +65,8 @@ def run(case, rule=RULE):
                     seen["leaseDelay"] = max(0, lease.until - sent.ended)
             seen |= {"isOpen": site.is_open, "fallbackAttempts": site.fallback_attempts(now)}
         expected = step.get("expect", {})
-        assert {key: seen[key] for key in expected} == expected, f"step {number}"
+        actual = {key: round(seen[key], 6) if isinstance(seen[key], float) else seen[key] for key in expected}
+        assert actual == expected, f"step {number}"
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
@@ -102,7 +103,7 @@ def load(trees, monkeypatch):
 
 def passes(rule):
     try:
-        for case in CASES:
+        for case in sorted(CASES, key=lambda case: sum(step.get("repeat", 1) for step in case["steps"])):
             run(case, rule)
     except (AssertionError, ArithmeticError, AttributeError, IndexError, NameError, TypeError, ValueError):
         return False

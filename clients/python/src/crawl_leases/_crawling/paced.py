@@ -25,7 +25,7 @@ URGENT_SECONDS = 3.0
 
 _KINDS = {Result.OK: Kind.OK, Result.BANNED: Kind.FORBIDDEN, Result.RATE_LIMITED: Kind.RATE_LIMITED}
 _VERDICTS = {
-    Owner.PROXY: (Verdict.BROKEN_PROXY, "the request has not reached the site"),
+    Owner.PROXY: (Verdict.BROKEN_PROXY, "the proxy has failed"),
     Owner.HOST: (Verdict.FAILING_HOST, "no exit gets a page from this host"),
     Owner.EXIT: (Verdict.PAUSED_EXIT, "the site refuses this exit"),
     Owner.PAGE: (Verdict.BAD_PAGE, "it has failed again and again, while other pages work"),
@@ -94,7 +94,7 @@ class PacedRule(Generic[R]):
         decision = self._keep_login(use, outcome, decision)
         if decision.pauses_exit:
             self._pause(failure)
-        self._tell(use, outcome, decision)
+        self._tell(use, control if control and decision.owner is Owner.PROXY else outcome, decision)
         page.failures.append(failure)
         page.failed_at, page.waits_until = failure.at, failure.at + (decision.delay or 0)
         page.retries = self._retries.used_retries(host)

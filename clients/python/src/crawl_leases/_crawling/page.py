@@ -49,7 +49,8 @@ class Page(PageState[R]):
     def is_held_back(self) -> bool:
         """Whether `take` waits for a backoff, or because the site refuses every exit."""
         now = monotonic()
-        return now < self.waits_until or self.site.host.holds_pages(now) or self.site.record.is_slowed_down
+        host = self.site.host
+        return now < self.waits_until or host.holds_pages(now) or host.interval > 0 or self.site.record.is_slowed_down
 
     def move(self, wanted: Wanted) -> None:
         """Its next attempts need another kind of lease."""

@@ -59,7 +59,8 @@ class PageState(Generic[R]):
         if gives_up and self.has_fallback:
             verdict, gives_up = Verdict.UNDECIDED if verdict == Verdict.BAD_PAGE else verdict, False
         self.crawl.on_verdict(verdict)
-        is_routine = verdict in (Verdict.UNDECIDED, Verdict.PAUSED_EXIT, Verdict.FAILING_HOST)
+        # The rule for failures logs its own warnings, at most once a minute.
+        is_routine = verdict is Verdict.UNDECIDED or (use.pacer is not None and verdict is not Verdict.BAD_PAGE)
         level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO
         reason += "; giving up" if gives_up else ""
         log.log(level, "%s: %s through %s: %s: %s", verdict, self.url, use.exit.name, outcome.answer, reason)

@@ -17,6 +17,9 @@ MAX_EXITS = 256
 BREAKER_FAILURES, BREAKER_PAGES = 64, 6
 #: A host that has never worked gets so many seconds to start. In a crawl with many dead hosts, that shrinks.
 START_SECONDS, SHORTEST_START = 15.0, 3.0
+#: The server learns no rate for gateways. So after IN_A_ROW of these statuses, the seconds between two attempts double
+#: within these bounds, and each success shortens them by this factor.
+OVERLOAD_STATUS, SHORTEST_INTERVAL, LONGEST_INTERVAL, SPEED_UP = (502, 504), 0.125, 1.0, 0.95
 #: The refused share is a moving average over about so many attempts.
 SHARE_ATTEMPTS = 100
 #: The attempts of a page in a fallback pool: usually, and if there is a reason to expect the page there.
@@ -50,6 +53,7 @@ class Streak:
     pages: int = 0
     time: Stopwatch = field(default_factory=Stopwatch)
     has_responded: bool = False
+    overloads: int = 0
     #: Whether its last response was a 429 or a 503, and whether it was a 429.
     is_busy: bool = False
     is_rate_limited: bool = False
@@ -82,6 +86,8 @@ class Host:
         self.refused_share = 0.0
         #: When a page last came through a fallback pool.
         self.rescued_at = -math.inf
+        #: The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
+        self.interval, self._slowed_at, self._next_start = 0.0, -math.inf, -math.inf
         self._exits: dict[str, ExitRecord] = {}
         self._attempts = self._dead_hosts = 0
         self._last_end = -math.inf
@@ -114,7 +120,8 @@ class Host:
 
     def _succeed(self, attempt: Attempt) -> None:
         if self.is_open:
-            self.recovered_at = attempt.ended
+            self.recovered_at, self.flaky_at = attempt.ended, -math.inf
+        self.interval = SPEED_UP * self.interval if self.interval > SHORTEST_INTERVAL / 8 else 0.0
         if self.streak.failures:
             self.streak = Streak()
         self.has_worked, self.worked_from = True, max(self.worked_from, attempt.started)
@@ -129,8 +136,16 @@ class Host:
         if attempt.kind not in (Kind.NO_TUNNEL, Kind.NO_RESPONSE):
             streak.has_responded, streak.is_rate_limited = True, attempt.kind is Kind.RATE_LIMITED
             streak.is_busy = attempt.asks_to_wait or attempt.status == 503
+        if attempt.is_gateway and attempt.kind is Kind.SERVER_ERROR and attempt.status in OVERLOAD_STATUS:
+            self._slow_down(attempt)
         if not self.is_open and self._should_open():
             streak.is_open, streak.probed_at = True, attempt.started
+
+    def _slow_down(self, attempt: Attempt) -> None:
+        self.streak.overloads += 1
+        if self.has_worked and self.streak.overloads >= IN_A_ROW and attempt.started > self._slowed_at:
+            self.interval = min(max(2 * self.interval, SHORTEST_INTERVAL), LONGEST_INTERVAL)
+            self._slowed_at = attempt.ended
 
     def blame(self, attempt: Attempt, now: float) -> None:
         """The page was not the cause of this failure."""
@@ -185,9 +200,12 @@ class Host:
         return self.is_open and not self.is_down and not self.is_rescued(now)
 
     def take_turn(self, now: float) -> float:
-        """Returns 0 if an attempt may start now, and otherwise the seconds until the next probe."""
+        """Returns 0 if an attempt may start now, and otherwise the seconds until it should ask again."""
         streak = self.streak
         if not self.holds_pages(now):
+            if now < self._next_start:
+                return self._next_start - now
+            self._next_start = now + self.interval
             return 0
         if now < streak.next_probe:
             return streak.next_probe - now

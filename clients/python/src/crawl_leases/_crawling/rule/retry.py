@@ -244,15 +244,20 @@ class Retries:
         same = sum(strike.status == attempt.status for strike in self._counted_strikes(host)) + 1
         if self._is_robots_txt:
             return attempt.kind is Kind.FORBIDDEN and same >= ROBOTS_TXT_STRIKES
-        # Errors without a response, captchas and the addresses of a gateway come and go.
-        if attempt.is_gateway or (attempt.status or 0) < 400 or attempt.has_rate or host.is_flaky(attempt.ended):
+        # Errors without a response and captchas come and go.
+        if (attempt.status or 0) < 400 or attempt.has_rate or host.is_flaky(attempt.ended):
             return False
-        return same >= (FORBIDDEN_STRIKES if attempt.status == host.forbidden_status else STRIKES)
+        if attempt.status == host.forbidden_status:
+            return same >= FORBIDDEN_STRIKES
+        return same >= STRIKES and not attempt.is_gateway
 
     def _free_strikes(self, host: Host, attempt: Attempt) -> int:
-        if not (attempt.is_gateway and attempt.is_refusal and host.is_flaky(attempt.ended)):
+        """How many of the page's refusals the banned addresses of a gateway can explain."""
+        if not (attempt.is_gateway and host.is_flaky(attempt.ended)):
             return 0
-        return math.floor(math.log(BAD_LUCK) / math.log(min(max(host.refused_share, BAD_LUCK), MAX_REFUSED_SHARE)))
+        share = min(max(host.refused_share, BAD_LUCK), MAX_REFUSED_SHARE)
+        refusals = sum(strike.is_refusal for strike in [*self._strikes[self._cleared :], attempt])
+        return min(refusals, math.floor(math.log(BAD_LUCK) / math.log(share)))
 
     def _is_confirmed(self, host: Host, attempt: Attempt) -> bool:
         """Whether other pages have served as the control: the exit of the last strike has worked since."""
@@ -266,7 +271,7 @@ class Retries:
 
     def _delay_after_strike(self, host: Host, attempt: Attempt) -> float:
         now, strikes = attempt.ended, len(self._strikes) - self._cleared
-        if attempt.is_gateway and not attempt.keeps_exit and host.is_flaky(now):
+        if attempt.is_gateway and attempt.is_refusal and not attempt.keeps_exit and host.is_flaky(now):
             return 0.0
         if attempt.asks_to_wait and (self._tries > 1 or attempt.keeps_exit):
             return max(1 + 2 * attempt.jitter, backoff(strikes + 1), attempt.asked_pause)
