@@ -66,7 +66,7 @@ impl ReportOverride {
                 self.failures = self.failures_with(url, failure);
                 self.active_since.get_or_insert(now);
             },
-            ProbeOutcome::TargetFailed(_) => {},
+            ProbeOutcome::AtConnectionLimit(_) | ProbeOutcome::TargetFailed(_) => {},
         }
     }
 
@@ -129,7 +129,7 @@ mod tests {
     fn reports_do_not_outweigh_failures_that_clients_may_not_notice() {
         let exit = "192.0.2.1".parse().unwrap();
         for failure in [
-            ProbeFailure::ProxyAuth,
+            ProbeFailure::ProxyAuth(None),
             ProbeFailure::TlsIntercepted("x".into()),
             ProbeFailure::UnexpectedContent("x".into()),
             ProbeFailure::ExitIpIsOwn(exit),

@@ -75,7 +75,7 @@ impl DirectProber {
         };
         tracing::debug!(%proxy, %url, %direct_failure, "the target fails without the proxy too");
         // The target sent the same wrong response through the proxy, so the proxy works.
-        if failure.is_wrong_response() && direct_failure == *failure {
+        if failure.is_same_wrong_response(&direct_failure) {
             return FailureOrigin::Target;
         }
         // If another target works, its probes decide about the proxy.

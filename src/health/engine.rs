@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
+use crawl_api::proxy::HealthCheck;
 use crawl_api::proxy_credentials::Credentials;
 use prometheus::Registry;
 use runtime_kit::Clock;
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::args::{Args, Error, Settings};
 use super::client_reports::ClientReports;
+use super::connection_limits::ConnectionLimits;
 use super::direct_probe::DirectProber;
 use super::download::Downloader;
 use super::geo::GeoIp;
@@ -81,6 +83,7 @@ impl Engine {
             direct_prober: DirectProber::new(prober.clone(), Arc::clone(&clock)),
             prober,
             client_reports,
+            connection_limits: ConnectionLimits::default(),
             clock,
         };
         let engine = Self {
@@ -95,6 +98,14 @@ impl Engine {
         self.probe_loops.prober.downloader()
     }
 
+    /// Host and port of a URL that this health check requests. An HTTPS URL comes first, because only its probe proves that an
+    /// HTTP proxy accepts a CONNECT for it.
+    pub(crate) fn probe_target(&self, check: &HealthCheck) -> Option<String> {
+        let urls = self.probe_loops.prober.urls(check).ok()?;
+        let url = urls.iter().min_by_key(|url| url.scheme() != "https")?;
+        Some(format!("{}:{}", url.host()?, url.port_or_known_default()?))
+    }
+
     /// Probes a proxy once with other credentials, and returns whether that succeeds. Its verdict does not change.
     pub(crate) async fn accepts(&self, uid: &str, credentials: Option<Credentials>) -> bool {
         self.probe_loops.try_credentials(uid, credentials).await
@@ -107,7 +118,7 @@ impl Engine {
         self.upsert_in_pool(proxy, None);
     }
 
-    /// Like [`Self::upsert`], with the name of the pool in whose metrics the probes count.
+    /// Like [`Self::upsert`], with the name of the proxy's pool. Its members share metrics, and a limit on connections.
     pub(crate) fn upsert_in_pool(&self, proxy: MonitoredProxy, pool: Option<&str>) {
         let now = self.probe_loops.clock.now();
         self.probe_loops.proxies.upsert(proxy, pool, now);

@@ -163,7 +163,7 @@ impl ProxyMetrics {
             return;
         };
         member.probed_at = ended.monotonic;
-        if failure == Some(&ProbeFailure::ProxyAuth) {
+        if matches!(outcome, ProbeOutcome::Failed(ProbeFailure::ProxyAuth(_))) {
             member.refused_at = Some(ended.monotonic);
         }
         if let Some(series) = member.series.as_mut().map(Arc::make_mut) {

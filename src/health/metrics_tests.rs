@@ -5,7 +5,7 @@ use super::*;
 use crate::health::geo::ExitLocation;
 use crate::health::probe_outcome::ProbeSuccess;
 
-const REFUSAL: ProbeOutcome = ProbeOutcome::Failed(ProbeFailure::ProxyAuth);
+const REFUSAL: ProbeOutcome = ProbeOutcome::Failed(ProbeFailure::ProxyAuth(None));
 const TIMEOUT: ProbeOutcome = ProbeOutcome::Failed(ProbeFailure::TimedOut);
 
 fn success(milliseconds: u64) -> ProbeOutcome {

@@ -9,7 +9,7 @@
 //! 1. `schedule` and `probe_slots` decide when it starts.
 //! 2. `probe` sends a request through the proxy; `probe/assertions` checks the response.
 //! 3. `direct_probe` repeats a failed request without the proxy: has the target failed?
-//! 4. `client_reports` decides whether traffic of clients outweighs the failure.
+//! 4. `connection_limits` and `client_reports` decide whether traffic of clients outweighs the failure.
 //! 5. **`thresholds` turns the proxy unhealthy after enough failures**, and healthy again.
 //! 6. `monitored_proxies` stores the verdict and publishes it to the controller.
 //!
@@ -18,6 +18,7 @@
 mod allowed_addresses;
 mod args;
 mod client_reports;
+mod connection_limits;
 mod direct_probe;
 mod download;
 mod engine;

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use super::client_reports::ReportOverride;
+use super::connection_limits::Refusal;
 use super::metrics::{Metrics, ProxyMetrics};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 use super::schedule::next_due;
@@ -26,8 +27,9 @@ use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy};
 
 /// A flapping verdict is published at most this often.
 const FLAPPING_PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
-/// A proxy that rejects its credentials is probed at most this often, because some vendors lock the
-/// account after several attempts. New credentials are tried without this delay.
+/// A refused login that has never worked is probed at most this often, because some vendors lock the account after
+/// several attempts. New credentials are tried without this backoff. So is a login that has worked, because its account
+/// is probably used up, and may get a top-up at any moment.
 const AUTH_RETRY_INTERVAL: Duration = Duration::from_mins(5);
 /// A proxy that is starting is probed at least this often.
 const STARTING_INTERVAL: Duration = Duration::from_secs(3);
@@ -50,6 +52,7 @@ pub(super) struct MonitoredProxies {
 
 struct Entry {
     proxy: MonitoredProxy,
+    pool: Option<String>,
     history: ProbeHistory,
     report_override: ReportOverride,
     published: HealthVerdict,
@@ -86,7 +89,12 @@ pub(super) struct FinishedProbe {
 }
 
 impl Entry {
-    fn new(mut proxy: MonitoredProxy, metrics: ProxyMetrics, now: Timestamp) -> Self {
+    fn new(
+        mut proxy: MonitoredProxy,
+        pool: Option<&str>,
+        metrics: ProxyMetrics,
+        now: Timestamp,
+    ) -> Self {
         let history = match proxy.initial_verdict.take() {
             Some(verdict) => ProbeHistory::starting_from(verdict),
             None => ProbeHistory::new(now),
@@ -94,6 +102,7 @@ impl Entry {
         Self {
             published: history.verdict().clone(),
             published_at: None,
+            pool: pool.map(Into::into),
             history,
             report_override: ReportOverride::default(),
             revision: 0,
@@ -112,6 +121,9 @@ impl Entry {
             || self.proxy.health_check != proxy.health_check
         {
             self.history.reset_counters();
+            if self.proxy.credentials != proxy.credentials {
+                self.history.note_new_login();
+            }
         } else {
             // These have no influence on a running probe.
             self.proxy.credentials_secret = proxy.credentials_secret;
@@ -155,13 +167,14 @@ impl MonitoredProxies {
         if let Some(entry) = entries.get_mut(&proxy.uid) {
             users.remove(&entry.proxy, entry.is_unhealthy());
             entry.metrics.set_pool(pool);
+            entry.pool = pool.map(Into::into);
             entry.update(proxy, now);
             users.add(&entry.proxy, entry.is_unhealthy());
             return;
         }
         let uid = proxy.uid.clone();
         let metrics = self.metrics.add(&proxy.proxy, pool);
-        let entry = Box::new(Entry::new(proxy, metrics, now));
+        let entry = Box::new(Entry::new(proxy, pool, metrics, now));
         users.add(&entry.proxy, entry.is_unhealthy());
         let signals = entry.signals.clone();
         entries.insert(uid.clone(), entry);
@@ -239,6 +252,24 @@ impl MonitoredProxies {
         })
     }
 
+    /// Describes the failure if a vendor's limit on connections could explain it.
+    pub(super) fn possible_connection_limit(
+        &self,
+        uid: &str,
+        failure: &ProbeFailure,
+    ) -> Option<Refusal> {
+        let entries = self.entries.lock();
+        let entry = entries.get(uid)?;
+        if entry.proxy.managed || entry.is_unhealthy() || !entry.history.login_has_worked() {
+            return None;
+        }
+        failure.may_be_connection_limit().then(|| Refusal {
+            namespace: entry.proxy.proxy.namespace.clone(),
+            account: entry.pool.as_deref().unwrap_or(uid).to_owned(),
+            kind_of_answer: failure.kind_of_answer(),
+        })
+    }
+
     /// Adds a probe to the history, unless its proxy was removed or changed in the meantime.
     pub(super) fn record(&self, uid: &str, revision: u64, probe: FinishedProbe) {
         let FinishedProbe {
@@ -284,11 +315,12 @@ impl MonitoredProxies {
             let HealthVerdict {
                 healthy,
                 reason,
+                message,
                 correlated_failure,
                 ..
             } = entry.history.verdict();
             let correlated = correlated_failure.as_ref().map(|failure| &failure.reason);
-            tracing::info!(proxy = %entry.proxy.proxy, uid, ?healthy, reason, correlated, "health changed");
+            tracing::info!(proxy = %entry.proxy.proxy, uid, ?healthy, reason, detail = message, correlated, "health changed");
         }
     }
 
@@ -309,8 +341,10 @@ impl MonitoredProxies {
         {
             return Some(next_due(uid, interval.min(STARTING_INTERVAL), now));
         }
-        let rejects_credentials = *outcome == ProbeOutcome::Failed(ProbeFailure::ProxyAuth)
-            && entry.history.verdict().reason == REASON_PROXY_AUTH_FAILED;
+        let rejects_credentials =
+            matches!(outcome, ProbeOutcome::Failed(ProbeFailure::ProxyAuth(_)))
+                && entry.history.verdict().reason == REASON_PROXY_AUTH_FAILED
+                && !entry.history.login_has_worked();
         let earliest = if rejects_credentials && interval < AUTH_RETRY_INTERVAL {
             now + AUTH_RETRY_INTERVAL
         } else {

@@ -13,6 +13,7 @@ use runtime_kit::Clock;
 use url::Url;
 
 use super::client_reports::{self, ClientReports};
+use super::connection_limits::ConnectionLimits;
 use super::direct_probe::{DirectProber, FailureOrigin};
 use super::geo::ExitLocation;
 use super::monitored_proxies::{FinishedProbe, MonitoredProxies, NextProbe, ProbeLoopSignals};
@@ -38,6 +39,7 @@ pub(super) struct ProbeLoops {
     pub(super) prober: Prober,
     pub(super) direct_prober: DirectProber,
     pub(super) client_reports: Arc<dyn ClientReports>,
+    pub(super) connection_limits: ConnectionLimits,
     pub(super) clock: Arc<dyn Clock>,
 }
 
@@ -171,7 +173,9 @@ impl ProbeLoops {
                 if origin == FailureOrigin::Unknown {
                     correlated_failure = Some(direct_probe_failed(&url));
                 }
-                if self
+                if self.is_at_connection_limit(proxy, &failure).await {
+                    ProbeOutcome::AtConnectionLimit(failure)
+                } else if self
                     .is_outweighed_by_reports(proxy, &url, &failure, ended)
                     .await
                 {
@@ -208,6 +212,19 @@ impl ProbeLoops {
             },
             Some(_) | None => Ok(success),
         }
+    }
+
+    async fn is_at_connection_limit(&self, proxy: &MonitoredProxy, failure: &ProbeFailure) -> bool {
+        let Some(refusal) = self.proxies.possible_connection_limit(&proxy.uid, failure) else {
+            return false;
+        };
+        let reported = self
+            .client_reports
+            .last_success(&proxy.proxy, &proxy.uid)
+            .await;
+        let interval = proxy.health_check.interval();
+        self.connection_limits
+            .explains(refusal, reported, interval, self.clock.now())
     }
 
     /// Reads client reports only if the verdict depends on them.

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crawl_api::conditions as reasons;
+use http::StatusCode;
 use url::Url;
 
 use super::geo::ExitLocation;
@@ -21,6 +22,8 @@ pub(crate) enum ProbeOutcome {
         failure: ProbeFailure,
         url: Url,
     },
+    /// The proxy refused the probe, probably because crawls use all connections that the vendor allows.
+    AtConnectionLimit(ProbeFailure),
     /// The target also fails without the proxy, so the probe says nothing about the proxy.
     TargetFailed(ProbeFailure),
 }
@@ -31,6 +34,7 @@ impl ProbeOutcome {
             Self::Succeeded { .. } => None,
             Self::Failed(failure)
             | Self::ContradictedByClients { failure, .. }
+            | Self::AtConnectionLimit(failure)
             | Self::TargetFailed(failure) => Some(failure),
         }
     }
@@ -48,10 +52,25 @@ pub(crate) struct ProbeSuccess {
     pub(crate) message: String,
 }
 
+/// An unwanted HTTP response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    /// See [`proxy_dial::quote_answer`]. It may contain a request ID, so compare [`ProbeFailure::kind_of_answer`] instead.
+    pub(crate) quotation: String,
+}
+
+impl From<StatusCode> for Answer {
+    fn from(status: StatusCode) -> Self {
+        let quotation = status.to_string();
+        Self { status, quotation }
+    }
+}
+
 /// Why a probe failed: one variant for each cause that has its own remedy.
 ///
-/// The text becomes the message of the Healthy condition. It contains no credentials, and nothing
-/// that differs between two equal failures: each change would write the status.
+/// The text becomes the message of the Healthy condition. It contains no password. Apart from an [`Answer`], it contains
+/// nothing that differs between two equal failures: each change would write the status.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProbeFailure {
     #[error("nothing listens on the proxy's port")]
@@ -67,22 +86,27 @@ pub(crate) enum ProbeFailure {
          addresses and to networks in its flag --allow-proxy-cidrs"
     )]
     AddressNotAllowed,
+    /// A SOCKS5 proxy gives no answer that could be quoted.
     #[error(
-        "the proxy rejects the credentials: check them in its list, or the Secret in spec.auth"
+        "the proxy refuses the login{}: check the account at the vendor, and the credentials in its list or in the \
+         Secret of spec.auth",
+        .0.as_ref().map(|answer| format!(" with {}", answer.quotation)).unwrap_or_default()
     )]
-    ProxyAuth,
+    ProxyAuth(Option<Answer>),
     #[error("the TLS handshake with the proxy failed: {0}")]
     ProxyTls(String),
     #[error("the proxy cannot reach the probe's target: {0}")]
     TargetUnreachable(String),
+    #[error("the proxy answers CONNECT with {}", .0.quotation)]
+    TunnelRefused(Answer),
     #[error("the certificate received through the proxy is not the target's: {0}")]
     TlsIntercepted(String),
     #[error("the TLS handshake with the target failed: {0}")]
     Tls(String),
     #[error("the proxy accepted the connection, but no response arrived in time")]
     TimedOut,
-    #[error("the response has status {0}, which is not in expectedStatusCodes")]
-    UnexpectedStatus(u16),
+    #[error("the response has status {}, which is not in expectedStatusCodes", .0.quotation)]
+    UnexpectedStatus(Answer),
     #[error("the response is not the target's: {0}")]
     UnexpectedContent(String),
     #[error("the exit IP is {seen}, expected {expected}")]
@@ -111,8 +135,10 @@ impl ProbeFailure {
             Self::ConnectAborted(_) => reasons::REASON_CONNECT_ABORTED,
             Self::Connect(_) => reasons::REASON_CONNECT_FAILED,
             Self::AddressNotAllowed => reasons::REASON_ADDRESS_NOT_ALLOWED,
-            Self::ProxyAuth => reasons::REASON_PROXY_AUTH_FAILED,
-            Self::TargetUnreachable(_) => reasons::REASON_TARGET_UNREACHABLE,
+            Self::ProxyAuth(_) => reasons::REASON_PROXY_AUTH_FAILED,
+            Self::TargetUnreachable(_) | Self::TunnelRefused(_) => {
+                reasons::REASON_TARGET_UNREACHABLE
+            },
             Self::TlsIntercepted(_) => reasons::REASON_TLS_INTERCEPTED,
             Self::ProxyTls(_) => reasons::REASON_PROXY_TLS_FAILED,
             Self::Tls(_) => reasons::REASON_TLS_FAILED,
@@ -149,13 +175,14 @@ impl ProbeFailure {
             | Self::Connect(_)
             | Self::ProxyTls(_)
             | Self::TargetUnreachable(_)
+            | Self::TunnelRefused(_)
             | Self::TlsIntercepted(_)
             | Self::Tls(_)
             | Self::TimedOut
             | Self::UnexpectedStatus(_)
             | Self::UnexpectedContent(_) => true,
             Self::AddressNotAllowed
-            | Self::ProxyAuth
+            | Self::ProxyAuth(_)
             | Self::WrongExitIp { .. }
             | Self::ExitIpIsOwn(_)
             | Self::GeoMismatch { .. }
@@ -172,10 +199,11 @@ impl ProbeFailure {
             | Self::ConnectAborted(_)
             | Self::Connect(_)
             | Self::TargetUnreachable(_)
+            | Self::TunnelRefused(_)
             | Self::TimedOut
             | Self::UnexpectedStatus(_) => true,
             Self::AddressNotAllowed
-            | Self::ProxyAuth
+            | Self::ProxyAuth(_)
             | Self::ProxyTls(_)
             | Self::TlsIntercepted(_)
             | Self::Tls(_)
@@ -193,16 +221,50 @@ impl ProbeFailure {
         self.may_come_from_target()
     }
 
-    /// Whether a response arrived, but the wrong one.
-    pub(crate) fn is_wrong_response(&self) -> bool {
-        matches!(self, Self::UnexpectedStatus(_) | Self::UnexpectedContent(_))
+    /// Whether both probes got a response, and it was wrong in the same way.
+    pub(crate) fn is_same_wrong_response(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::UnexpectedStatus(ours), Self::UnexpectedStatus(theirs)) => {
+                ours.status == theirs.status
+            },
+            (Self::UnexpectedContent(_), _) => self == other,
+            _ => false,
+        }
     }
 
-    /// Whether only a changed Proxy or Secret can help, not another machine or more time.
+    fn answer(&self) -> Option<&Answer> {
+        match self {
+            Self::ProxyAuth(answer) => answer.as_ref(),
+            Self::TunnelRefused(answer) | Self::UnexpectedStatus(answer) => Some(answer),
+            _ => None,
+        }
+    }
+
+    /// The status and the plain words after it, which leaves out headers and request IDs. It is empty without an answer.
+    pub(crate) fn kind_of_answer(&self) -> String {
+        let Some(Answer { status, quotation }) = self.answer() else {
+            return String::new();
+        };
+        let is_plain = |word: &&str| {
+            word.chars()
+                .all(|it| it.is_alphabetic() || "_-,.:".contains(it))
+        };
+        let phrase: Vec<_> = quotation.split(' ').skip(1).take_while(is_plain).collect();
+        format!("{} {}", status.as_str(), phrase.join(" "))
+    }
+
+    /// Whether vendors answer in this way when an account has too many connections. A 502 or 503 does not count, because
+    /// dead exits get these too.
+    pub(crate) fn may_be_connection_limit(&self) -> bool {
+        let status = self.answer().map(|answer| answer.status);
+        matches!(self, Self::ProxyAuth(_)) || status == Some(StatusCode::TOO_MANY_REQUESTS)
+    }
+
+    /// Whether only a changed Proxy, Secret or account can help, not another machine or more time.
     pub(crate) fn needs_configuration_change(&self) -> bool {
         matches!(
             self,
-            Self::AddressNotAllowed | Self::ProxyAuth | Self::InvalidCheck(_)
+            Self::AddressNotAllowed | Self::ProxyAuth(_) | Self::InvalidCheck(_)
         )
     }
 }

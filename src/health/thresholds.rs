@@ -95,6 +95,14 @@ pub(crate) struct ProbeHistory {
     verdict: HealthVerdict,
     successes_in_a_row: u32,
     failures_in_a_row: u32,
+    /// The refusals since the last success that were put down to the vendor's limit on connections.
+    refusals_at_limit: u32,
+    /// The kind of answer that the latest failures had, and how many in a row had it.
+    latest_answers: (String, u32),
+    /// The kind of answer that the verdict's message quotes.
+    quoted_answer: String,
+    /// The credentials have changed, and no probe has succeeded since.
+    login_is_new: bool,
     /// The reason of the latest failures, and how many in a row had it.
     latest_failures: Option<(&'static str, u32)>,
     /// The reason of the failure that made the proxy unhealthy. The verdict may have
@@ -130,6 +138,10 @@ impl ProbeHistory {
         Self {
             successes_in_a_row: 0,
             failures_in_a_row: 0,
+            refusals_at_limit: 0,
+            latest_answers: (String::new(), 0),
+            quoted_answer: String::new(),
+            login_is_new: false,
             latest_failures: None,
             unhealthy_cause: None,
             message_is_outdated: true,
@@ -156,11 +168,22 @@ impl ProbeHistory {
         time.try_into().unwrap_or_default()
     }
 
+    /// Whether a probe has succeeded with the present credentials. The latency says so, because it survives a restart.
+    pub(crate) fn login_has_worked(&self) -> bool {
+        self.verdict.latency.is_some() && !self.login_is_new
+    }
+
+    pub(crate) fn note_new_login(&mut self) {
+        self.login_is_new = true;
+    }
+
     /// Counts from 0 again, because the health check has changed. The verdict stays.
     pub(crate) fn reset_counters(&mut self) {
         self.successes_in_a_row = 0;
         self.failures_in_a_row = 0;
+        self.refusals_at_limit = 0;
         self.latest_failures = None;
+        self.quoted_answer.clear();
         self.message_is_outdated = true;
         self.check_has_changed = true;
     }
@@ -177,14 +200,18 @@ impl ProbeHistory {
             ProbeOutcome::Succeeded { success, latency } => {
                 self.record_success(success, *latency, thresholds, at)
             },
-            ProbeOutcome::Failed(failure) => self.record_failure(failure, url, thresholds, at),
+            ProbeOutcome::Failed(failure) => {
+                // The latency of an earlier login must not pass for a success of this one.
+                let lost_latency = self.login_is_new && self.verdict.latency.take().is_some();
+                self.record_failure(failure, url, thresholds, at) || lost_latency
+            },
+            ProbeOutcome::AtConnectionLimit(failure) => {
+                self.record_refusal_at_limit(failure, thresholds)
+            },
             ProbeOutcome::ContradictedByClients { failure, url } => {
                 self.record_contradicted_failure(failure, url)
             },
-            ProbeOutcome::TargetFailed(failure) => self.set_undecided_message(format!(
-                "{UNDECIDED}; the probe's target fails without the proxy too: {}",
-                failure.describe(url)
-            )),
+            ProbeOutcome::TargetFailed(failure) => self.record_target_failure(failure, url),
         };
         self.check_has_changed = false;
         let was_flapping = self.verdict.flapping;
@@ -215,7 +242,12 @@ impl ProbeHistory {
             let is_known = self.verdict.reason == reason
                 && self.unhealthy_cause.is_none_or(|known| known == cause);
             let is_outdated = self.check_has_changed && self.verdict.message != message;
-            // Causes that alternate would write the status after each probe.
+            // Causes that alternate, or request IDs in the answers, would write the status after each probe.
+            let (answer, with_same_answer) = &self.latest_answers;
+            let is_known = is_known
+                && (*answer == self.quoted_answer
+                    || *with_same_answer < thresholds.failures.max(2)
+                    || self.verdict.message == message);
             if !is_outdated && (is_known || with_same_reason < thresholds.failures) {
                 return false;
             }
@@ -230,9 +262,35 @@ impl ProbeHistory {
             self.set_healthy(false, at);
         }
         self.unhealthy_cause = Some(cause);
+        self.quoted_answer = failure.kind_of_answer();
         self.verdict.reason = reason.into();
         self.verdict.message = message;
         true
+    }
+
+    /// Keeps the proxy healthy. The verdict says so once the refusals would have made it unhealthy.
+    fn record_refusal_at_limit(&mut self, failure: &ProbeFailure, thresholds: Thresholds) -> bool {
+        self.refusals_at_limit = self.refusals_at_limit.saturating_add(1);
+        if self.refusals_at_limit < thresholds.failures {
+            return false;
+        }
+        self.set_traffic_reported(format!(
+            "clients report successful traffic through this account, so it has probably reached the vendor's limit on \
+             connections. The proxy counts as healthy although {failure}"
+        ))
+    }
+
+    /// Only a proxy without a verdict shows such a failure, and only once for each kind of answer.
+    fn record_target_failure(&mut self, failure: &ProbeFailure, url: Option<&Url>) -> bool {
+        let answer = failure.kind_of_answer();
+        if self.verdict.healthy.is_some() || !answer.is_empty() && answer == self.quoted_answer {
+            return false;
+        }
+        self.quoted_answer = answer;
+        self.set_undecided_message(format!(
+            "{UNDECIDED}; the probe's target fails without the proxy too: {}",
+            failure.describe(url)
+        ))
     }
 
     /// The reason and message of the Healthy condition.
@@ -269,6 +327,8 @@ impl ProbeHistory {
         at: ProbeTime,
     ) -> bool {
         self.failures_in_a_row = 0;
+        self.refusals_at_limit = 0;
+        self.login_is_new = false;
         self.latest_failures = None;
         self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
         let message_was_outdated = std::mem::take(&mut self.message_is_outdated);
@@ -336,15 +396,19 @@ impl ProbeHistory {
     /// Keeps the proxy healthy. The verdict changes at the first such failure only.
     fn record_contradicted_failure(&mut self, failure: &ProbeFailure, url: &Url) -> bool {
         self.count_failure(failure);
+        self.set_traffic_reported(format!(
+            "clients report successful traffic, so the proxy counts as healthy although probes of \
+             {url} fail: {failure}"
+        ))
+    }
+
+    fn set_traffic_reported(&mut self, message: String) -> bool {
         self.message_is_outdated = true;
         if self.verdict.reason == REASON_TRAFFIC_REPORTED {
             return false;
         }
         self.verdict.reason = REASON_TRAFFIC_REPORTED.into();
-        self.verdict.message = format!(
-            "clients report successful traffic, so the proxy counts as healthy although probes of \
-             {url} fail: {failure}"
-        );
+        self.verdict.message = message;
         true
     }
 
@@ -382,6 +446,16 @@ impl ProbeHistory {
     fn count_failure(&mut self, failure: &ProbeFailure) -> u32 {
         self.successes_in_a_row = 0;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        if failure.may_be_connection_limit() {
+            // The refusals have outlasted the traffic, so the earlier ones were real too.
+            let earlier = std::mem::take(&mut self.refusals_at_limit);
+            self.failures_in_a_row = self.failures_in_a_row.saturating_add(earlier);
+        }
+        let answer = failure.kind_of_answer();
+        if self.latest_answers.0 != answer {
+            self.latest_answers = (answer, 0);
+        }
+        self.latest_answers.1 = self.latest_answers.1.saturating_add(1);
         let reason = failure.reason();
         let with_same_reason = match self.latest_failures {
             Some((latest, count)) if latest == reason => count.saturating_add(1),

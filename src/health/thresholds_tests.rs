@@ -62,8 +62,10 @@ fn record_all(history: &mut ProbeHistory, thresholds: Thresholds, probes: &str) 
         let outcome = match probe {
             '+' => success(10),
             'r' => ProbeOutcome::Failed(ProbeFailure::ConnectionRefused),
-            'a' => ProbeOutcome::Failed(ProbeFailure::ProxyAuth),
-            't' => ProbeOutcome::TargetFailed(ProbeFailure::UnexpectedStatus(503)),
+            'a' => ProbeOutcome::Failed(ProbeFailure::ProxyAuth(None)),
+            't' => ProbeOutcome::TargetFailed(ProbeFailure::UnexpectedStatus(
+                http::StatusCode::SERVICE_UNAVAILABLE.into(),
+            )),
             other => panic!("{other}"),
         };
         let changed = history.record(&outcome, None, thresholds, at(10 * index));
@@ -272,7 +274,7 @@ fn more_than_five_changes_in_ten_minutes_are_flapping() {
 #[test]
 fn without_a_success_the_reason_becomes_probe_never_succeeded_after_the_timeout() {
     let fails = ProbeOutcome::Failed(ProbeFailure::ConnectionRefused);
-    let refused = ProbeOutcome::Failed(ProbeFailure::ProxyAuth);
+    let refused = ProbeOutcome::Failed(ProbeFailure::ProxyAuth(None));
     let mut history = new();
     for second in [0, 30, 60] {
         history.record(&fails, None, THREE_ONE, at(second));
@@ -409,7 +411,9 @@ fn a_restart_neither_ends_nor_extends_the_start_period() {
 
 #[test]
 fn a_failure_names_the_url_of_the_present_health_check() {
-    let fails = ProbeOutcome::Failed(ProbeFailure::UnexpectedStatus(403));
+    let fails = ProbeOutcome::Failed(ProbeFailure::UnexpectedStatus(
+        http::StatusCode::FORBIDDEN.into(),
+    ));
     let [a, b] = ["https://a.example/", "https://b.example/"].map(|url| Url::parse(url).unwrap());
     let mut history = new();
     for second in 0..3 {

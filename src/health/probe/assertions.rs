@@ -40,8 +40,8 @@ impl Assertions {
         url: &Url,
         response: &TargetResponse,
     ) -> Result<ProbeSuccess, ProbeFailure> {
-        if response.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
-            return Err(ProbeFailure::ProxyAuth);
+        if response.head.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+            return Err(ProbeFailure::ProxyAuth(Some(response.head.clone())));
         }
         let expect = check.expect.as_ref();
         // Skipping the assertion would report a proxy as healthy that may be in the wrong country.
@@ -99,8 +99,8 @@ fn read_exit_ip(
     echo: &EchoTargets,
     response: &TargetResponse,
 ) -> Result<IpAddr, ProbeFailure> {
-    if response.status != StatusCode::OK {
-        return Err(ProbeFailure::UnexpectedStatus(response.status.as_u16()));
+    if response.head.status != StatusCode::OK {
+        return Err(ProbeFailure::UnexpectedStatus(response.head.clone()));
     }
     let parsed: EchoResponse = serde_json::from_slice(&response.body).map_err(|_| {
         ProbeFailure::UnexpectedContent("it does not have the format of an echo target".into())
@@ -145,9 +145,9 @@ fn verify_plain(
     url: &Url,
     response: &TargetResponse,
 ) -> Result<(), ProbeFailure> {
-    let status = response.status.as_u16();
+    let status = response.head.status.as_u16();
     if !check.expected_status_codes.contains(&status) {
-        return Err(ProbeFailure::UnexpectedStatus(status));
+        return Err(ProbeFailure::UnexpectedStatus(response.head.clone()));
     }
     if url.path().ends_with("/generate_204") && !response.body.is_empty() {
         return Err(ProbeFailure::UnexpectedContent(
@@ -212,7 +212,7 @@ mod tests {
 
     fn response(status: u16, body: &str) -> TargetResponse {
         TargetResponse {
-            status: StatusCode::from_u16(status).unwrap(),
+            head: StatusCode::from_u16(status).unwrap().into(),
             body: body.to_owned().into(),
             body_is_truncated: false,
         }

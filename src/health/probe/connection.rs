@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 
 use super::http_client::Target;
 use crate::health::allowed_addresses::AllowedAddresses;
-use crate::health::probe_outcome::ProbeFailure;
+use crate::health::probe_outcome::{Answer, ProbeFailure};
 
 /// A connection with any layers: TCP, TLS, a tunnel.
 pub(super) type BoxedStream = Box<dyn Stream>;
@@ -94,7 +94,8 @@ pub(super) async fn connect(
 
 /// `host` is that of the proxy.
 pub(super) fn dial_failure(error: proxy_dial::Error, host: &str) -> ProbeFailure {
-    use proxy_dial::Error;
+    use proxy_dial::{Error, Fault, TunnelRefusal};
+    let is_about_login = error.fault() == Fault::Credentials;
     match error {
         Error::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             ProbeFailure::ConnectionRefused
@@ -109,13 +110,18 @@ pub(super) fn dial_failure(error: proxy_dial::Error, host: &str) -> ProbeFailure
             limit_exceeded(&source).unwrap_or(ProbeFailure::ConnectAborted(step))
         },
         Error::InvalidResponse(why) => ProbeFailure::UnexpectedContent(why.into()),
-        Error::Refused { .. } if error.fault() == proxy_dial::Fault::Credentials => {
-            ProbeFailure::ProxyAuth
+        Error::Refused {
+            status,
+            answer: quotation,
+        } if is_about_login => ProbeFailure::ProxyAuth(Some(Answer { status, quotation })),
+        Error::Refused {
+            status,
+            answer: quotation,
+        } => ProbeFailure::TunnelRefused(Answer { status, quotation }),
+        Error::TargetRefused(TunnelRefusal::Http(status)) => {
+            ProbeFailure::TunnelRefused(status.into())
         },
-        Error::Refused { answer, .. } => {
-            ProbeFailure::TargetUnreachable(format!("it answers CONNECT with {answer}"))
-        },
-        Error::CredentialsRefused => ProbeFailure::ProxyAuth,
+        Error::CredentialsRefused => ProbeFailure::ProxyAuth(None),
         Error::CredentialsUnusable(why) => ProbeFailure::InvalidCheck(why.into()),
         Error::TargetRefused(refusal) => ProbeFailure::TargetUnreachable(refusal.to_string()),
     }

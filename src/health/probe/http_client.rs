@@ -4,16 +4,17 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use http::{Request, Response, StatusCode, Uri, header};
+use http::{Request, Response, Uri, header};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
+use hyper::ext::ReasonPhrase;
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use url::{Host, Url};
 
 use super::connection::{BoxedStream, limit_exceeded};
-use crate::health::probe_outcome::ProbeFailure;
+use crate::health::probe_outcome::{Answer, ProbeFailure};
 use crawl_api::proxy_credentials::Credentials;
 
 /// The rest of a longer body is not read.
@@ -30,7 +31,7 @@ pub(super) struct Target {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TargetResponse {
-    pub(super) status: StatusCode,
+    pub(super) head: Answer,
     /// At most the first 64 KiB.
     pub(super) body: Bytes,
     pub(super) body_is_truncated: bool,
@@ -38,11 +39,11 @@ pub(super) struct TargetResponse {
 
 /// The form of the request target (RFC 9112, section 3.2).
 #[derive(Clone, Copy)]
-pub(super) enum RequestForm<'a> {
+pub(super) enum RequestForm {
     /// Only path and query, for requests that the target itself receives.
     Origin,
-    /// The whole URL, for requests that an HTTP proxy forwards. The credentials are for the proxy.
-    Absolute(Option<&'a Credentials>),
+    /// The whole URL, for requests that an HTTP proxy forwards.
+    Absolute,
 }
 
 impl Target {
@@ -86,17 +87,19 @@ impl Target {
     }
 }
 
+/// `credentials` are those of the proxy. Only a request in the absolute form contains them.
 pub(super) async fn get(
     stream: BoxedStream,
     target: &Target,
-    form: RequestForm<'_>,
+    form: RequestForm,
+    credentials: Option<&Credentials>,
 ) -> Result<TargetResponse, ProbeFailure> {
     let host = target.url.port().map_or_else(
         || target.host.to_string(),
         |port| format!("{}:{port}", target.host),
     );
     let uri = match form {
-        RequestForm::Absolute(_) => target.uri.clone(),
+        RequestForm::Absolute => target.uri.clone(),
         RequestForm::Origin => target
             .uri
             .path_and_query()
@@ -112,7 +115,7 @@ pub(super) async fn get(
         .header(header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
         .map_err(|error| ProbeFailure::InvalidCheck(error.to_string()))?;
-    if let RequestForm::Absolute(Some(credentials)) = form {
+    if let (RequestForm::Absolute, Some(credentials)) = (form, credentials) {
         let value = proxy_dial::basic_auth(credentials)
             .map_err(|error| ProbeFailure::InvalidCheck(error.to_string()))?;
         request
@@ -129,14 +132,17 @@ pub(super) async fn get(
             .send_request(request)
             .await
             .map_err(|error| http_failure(&error))?;
-        read_response(response)
+        read_response(response, credentials)
             .await
             .map_err(|error| http_failure(&error))
     };
     run_with_connection(exchange, connection).await
 }
 
-async fn read_response(response: Response<Incoming>) -> Result<TargetResponse, hyper::Error> {
+async fn read_response(
+    response: Response<Incoming>,
+    credentials: Option<&Credentials>,
+) -> Result<TargetResponse, hyper::Error> {
     let (head, mut incoming) = response.into_parts();
     let mut body = Vec::new();
     let mut body_is_truncated = false;
@@ -150,8 +156,13 @@ async fn read_response(response: Response<Incoming>) -> Result<TargetResponse, h
             break;
         }
     }
+    let reason = head.extensions.get::<ReasonPhrase>();
+    let reason = reason.map(ReasonPhrase::as_bytes).unwrap_or_default();
     Ok(TargetResponse {
-        status: head.status,
+        head: Answer {
+            status: head.status,
+            quotation: proxy_dial::quote_answer(head.status, reason, &head.headers, credentials),
+        },
         body: body.into(),
         body_is_truncated,
     })

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crawl_api::endpoint::Scheme;
 use crawl_api::proxy::{Expectations, HealthCheck};
+use crawl_api::proxy_credentials::Credentials;
 use data_encoding::HEXLOWER;
 use proxy_dial::Connection;
 use runtime_kit::Clock;
@@ -181,7 +182,7 @@ impl Prober {
         // Echo targets come from --echo-url, other URLs from users.
         let allowed = nonce.is_none().then_some(&self.allowed_addresses);
         let stream = connection::connect(&host, target.port(), allowed).await?;
-        self.get(Box::new(stream), &target).await
+        self.get(Box::new(stream), &target, None).await
     }
 
     async fn request_through(
@@ -199,13 +200,13 @@ impl Prober {
         let started = Connection::start(stream, endpoint, &self.tls_to_proxies).await;
         let mut stream = Box::new(started.map_err(failure)?);
         if endpoint.scheme != Scheme::Socks5 && !target.is_https() {
-            return http_client::get(stream, &target, RequestForm::Absolute(credentials)).await;
+            return http_client::get(stream, &target, RequestForm::Absolute, credentials).await;
         }
         let opened = stream
             .open_tunnel(&target.tunnel_target()?, credentials)
             .await;
         opened.map_err(failure)?;
-        self.get(stream, &target).await
+        self.get(stream, &target, credentials).await
     }
 
     /// Sends a GET on a connection that ends at the target.
@@ -213,13 +214,14 @@ impl Prober {
         &self,
         stream: BoxedStream,
         target: &Target,
+        credentials: Option<&Credentials>,
     ) -> Result<TargetResponse, ProbeFailure> {
         let stream = if target.is_https() {
             connection::tls_to_target(&self.tls_to_targets, stream, target).await?
         } else {
             stream
         };
-        http_client::get(stream, target, RequestForm::Origin).await
+        http_client::get(stream, target, RequestForm::Origin, credentials).await
     }
 }
 

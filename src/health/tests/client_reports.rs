@@ -1,5 +1,6 @@
 //! Client reports while probes fail.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -16,6 +17,8 @@ use crate::health::{ClientReports, HealthVerdict, MonitoredProxy};
 #[derive(Default)]
 pub(super) struct FakeReports {
     last_success: Mutex<Option<Timestamp>>,
+    /// These proxies have a time of their own.
+    pub(super) by_uid: Mutex<HashMap<String, Timestamp>>,
     reads: Mutex<usize>,
 }
 
@@ -24,7 +27,8 @@ impl ClientReports for FakeReports {
     async fn last_success(&self, proxy: &ObjectRef<Proxy>, uid: &str) -> Option<Timestamp> {
         assert_eq!(proxy.name, uid, "in these tests, name and UID are equal");
         *self.reads.lock() += 1;
-        *self.last_success.lock()
+        let own = self.by_uid.lock().get(uid).copied();
+        own.or(*self.last_success.lock())
     }
 }
 

@@ -290,7 +290,7 @@ async fn read_field(stream: &mut TcpStream, has_version: bool) -> std::io::Resul
     Ok(bytes)
 }
 
-async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
+pub(super) async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Vec<u8>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await?);

@@ -11,6 +11,7 @@ mod fake_proxies;
 mod gateways;
 mod latency;
 mod protocol_errors;
+mod vendor_refusals;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use runtime_kit::plural::count;
 
 use super::finding::{Finding, Level, Remedy, Topic};
-use super::next_step::next_proxy_step;
+use super::next_step::{next_proxy_step, refuses_proven_login};
 use super::remedies::{
     FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, provisioning_remedy, withheld_remedy,
 };
@@ -177,7 +177,7 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
             let condition = proxy.condition(type_)?;
             let reason = condition.reason.as_str();
             let is_new = account_level(reason).is_none() && !usual.contains(&reason);
-            let key = &proxy.spec.provider;
+            let key = (&proxy.spec.provider, refuses_proven_login(proxy));
             (condition.status == "False" && is_new)
                 .then(|| (key, Scope::of_proxy(proxy), condition))
         }))

@@ -140,6 +140,14 @@ impl NextStep {
     }
 }
 
+/// Whether a vendor refuses a login with which a probe has succeeded. Only such a probe leaves a latency in the status.
+pub(super) fn refuses_proven_login(proxy: &Proxy) -> bool {
+    let latency = proxy.status.as_ref().and_then(|it| it.latency_milliseconds);
+    let healthy = proxy.condition(c::HEALTHY);
+    let is_refused = healthy.is_some_and(|it| it.reason == c::REASON_PROXY_AUTH_FAILED);
+    is_refused && latency.is_some() && !proxy.is_managed()
+}
+
 fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     let Some(healthy) = find(conditions, c::HEALTHY).filter(|healthy| healthy.status != "True")
     else {
@@ -152,12 +160,20 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     if healthy.status == "Unknown" {
         return next("the first probes run", None);
     }
+    if refuses_proven_login(proxy) {
+        return next(
+            "this login has worked before, so check the account at the vendor: its traffic may be used up, it may have \
+             too many connections, or its password may have changed. Probes continue, and notice when it works again",
+            None,
+        );
+    }
     let is_listed = proxy.pool().is_some()
         && !proxy.is_managed()
         && proxy.credentials_secret() == Some(generated_secret_name(&proxy.name_any()));
     if healthy.reason == c::REASON_PROXY_AUTH_FAILED && is_listed {
         return next(
-            "the proxy refuses the login in its pool's list. Correct the list, or wait for its next download",
+            "the login in its pool's list has never worked. Correct the list, wait for its next download, or check the \
+             account at the vendor",
             None,
         );
     }
@@ -339,6 +355,16 @@ mod tests {
             "{next:?}"
         );
         assert_eq!(next.at, None);
+    }
+
+    #[test]
+    fn a_refused_login_that_has_worked_points_to_the_account() {
+        let mut refused = proxy(&[CREATED, (c::HEALTHY, false, c::REASON_PROXY_AUTH_FAILED)]);
+        refused.spec.mode = crawl_api::proxy::Mode::External;
+        let advice = |proxy: &Proxy| next_proxy_step(proxy).action.to_string();
+        assert!(advice(&refused).contains("correct the Secret"));
+        refused.status.as_mut().unwrap().latency_milliseconds = Some(800);
+        assert!(advice(&refused).starts_with("this login has worked before"));
     }
 
     #[test]

@@ -1,0 +1,47 @@
+//! Recognises that crawls use all connections that a vendor allows, so that it refuses our probes.
+//!
+//! Each vendor has its own words for that, so we compare proxies instead. If a proxy carries traffic although its probes are
+//! refused, that refusal says nothing about the proxies of its pool. A line that is really refused still becomes unhealthy,
+//! because the lines with traffic pass their probes or get another answer.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crawl_api::proxy_endpoint::REPORT_STEP;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+/// One way in which a vendor refuses the probes of one account.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Refusal {
+    pub(super) namespace: Option<String>,
+    /// The name of the pool, or the UID of a proxy without a pool.
+    pub(super) account: String,
+    pub(super) kind_of_answer: String,
+}
+
+/// Until when each refusal counts as a limit on connections.
+#[derive(Default)]
+pub(super) struct ConnectionLimits(Mutex<HashMap<Refusal, Timestamp>>);
+
+impl ConnectionLimits {
+    /// Whether a limit explains the refusal of a probe. `last_success` is the time of the latest successful traffic through
+    /// the refused proxy.
+    pub(super) fn explains(
+        &self,
+        refusal: Refusal,
+        last_success: Option<Timestamp>,
+        interval: Duration,
+        now: Timestamp,
+    ) -> bool {
+        // The evidence must last until the next probe of that proxy, although reports arrive late and are stored in steps.
+        let ours = last_success.and_then(|time| time.checked_add(interval + REPORT_STEP * 2).ok());
+        let mut limits = self.0.lock();
+        limits.retain(|_, until| now < *until);
+        let Some(until) = ours.max(limits.get(&refusal).copied()) else {
+            return false;
+        };
+        limits.insert(refusal, until);
+        now < until
+    }
+}

@@ -1,0 +1,221 @@
+//! A vendor that refuses probes, because an account is used up or has reached its limit on connections.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime_kit::Clock;
+use tokio::io::AsyncWriteExt;
+
+use super::{Harness, credentials, fake_proxies, http_endpoint, proxy_with_url, until};
+use crate::health::{HealthVerdict, MonitoredProxy};
+
+const WORKS: &str = "204 No Content";
+const USED_UP: &str = "407 TRAFFIC_EXHAUSTED";
+const TOO_MANY: &str = "407 THREADS_EXHAUSTED";
+const LINES: [&str; 3] = ["busy", "idle", "other"];
+
+/// A pool of three lines that have worked. The vendor puts a request ID into each answer.
+struct Vendor {
+    harness: Harness,
+    lines: Vec<MonitoredProxy>,
+    /// A restart resets the count of ended probes, but not that of started ones.
+    probes_before_restart: u64,
+    answers: Arc<Mutex<HashMap<&'static str, &'static str>>>,
+}
+
+impl Vendor {
+    async fn new() -> Self {
+        let harness = Harness::with_capacity(1000).await;
+        let url = harness.http_target().await;
+        let answers = Arc::new(Mutex::new(HashMap::from(LINES.map(|uid| (uid, WORKS)))));
+        let mut lines = Vec::new();
+        for uid in LINES {
+            let answers = Arc::clone(&answers);
+            let (address, _) = fake_proxies::proxy(move |mut stream| {
+                let (status, id) = (answers.lock()[uid], rand::random::<u64>());
+                async move {
+                    fake_proxies::read_head(&mut stream).await?;
+                    let head =
+                        format!("HTTP/1.1 {status}\r\nX-Error: s3cret in request {id}\r\n\r\n");
+                    stream.write_all(head.as_bytes()).await
+                }
+            })
+            .await;
+            let mut line = proxy_with_url(uid, http_endpoint(address), &url);
+            line.credentials = Some(credentials("s3cret"));
+            line.health_check.failure_threshold = 3;
+            // A probe that starts while the clock jumps must not time out.
+            line.health_check.timeout_seconds = 300;
+            lines.push(line);
+        }
+        let vendor = Self {
+            harness,
+            lines,
+            probes_before_restart: 0,
+            answers,
+        };
+        vendor.upsert().await;
+        vendor.rounds(1).await;
+        assert_eq!(vendor.healthy(), LINES);
+        vendor
+    }
+
+    async fn upsert(&self) {
+        for line in &self.lines {
+            self.harness
+                .engine
+                .upsert_in_pool(line.clone(), Some("vendor"));
+        }
+        self.settle().await;
+    }
+
+    /// The engine keeps only what the status of a Proxy has.
+    async fn restart(&mut self) {
+        for line in &mut self.lines {
+            line.initial_verdict = self.harness.engine.verdict(&line.uid);
+            self.harness.engine.remove(&line.uid);
+        }
+        until(async || self.harness.clock.sleepers() == 0).await;
+        self.probes_before_restart = self.harness.started_probes();
+        self.upsert().await;
+    }
+
+    async fn settle(&self) {
+        let harness = &self.harness;
+        harness.wait_until_idle().await;
+        until(async || {
+            self.probes_before_restart + harness.ended_probes() == harness.started_probes()
+                && harness.clock.sleepers() == LINES.len()
+        })
+        .await;
+    }
+
+    /// Lets this many probe intervals pass.
+    async fn rounds(&self, count: u32) {
+        for _ in 0..count {
+            self.harness.clock.advance(Duration::from_secs(30));
+            self.settle().await;
+        }
+    }
+
+    /// The same while a crawl gets pages through the line `busy`.
+    async fn rounds_with_traffic(&self, count: u32) {
+        for _ in 0..count {
+            let reported = self.harness.clock.now() + Duration::from_secs(25);
+            self.harness
+                .reports
+                .by_uid
+                .lock()
+                .insert("busy".into(), reported);
+            self.rounds(1).await;
+        }
+    }
+
+    fn answer(&self, status: &'static str) {
+        self.answers.lock().extend(LINES.map(|uid| (uid, status)));
+    }
+
+    fn verdict(&self, uid: &str) -> HealthVerdict {
+        self.harness.engine.verdict(uid).unwrap()
+    }
+
+    fn healthy(&self) -> Vec<&'static str> {
+        let is_healthy = |uid: &&str| self.verdict(uid).healthy == Some(true);
+        LINES.into_iter().filter(is_healthy).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_is_quoted_once_and_ends_one_interval_after_a_top_up() {
+    for (status, reason) in [
+        (USED_UP, "ProxyAuthFailed"),
+        ("402 Pay", "UnexpectedStatus"),
+    ] {
+        let mut vendor = Vendor::new().await;
+        vendor.rounds_with_traffic(1).await;
+        vendor.answer(status);
+        vendor.rounds(3).await;
+        assert!(vendor.healthy().is_empty());
+        let refused = vendor.verdict("idle");
+        assert_eq!(refused.reason, reason);
+        let quotation = format!("{status} (x-error: *** in request ");
+        assert!(refused.message.contains(&quotation), "{refused:?}");
+        vendor.rounds(4).await;
+        assert_eq!(vendor.verdict("idle"), refused);
+
+        vendor.restart().await;
+        vendor.rounds(1).await;
+        vendor.answer(WORKS);
+        vendor.rounds(1).await;
+        assert_eq!(vendor.healthy(), LINES);
+    }
+}
+
+#[tokio::test]
+async fn the_message_follows_an_answer_that_has_changed_for_good() {
+    let vendor = Vendor::new().await;
+    for status in [TOO_MANY, USED_UP] {
+        vendor.answer(status);
+        vendor.rounds(3).await;
+        assert!(vendor.verdict("idle").message.contains(status));
+    }
+}
+
+#[tokio::test]
+async fn a_new_password_that_is_refused_backs_off_even_after_a_restart() {
+    let mut vendor = Vendor::new().await;
+    vendor.answer("407 Proxy Authentication Required");
+    for line in &mut vendor.lines {
+        line.credentials = Some(credentials("typo"));
+    }
+    vendor.upsert().await;
+    vendor.rounds_with_traffic(3).await;
+    assert!(vendor.healthy().is_empty());
+    for _ in 0..2 {
+        let probes = vendor.harness.started_probes();
+        vendor.rounds(9).await;
+        assert_eq!(vendor.harness.started_probes(), probes);
+        vendor.restart().await;
+        vendor.rounds(1).await;
+    }
+}
+
+#[tokio::test]
+async fn a_limit_on_connections_makes_no_proxy_unhealthy_while_pages_arrive() {
+    for status in [TOO_MANY, "429 Too Many Requests"] {
+        let vendor = Vendor::new().await;
+        vendor.answer(status);
+        // This is longer than unhealthyTimeoutSeconds.
+        vendor.rounds_with_traffic(14).await;
+        assert_eq!(vendor.healthy(), LINES);
+        let kept = vendor.verdict("idle");
+        assert_eq!(kept.reason, "TrafficReported");
+        assert!(kept.message.contains(status), "{kept:?}");
+
+        // One failure of a flaky exit is not added to those refusals.
+        vendor.answers.lock().insert("idle", "502 Bad Gateway");
+        vendor.rounds_with_traffic(1).await;
+        assert_eq!(vendor.verdict("idle"), kept);
+
+        vendor.answer(status);
+        vendor.rounds(2).await;
+        assert!(vendor.healthy().is_empty(), "no pages arrive any more");
+    }
+}
+
+#[tokio::test]
+async fn a_line_that_is_really_refused_becomes_unhealthy_while_others_carry_traffic() {
+    for (of_all, of_other) in [
+        (WORKS, TOO_MANY),
+        (TOO_MANY, "407 NO_USER"),
+        (TOO_MANY, "502 Bad Gateway"),
+    ] {
+        let vendor = Vendor::new().await;
+        vendor.answer(of_all);
+        vendor.answers.lock().insert("other", of_other);
+        vendor.rounds_with_traffic(3).await;
+        assert_eq!(vendor.healthy(), ["busy", "idle"], "{of_other}");
+    }
+}
