@@ -1873,6 +1873,11 @@ spec:
                 - Deleting
                 - Failed
                 type: string
+              probeTarget:
+                description: >-
+                  Host and port that probes connect to through the proxy. Leases show it in
+                  `status.probeTarget`.
+                type: string
               providerID:
                 description: The provider's ID of the instance, with its zone.
                 type: string

@@ -47,6 +47,8 @@ pub(super) struct Observed {
     pub drain: Drain,
     /// The result of the probes. `None`: the health engine has none.
     pub verdict: Option<HealthVerdict>,
+    /// Host and port that the probes connect to through the proxy.
+    pub probe_target: Option<String>,
     /// For how long this process has reconciled the Proxy without a pause.
     pub unpaused_for: Duration,
 }
@@ -66,6 +68,7 @@ impl Observed {
             cloud_init_error: None,
             drain: Drain::NotRequested,
             verdict: None,
+            probe_target: None,
             unpaused_for: Duration::ZERO,
         }
     }

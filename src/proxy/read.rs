@@ -72,6 +72,7 @@ pub(super) async fn read(
     let mut observed = Observed {
         drain,
         verdict: ctx.health.verdict(&proxy.uid().unwrap_or_default()),
+        probe_target: ctx.health.probe_target(&proxy.spec.health_check),
         unpaused_for: ctx.in_memory.unpaused_for(proxy, ctx.clock.elapsed()),
         auth,
         secrets_failure,

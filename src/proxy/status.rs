@@ -535,6 +535,7 @@ impl Builder<'_> {
             expect.and_then(|expect| expect.country.clone())
         };
         self.status.asn = *asn;
+        self.status.probe_target.clone_from(&observed.probe_target);
         self.status.exit_ip.clone_from(exit_ip);
         self.status.latency_milliseconds =
             latency.map(|latency| i64::try_from(latency.as_millis()).unwrap_or(i64::MAX));

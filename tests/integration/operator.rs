@@ -32,6 +32,8 @@ async fn a_managed_proxy_becomes_ready_then_nothing_is_written_until_it_is_delet
         status.exit_ip, status.ip,
         "the echo target has seen the exit IP"
     );
+    let probed: std::net::SocketAddr = status.probe_target.unwrap().parse().unwrap();
+    assert!(probed.ip().is_loopback(), "the echo target is probed");
     assert_eq!(status.observed_generation, Some(1));
     assert_eq!(found.finalizers(), [names::FINALIZER_INSTANCE]);
     assert!(found.annotations()[names::ANNOTATION_SPEC_HASH].starts_with("v1:"));

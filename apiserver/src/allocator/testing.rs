@@ -34,6 +34,7 @@ pub fn proxy(name: &str, max_leases: usize) -> ProxyInfo {
         flapping: false,
         allowed_targets: Vec::new(),
         denied_targets: Vec::new(),
+        probe_target: None,
         disposition: LeaseDisposition::Keep,
         lifecycle: Lifecycle::InService,
     }

@@ -8,6 +8,7 @@ use aggregated_api::store::{Error, REVISION_SKIP};
 use super::ControllerContext;
 use super::resync::{decode_record, is_kept_by_finalizers};
 use crate::allocator::grants_record::KEY_PREFIX;
+use crate::allocator::host_records::HostNews;
 use crate::allocator::lease::StoredState;
 use crate::allocator::sessions::{self, SessionRecord};
 use crate::ended_leases::will_be_kept;
@@ -76,6 +77,12 @@ impl ControllerContext {
                 StoredState::Bound(_) | StoredState::Pending(..) => {
                     active += 1;
                     self.past_bindings.log().restore(lease);
+                    // Otherwise the demand of a running crawl would fall until its next report.
+                    let has_worked = lease.status.as_ref().and_then(|it| it.host_has_worked);
+                    if let (Some(true), Some(host)) = (has_worked, &stored.host) {
+                        self.allocator
+                            .observe_host(&stored.key.namespace, host, HostNews::Page);
+                    }
                     if matches!(stored.state, StoredState::Pending(..)) {
                         waiting.push((lease.metadata.creation_timestamp.clone(), stored));
                     } else {

@@ -124,9 +124,7 @@ impl ControllerContext {
                 object.status = status;
                 matches!(sites.replace(object, extras).await?, Written::Committed(_))
             },
-            None if state
-                .is_some_and(|state| !state.hosts.is_empty() || !state.closed_pools.is_empty()) =>
-            {
+            None if state.is_some_and(SiteState::has_findings) => {
                 let mut object = fields::learned_object(key);
                 object.status = status;
                 matches!(sites.create(object, extras).await?, Written::Committed(_))

@@ -335,8 +335,8 @@ pub struct ProxyLeaseStatus {
     /// works, the site is at fault and not the proxy. It is missing if the proxy must not be used for that host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe_target: Option<String>,
-    /// True if a lease of this namespace has recently got a page from the host of `spec.target`, as of the grant. If that
-    /// host refuses every exit now, it is worth waiting for.
+    /// True if a lease of this namespace has recently got a page from the host of `spec.target`, as of the grant or the
+    /// last renewal. If that host refuses every exit now, it is worth waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_has_worked: Option<bool>,
     /// How fast the holder may send requests, as of the grant or the last renewal. Responses to reports have later values.

@@ -132,8 +132,8 @@ pub struct LeaseDemandStatus {
     /// together. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_site_limit: Option<i32>,
-    /// Active leases that crawls have taken beyond their `neededLeases`, because exits were free. They make no pool grow.
-    /// Missing if there are none.
+    /// Active leases that crawls have taken beyond their `neededLeases`, because exits were free. While the host of a crawl
+    /// is not known to work, it needs only one. They make no pool grow. Missing if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra: Option<i32>,
     /// Those of `forScaling.waiting` whose crawl has other exits, and would only get faster. Missing if there are none.

@@ -166,6 +166,21 @@ impl Failure {
     }
 }
 
+/// The last [`Failure`] that was reported. The server shows it for ten minutes, or until a page has come.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(description = "The last failure that was reported.")]
+#[non_exhaustive]
+pub struct ReportedFailure {
+    /// The host that the requests were for.
+    pub host: String,
+    /// What the proxy or the host answered, or the error if there was no answer.
+    pub answer: String,
+    /// When it was reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<Time>,
+}
+
 /// Who is at fault for a [`Failure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
 #[non_exhaustive]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::endpoint::Scheme;
 use crate::lease::{LeasedProxy, PoolRef, default_schemes};
+use crate::lease_report::ReportedFailure;
 
 /// A lease that is not created. The fields have the same meaning as those of a `ProxyLease`.
 #[derive(CustomResource, Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -74,6 +75,10 @@ pub struct LeaseReviewStatus {
     /// The pool whose proxies were reviewed instead of those of `spec.poolRef`, because the site refuses that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback_pool: Option<String>,
+    /// The last failure of one of these proxies that crawlers of this namespace have reported for the site in the last ten
+    /// minutes. It is missing if a page has come since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_failure: Option<ReportedFailure>,
 }
 
 /// Why a lease could not get some proxies.

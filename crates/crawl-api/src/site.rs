@@ -10,6 +10,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::lease_report::ReportedFailure;
 use crate::pace::{Rate, RateLimit};
 
 /// The limits that an owner sets for a site. They hold for all leases of this namespace, and for all leases of its proxies.
@@ -165,6 +166,10 @@ pub struct ProxySiteStatus {
     /// The pools that the site refuses, so that the leases of this namespace get their fallback pools.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub closed_pools: Vec<ClosedPool>,
+    /// The hosts from which no exit gets a page, as crawlers of this namespace have reported in the last ten minutes. A page
+    /// removes its host from the list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_hosts: Vec<ReportedFailure>,
 }
 
 /// A pool that a site refuses.

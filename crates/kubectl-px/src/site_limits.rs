@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use crawl_api::conditions::HEALTHY;
 use crawl_api::lease::ProxyLease;
 use crawl_api::lease::denial::{BUDGET_SPENT, Reason, Shortage};
+use crawl_api::lease_report::ReportedFailure;
 use crawl_api::lease_review::{LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::{OTHER_HOSTS, Rate, RateLimit};
+use crawl_api::proxy::Proxy;
 use crawl_api::site::{self, ClosedPool, HostStatus, LearnedFor, ProxySite};
 use crawl_api::target;
+use crawl_api::text::single_line;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use runtime_kit::plural::{count, count_with};
@@ -23,6 +27,8 @@ const MANY_PERCENT: f64 = 5.0;
 const BUDGET_VERDICT: &str =
     "The crawl waits, because its daily budget in this pool is spent. More exits would not help.";
 
+const PROXY_VERDICT: &str = "The proxies are at fault, and not the site or the crawler. Check the account and the rules of their vendor.";
+
 /// The objects that apply to a lease: that of its own namespace, and that of the namespace of its pool.
 #[derive(Debug, Default)]
 pub(crate) struct SiteLimits {
@@ -34,6 +40,11 @@ pub(crate) struct SiteLimits {
     /// The proxies that the lease could get now.
     free: i32,
     is_budget_spent: bool,
+    /// The last failure of a proxy that a crawler has reported, if no page has come since.
+    proxy_failure: Option<ReportedFailure>,
+    /// A sentence that quotes the condition of an unhealthy proxy.
+    unhealthy: Option<String>,
+    are_all_unhealthy: bool,
 }
 
 /// What is known about the limits of a site, in sentences.
@@ -52,8 +63,13 @@ impl SiteLimits {
         lease: &LeaseReviewSpec,
         review: &LeaseReviewStatus,
     ) -> Self {
+        let unhealthy = quote_unhealthy(session, review).await;
+        let reasons: Vec<_> = review.reasons.iter().map(|it| &it.reason).collect();
         let without_sites = || Self {
             free: review.free,
+            proxy_failure: review.proxy_failure.clone(),
+            unhealthy: unhealthy.clone(),
+            are_all_unhealthy: review.free == 0 && reasons == [Reason::Unhealthy.name()],
             is_budget_spent: review.reasons.iter().any(|it| it.reason == BUDGET_SPENT),
             ..Self::default()
         };
@@ -88,16 +104,26 @@ impl SiteLimits {
     pub(crate) fn explain(&self) -> Explanation {
         let verdict = match &self.domain {
             _ if self.is_budget_spent && self.free == 0 => Some(BUDGET_VERDICT.to_owned()),
+            _ if self.are_all_unhealthy => {
+                Some("No proxy is healthy, so the crawl waits.".to_owned())
+            },
+            _ if self.proxy_failure.is_some() && !has_failing_host(&self.sites) => {
+                Some(PROXY_VERDICT.to_owned())
+            },
             Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites, Some(self.free))),
             Some(domain) if self.notes.is_empty() => Some(format!(
                 "No rate limit is known for {domain}. If a running crawl is slow, check the crawler's own delay and concurrency."
             )),
             Some(_) | None => None,
         };
+        let failure = self.proxy_failure.as_ref();
+        let failure =
+            failure.map(|it| format!("The proxies fail for {}. {}", it.host, quote_answer(it)));
+        let quotes = self.unhealthy.clone().into_iter().chain(failure);
         let sites = self.sites.iter();
         Explanation {
             sites: sites.map(|site| (full_name(site), facts(site))).collect(),
-            conclusions: verdict.into_iter().chain(self.notes.clone()).collect(),
+            conclusions: quotes.chain(verdict).chain(self.notes.clone()).collect(),
         }
     }
 
@@ -106,6 +132,10 @@ impl SiteLimits {
         let asks_for_more = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
         if asks_for_more && self.free > 0 {
             return Some("This needs no remedy while other proxies are free");
+        }
+        let is_failing = self.proxy_failure.is_some() || has_failing_host(&self.sites);
+        if is_failing && (asks_for_more || reason == Reason::InCooldown) {
+            return Some("This is not the cause of the failures below");
         }
         if reason == Reason::AtTargetCapacity && limit(&self.sites).is_none() {
             return Some(
@@ -127,6 +157,44 @@ impl SiteLimits {
             ..Self::default()
         }
     }
+}
+
+/// Quotes the condition of the first unhealthy proxy. Holders of leases need not be allowed to read it.
+async fn quote_unhealthy(session: &Session, review: &LeaseReviewStatus) -> Option<String> {
+    let mut proxies = review.proxies.iter();
+    let first = proxies.find(|it| it.reason.as_deref() == Some(Reason::Unhealthy.name()))?;
+    let (namespace, name) = (&first.proxy.namespace, &first.proxy.name);
+    let proxy: Proxy = match session.in_namespace(namespace).find(name).await {
+        Ok(proxy) => proxy?,
+        Err(error) if error.is_forbidden() => {
+            return Some(format!(
+                "You may not read Proxy {namespace}/{name}, so ask its owner why it is unhealthy."
+            ));
+        },
+        Err(error) => return Some(format!("Proxy {namespace}/{name} cannot be read: {error}")),
+    };
+    let healthy = proxy.condition(HEALTHY)?;
+    Some(format!(
+        "Proxy {name} is unhealthy ({}): {}",
+        healthy.reason, healthy.message
+    ))
+}
+
+fn quote_answer(failure: &ReportedFailure) -> String {
+    let time = failure
+        .time
+        .as_ref()
+        .map(|time| format!(", at {},", time.0));
+    format!(
+        "The last answer{} was: {}",
+        time.unwrap_or_default(),
+        single_line(&failure.answer)
+    )
+}
+
+fn has_failing_host<'a>(sites: impl IntoIterator<Item = &'a ProxySite>) -> bool {
+    let mut statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
+    statuses.any(|status| !status.failing_hosts.is_empty())
 }
 
 fn unknown(namespace: &str, name: &str, error: &Error) -> String {
@@ -179,6 +247,10 @@ pub(crate) fn verdict<'a>(
         return "No lease is granted while the site is blocked, so more exits would not help."
             .to_owned();
     }
+    if has_failing_host(sites) {
+        return "The host is down, does not exist, or has closed itself to the crawler. More exits would not help."
+            .to_owned();
+    }
     let statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
     let mut busiest = statuses.filter_map(|status| status.hosts.first());
     if busiest.any(|host| host.refuses_all_exits_since.is_some()) {
@@ -222,8 +294,9 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
     let present = if status.leases == 0 {
         Some("Nobody has a lease for the site now.".to_owned())
     } else {
-        // The rate of leases that keep no pace is unknown, and a closed pool alone starts no paced reports.
-        let has_reports = status.closed_pools.is_empty() || status.successes + status.refusals > 0;
+        // The rate of leases that keep no pace is unknown, and a closed pool or a failing host alone starts no paced reports.
+        let has_other_cause = !status.closed_pools.is_empty() || !status.failing_hosts.is_empty();
+        let has_reports = !has_other_cause || status.successes + status.refusals > 0;
         (has_reports && status.leases > status.unpaced_leases).then(|| {
             format!(
                 "Crawlers send {} now, and the site refuses {}% of them.",
@@ -249,7 +322,15 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
         .closed_pools
         .iter()
         .map(|pool| describe_closing(site, pool));
-    closed
+    let failing = status.failing_hosts.iter().map(|failure| {
+        format!(
+            "No exit gets a page from {}. {}",
+            single_line(&failure.host),
+            quote_answer(failure)
+        )
+    });
+    failing
+        .chain(closed)
         .chain(facts.into_iter().chain(of_hosts).flatten())
         .collect()
 }
@@ -461,6 +542,19 @@ pub(crate) mod tests {
             ..SiteLimits::of(vec![site])
         };
         assert_eq!(limits.explain().conclusions, [BUDGET_VERDICT]);
+    }
+
+    #[test]
+    fn failing_proxies_are_quoted_and_the_site_is_not_blamed() {
+        let failure = json!({"host": "example.com", "answer": "402 Payment Required"});
+        let limits = SiteLimits {
+            proxy_failure: serde_json::from_value(failure).unwrap(),
+            ..SiteLimits::of(Vec::new())
+        };
+        let quote = "The proxies fail for example.com. The last answer was: 402 Payment Required";
+        assert_eq!(limits.explain().conclusions, [quote, PROXY_VERDICT]);
+        let remedy = limits.remedy(Reason::AtTargetCapacity).unwrap();
+        assert!(!remedy.contains("add proxies"), "{remedy}");
     }
 
     #[test]

@@ -245,6 +245,26 @@ mod tests {
     }
 
     #[test]
+    fn a_failing_host_is_quoted_and_gets_no_advice_about_speed_or_exits() {
+        let reasons = ["AtTargetCapacity", "InCooldown"]
+            .map(|reason| json!({"reason": reason, "proxies": 1, "message": "taken"}));
+        let status = serde_json::from_value(json!({"free": 0, "reasons": reasons})).unwrap();
+        let failing = json!({"host": "www.example.com", "answer": "403 Forbidden\u{1b}"});
+        let site = site(
+            "n",
+            &json!({}),
+            &json!({"leases": 2, "failingHosts": [failing]}),
+        );
+        let text = render(&status, &SiteLimits::of(vec![site]), &question());
+        let quote =
+            r"No exit gets a page from www.example.com. The last answer was: 403 Forbidden\u{1b}";
+        assert!(text.contains(quote), "{text}");
+        for advice in ["own delay", "more slowly", "add proxies", "refuses 0%"] {
+            assert!(!text.contains(advice), "{text}");
+        }
+    }
+
+    #[test]
     fn a_pool_without_members_leads_to_doctor() {
         let status = LeaseReviewStatus::default();
         let text = render(&status, &SiteLimits::default(), &question());

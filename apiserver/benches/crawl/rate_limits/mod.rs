@@ -67,7 +67,7 @@ fn refusal(rules: &Rules, wait: f64) -> Refusal {
     Refusal {
         retry_after: (rules.says == Says::When).then(|| Duration::from_secs_f64(wait.ceil())),
         evidence: Some(evidence),
-        is_error: false,
+        ..Refusal::default()
     }
 }
 

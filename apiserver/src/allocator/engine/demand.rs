@@ -303,7 +303,12 @@ fn keep_needed(
     let mut unclaimed = demand.extra;
     groups.retain_mut(|group| {
         let request = group.request;
-        group.leases = crawls.count_needed(request.crawl.as_ref(), group.leases);
+        group.leases = crawls.count_needed(
+            state,
+            request.crawl.as_ref(),
+            request.host.as_deref(),
+            group.leases,
+        );
         if group.field_for_scaling() == Some(Field::Waiting) {
             let heirs = group.leases.min(unclaimed);
             if heirs > 0 {
@@ -333,7 +338,8 @@ fn count_active(
             && let Some(proxy) = state.proxies.get(id)
         {
             let (target, session) = (request.target.as_ref(), request.session_key());
-            let is_extra = crawls.count_needed(request.crawl.as_ref(), 1) == 0;
+            let is_extra =
+                crawls.count_needed(state, request.crawl.as_ref(), request.host.as_deref(), 1) == 0;
             sites.add_active(target, &request.namespace, session, proxy, is_extra);
         }
     }
@@ -348,7 +354,8 @@ fn count_active(
             let leases = state.leases.on_proxy(*id, None);
             for lease in leases.filter_map(|(uid, _)| state.leases.get(uid)) {
                 let (target, session) = (lease.target.as_ref(), lease.session.clone());
-                let is_extra = crawls.count_needed(lease.crawl.as_ref(), 1) == 0;
+                let is_extra =
+                    crawls.count_needed(state, lease.crawl.as_ref(), lease.host.as_deref(), 1) == 0;
                 sites.add_active(target, &lease.key.namespace, session, proxy, is_extra);
                 if state.leases.is_extra(lease) {
                     crawls.add_yielding(*id, target);

@@ -32,6 +32,8 @@ pub struct Slot {
     pub session: SessionGrant,
     pub pace: Option<Pace>,
     pub share_of_ceiling: Option<Rate>,
+    /// Whether the host of the lease has recently served a page to its namespace.
+    pub host_has_worked: bool,
 }
 
 pub(crate) enum Create {
@@ -137,6 +139,7 @@ impl State {
         let session = lease.session.clone();
         let has_limit = lease.target.as_ref().is_some_and(|it| self.sites.has(it));
         let limited = has_limit.then(|| Arc::clone(&lease.key.uid));
+        let host_has_worked = self.host_has_worked(&lease);
         self.leases.insert(lease);
         let pace = limited.as_ref().and_then(|uid| {
             self.join_site(uid, Held::Rate(0.0));
@@ -152,6 +155,7 @@ impl State {
             session,
             pace,
             share_of_ceiling: limited.and_then(|uid| self.share_of_ceiling(&uid)),
+            host_has_worked,
         };
         let write = RecordWrite {
             session: session_write,

@@ -4,6 +4,7 @@ pub(super) mod bans;
 pub(super) mod decision;
 pub mod demand;
 pub(super) mod explain;
+mod failures;
 mod giving_way;
 pub(super) mod grants;
 mod leases;
@@ -33,6 +34,7 @@ use crate::allocator::limits::ban_record::BanKey;
 use crate::allocator::limits::closed_pools::ClosedPools;
 use crate::allocator::limits::cooldowns::CooldownKey;
 use crate::allocator::limits::exchanges::Exchanges;
+use crate::allocator::limits::host_records::HostRecords;
 use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
 use crate::allocator::limits::report_limit::ReportLimit;
 use crate::allocator::limits::sessions::Sessions;
@@ -59,6 +61,9 @@ pub(crate) struct State {
     sessions: Sessions,
     sites: Sites,
     closed_pools: ClosedPools,
+    host_records: HostRecords,
+    /// The exit that a lease has left after failures, and when, by the uid of the lease.
+    left_exits: HashMap<Arc<str>, (Arc<str>, Duration)>,
     /// The pools whose budget each namespace has spent, and the monotonic time at which the next day begins.
     spent_budgets: HashMap<Arc<str>, Vec<PoolKey>>,
     next_budgets_at: Duration,

@@ -135,26 +135,35 @@ impl State {
         }
     }
 
-    /// Forgets the sites that have neither a limit nor a closed pool any more, and returns the state of the others.
+    /// Forgets the sites that have no limit, closed pool or failing host any more, and returns the state of the others.
     pub(crate) fn site_states(&mut self) -> Vec<(SiteKey, SiteState)> {
         self.move_waiters();
         let mut states: HashMap<_, _> = self.sites.states(self.now).into_iter().collect();
         for (site, closures) in self.closed_pools.closures(self.times()) {
-            let state = states.entry(site).or_insert_with_key(|site| {
-                let leases = self.leases.for_target(&site.domain);
-                let own: Vec<_> = leases
-                    .filter(|it| it.proxy.is_some() && it.key.namespace == site.namespace)
-                    .collect();
-                let unpaced_leases = own.iter().filter(|it| !it.keeps_pace).count();
-                SiteState {
-                    leases: own.len(),
-                    unpaced_leases,
-                    ..SiteState::default()
-                }
-            });
+            let state = states
+                .entry(site)
+                .or_insert_with_key(|site| self.state_without_limit(site));
             state.closed_pools = closures;
         }
+        for (site, hosts) in self.failing_hosts() {
+            let state = states
+                .entry(site)
+                .or_insert_with_key(|site| self.state_without_limit(site));
+            state.failing_hosts = hosts;
+        }
         states.into_iter().collect()
+    }
+
+    fn state_without_limit(&self, site: &SiteKey) -> SiteState {
+        let leases = self.leases.for_target(&site.domain);
+        let own: Vec<_> = leases
+            .filter(|it| it.proxy.is_some() && it.key.namespace == site.namespace)
+            .collect();
+        SiteState {
+            leases: own.len(),
+            unpaced_leases: own.iter().filter(|it| !it.keeps_pace).count(),
+            ..SiteState::default()
+        }
     }
 
     pub(crate) fn set_spent_budgets(

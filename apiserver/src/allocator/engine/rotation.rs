@@ -179,6 +179,7 @@ impl State {
                 .change_exit(domain, &lease.key.uid, facts, self.now);
         }
         let (pace, share_of_ceiling) = (self.pace(uid), self.share_of_ceiling(uid));
+        let host_has_worked = self.host_has_worked(&lease);
         let proxy = self.proxies.get_mut(next).ok_or(WritePending)?;
         let slot = Slot {
             proxy: info,
@@ -186,6 +187,7 @@ impl State {
             session: SessionGrant::default(),
             pace,
             share_of_ceiling,
+            host_has_worked,
         };
         let request = request.clone();
         let arrival = proxy.start_write(next, Effect::Arrive(Box::new(Arrival { lease, request })));

@@ -175,6 +175,7 @@ impl State {
         self.set_site_limits(key, limits);
         self.sites.restore(key, state, self.now);
         self.closed_pools.restore(key, &state.closed_pools);
+        self.host_records.forget_site(key);
     }
 
     pub(crate) fn blocked_leases(&self) -> Vec<LeaseKey> {

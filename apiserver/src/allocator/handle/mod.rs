@@ -4,6 +4,7 @@ pub mod controller_api;
 pub mod cooldown_api;
 mod demand_api;
 mod denial_error;
+mod failure_api;
 mod fallback_api;
 pub(super) mod lease_api;
 pub(super) mod pending_write;

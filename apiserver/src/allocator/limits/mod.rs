@@ -6,6 +6,7 @@ pub mod closed_pools;
 pub mod cooldowns;
 pub(super) mod exchanges;
 pub(super) mod fair_share;
+pub mod host_records;
 pub(super) mod pacing;
 pub(super) mod proxy_usage;
 pub mod quotas;

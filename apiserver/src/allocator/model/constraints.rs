@@ -32,6 +32,8 @@ pub struct CrawlKey {
     pub id: Arc<str>,
     /// Its leases beyond this number are extra ones, which it has only while nobody needs them.
     pub needed_leases: usize,
+    /// Whether its holder keeps pace, and so reports its successes.
+    pub keeps_pace: bool,
 }
 
 impl LeaseConstraints {

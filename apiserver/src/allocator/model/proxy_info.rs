@@ -46,6 +46,8 @@ pub struct ProxyInfo {
     /// Domains that it may be used for; all if empty.
     pub allowed_targets: Vec<String>,
     pub denied_targets: Vec<String>,
+    /// Host and port that its probes connect to, whether the target lists permit them or not.
+    pub probe_target: Option<Arc<str>>,
     pub disposition: LeaseDisposition,
     pub lifecycle: Lifecycle,
 }
@@ -112,6 +114,8 @@ impl ProxyInfo {
                 .is_some_and(|condition| condition.status == "True"),
             allowed_targets: hosts(&proxy.spec.allowed_targets),
             denied_targets: hosts(&proxy.spec.denied_targets),
+            probe_target: (proxy.status.as_ref())
+                .and_then(|it| it.probe_target.as_deref().map(Into::into)),
             disposition: LeaseDisposition::of(proxy, current, now),
             lifecycle: Lifecycle::of(proxy),
         })
@@ -132,6 +136,13 @@ impl ProxyInfo {
     /// Whether `allowedTargets` and `deniedTargets` permit a host.
     pub fn allows_target(&self, target: Option<&str>) -> bool {
         target::is_allowed(target, &self.allowed_targets, &self.denied_targets)
+    }
+
+    /// The target for a control CONNECT, if the target lists permit it.
+    pub(crate) fn allowed_probe_target(&self) -> Option<&str> {
+        let is_allowed =
+            |text: &&str| target::host(text).is_ok_and(|host| self.allows_target(Some(&host)));
+        self.probe_target.as_deref().filter(is_allowed)
     }
 
     /// Denied hosts that a lease for this host includes: its subdomains, or all if it has no target.

@@ -24,6 +24,7 @@ fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
         namespace: namespace.into(),
         id: id.into(),
         needed_leases: 16,
+        keeps_pace: false,
     };
     LeaseConstraints {
         namespace: namespace.into(),

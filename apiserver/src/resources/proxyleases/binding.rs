@@ -13,6 +13,7 @@ use crate::allocator::constraints::{LeaseConstraints, SessionKey};
 use crate::allocator::cooldowns::ALL_TARGETS;
 use crate::allocator::lease::LeaseKey;
 use crate::allocator::proxy_info::exit_id;
+use crate::resources::target_domain;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
@@ -31,6 +32,8 @@ pub struct Binding {
     pub exit: Arc<str>,
     /// Registrable domain, or [`ALL_TARGETS`].
     pub target: Arc<str>,
+    /// The host in the target of the lease.
+    pub host: Option<Arc<str>>,
     pub session: Option<Arc<SessionKey>>,
     /// `status.vendorSession` of the lease.
     pub vendor_session: Option<i64>,
@@ -72,6 +75,7 @@ impl Binding {
             token: status.last_token.unwrap_or_default(),
             exit: exit_id(status.exit_ip.as_deref(), &proxy.uid),
             target: status.target.as_deref().unwrap_or(ALL_TARGETS).into(),
+            host: target_domain::host_of(&lease.spec).map(Into::into),
             ended_at,
         })
     }

@@ -12,6 +12,7 @@ impl LeaseStrategy {
     /// Counts the sums that a renewal or a report has carried. The binding may have ended.
     pub(super) fn count_traffic(&self, binding: &Binding, counts: RequestCounts) {
         let requests = totals_of_traffic(counts);
+        self.note_counts(binding, counts);
         self.metrics.count_traffic(counts.traffic);
         self.past_bindings.log().count_requests(binding, requests);
         self.traffic

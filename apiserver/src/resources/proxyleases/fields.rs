@@ -89,6 +89,7 @@ pub(super) fn crawl(namespace: &str, spec: &ProxyLeaseSpec) -> Option<Arc<CrawlK
         namespace: namespace.into(),
         id: crawl.id.as_str().into(),
         needed_leases: needed.unwrap_or(usize::MAX),
+        keeps_pace: keeps_pace(spec),
     }))
 }
 

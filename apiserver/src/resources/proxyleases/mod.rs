@@ -5,6 +5,7 @@ mod counts;
 mod create;
 mod credentials;
 mod delete;
+mod failure;
 mod fallback;
 pub mod fields;
 mod holder;

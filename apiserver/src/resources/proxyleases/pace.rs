@@ -45,8 +45,11 @@ pub(super) fn validate_report(
     is_other_site.then(|| FieldError::forbidden("spec.pace", detail))
 }
 
-/// Whether a report only carries counts or asks for the next pace or exit, and tells of no single request.
+/// Whether a report only carries counts or a failure, or asks for the next pace or exit, and tells of no single request.
 pub(super) fn is_routine(report: &LeaseReportSpec) -> bool {
+    if report.failure.is_some() {
+        return true;
+    }
     let has_only_counts = report.in_traffic == Some(true) && report.then.is_none();
     (has_only_counts || report.pace.is_some() || report.rotation.is_some())
         && report.result == ReportResult::Ok
@@ -106,6 +109,7 @@ impl LeaseStrategy {
         let refusal = (report.result == ReportResult::RateLimited).then_some(Refusal {
             evidence: pace.evidence,
             is_error: is_error(report),
+            is_overload: matches!(report.http_status, Some(502 | 504)),
             retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
         });
         if ctx.dry_run || binding.ended_at.is_some() {

@@ -67,6 +67,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         let status = lease.status.get_or_insert_default();
         status.expires_at = Some(expires_at.clone());
         status.renewed_at = Some(renewed_at.clone());
+        status.host_has_worked = strategy.allocator.host_has_worked(&key.uid).then_some(true);
         let leased = status.proxy.as_ref();
         if let Some(proxy) = leased.and_then(|leased| strategy.allocator.proxy(&leased.uid)) {
             status::set_target_lists(status, &proxy);

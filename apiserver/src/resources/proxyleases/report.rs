@@ -25,7 +25,7 @@ use super::binding::Binding;
 use super::past_bindings::MAX_REPORT_DELAY;
 use super::renew::count_on_commit;
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
-use super::{LeaseStrategy, fallback, pace, response_metadata, rotation};
+use super::{LeaseStrategy, failure, fallback, pace, response_metadata, rotation};
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::sites::Verdict;
@@ -217,6 +217,9 @@ fn validate(spec: &LeaseReportSpec, lease: &str) -> Result<Option<Arc<str>>, Api
     {
         return Err(invalid(lease, error));
     }
+    if let Some(error) = failure::validate_report(spec) {
+        return Err(invalid(lease, error));
+    }
     if spec.fallback_worked == Some(true) && spec.result != ReportResult::Ok {
         return Err(invalid(
             lease,
@@ -270,6 +273,9 @@ impl LeaseStrategy {
             return Ok((LeaseReportStatus::default(), Verdict::default()));
         };
         let target = target.unwrap_or_else(|| Arc::clone(&binding.target));
+        if !ctx.dry_run {
+            self.note_report(binding, spec, &target);
+        }
         let paced = self.count_pace(ctx, spec, binding)?;
         let verdict = paced.as_ref().map(|it| it.verdict).unwrap_or_default();
         let result = judged(spec, verdict);
@@ -412,10 +418,15 @@ impl LeaseStrategy {
             // lease by itself, the exit pauses or rests already. A crawl that has fallen back gets its least used exit anyway.
             let has_fallen_back =
                 report.report.fallback_worked == Some(true) && lease.spec.crawl.is_some();
-            if !is_gateway && !has_fallen_back && report.report.then == Some(AfterReport::Replace) {
-                let exit = self
-                    .allocator
-                    .counted_exit(&binding.proxy_uid, &binding.exit);
+            let exit = self
+                .allocator
+                .counted_exit(&binding.proxy_uid, &binding.exit);
+            if report.report.failure.is_some() {
+                self.allocator.note_left_exit(&binding.lease.uid, exit);
+            } else if !is_gateway
+                && !has_fallen_back
+                && report.report.then == Some(AfterReport::Replace)
+            {
                 self.allocator
                     .avoid_exit(&binding.lease, &exit, &binding.target);
             }

@@ -1,6 +1,6 @@
 //! The resource `leasereviews`: which proxies a lease could get now, and why not the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use aggregated_api::error::ApiError;
@@ -19,6 +19,7 @@ use crate::allocator::constraints::Candidates;
 use crate::allocator::quotas::ExceededQuota;
 use crate::allocator::{Exclusion, Verdict, describe_reason};
 use crate::resources::proxycooldowns::fields::wall_time;
+use crate::resources::proxysites::fields::reported_failure;
 
 /// Most proxies in a response.
 const MAX_PROXIES: usize = 1000;
@@ -69,6 +70,15 @@ impl ReviewStrategy<LeaseReview> for Review {
         let status = review
             .status
             .insert(status(ctx, verdicts, exceeded.as_ref()));
+        let reviewed: HashSet<_> = status.proxies.iter().map(|it| &*it.proxy.uid).collect();
+        let failures = strategy
+            .allocator
+            .proxy_failures(&ctx.namespace, constraints.target.as_deref());
+        let failures = failures
+            .iter()
+            .filter(|it| reviewed.contains(&*it.proxy_uid));
+        let last = failures.max_by(|a, b| a.at.total_cmp(&b.at));
+        status.proxy_failure = last.map(|it| reported_failure(it, &*ctx.clock));
         if let Candidates::Pool(pool) = &constraints.candidates
             && constraints.pools.first().is_some_and(|own| own != pool)
         {

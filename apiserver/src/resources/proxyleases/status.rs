@@ -267,6 +267,7 @@ pub fn set_bound(
 pub(super) fn set_target_lists(status: &mut ProxyLeaseStatus, proxy: &ProxyInfo) {
     status.allowed_targets.clone_from(&proxy.allowed_targets);
     status.denied_targets.clone_from(&proxy.denied_targets);
+    status.probe_target = proxy.allowed_probe_target().map(Into::into);
 }
 
 /// Sets the status of a lease that waited and now has a proxy.
@@ -281,6 +282,7 @@ pub fn set_granted(lease: &mut ProxyLease, slot: &Slot, holder: Holder, now: Tim
     set_session(lease, &slot.session, now);
     let status = lease.status.get_or_insert_default();
     (status.pace, status.share_of_ceiling) = (slot.pace.clone(), slot.share_of_ceiling);
+    status.host_has_worked = slot.host_has_worked.then_some(true);
 }
 
 /// Sets the session at a gateway, and the condition `SessionMoved` if the session has another exit than before.

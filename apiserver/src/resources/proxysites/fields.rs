@@ -1,6 +1,7 @@
 //! Converts between a `ProxySite` and what the allocator knows of its site.
 
 use crawl_api::conditions::api_time;
+use crawl_api::lease_report::ReportedFailure;
 use crawl_api::pace::{OTHER_HOSTS, Rate};
 use crawl_api::site::{
     self, ClosedPool, HostStatus, LearnedFor, ProxySite, ProxySiteSpec, ProxySiteStatus,
@@ -10,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use runtime_kit::Clock;
 
+use crate::allocator::host_records::LastFailure;
 use crate::allocator::pool_info::{Closure, PoolKey};
 use crate::allocator::sites::{HostState, Learned, SiteKey, SiteLimits, SiteState};
 
@@ -144,6 +146,14 @@ fn host_status(host: &HostState, clock: &dyn Clock) -> HostStatus {
     status
 }
 
+pub(crate) fn reported_failure(last: &LastFailure, clock: &dyn Clock) -> ReportedFailure {
+    let mut shown = ReportedFailure::default();
+    shown.host.clone_from(&last.failure.host);
+    shown.answer.clone_from(&last.failure.answer);
+    shown.time = to_time(last.at, clock);
+    shown
+}
+
 pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
     let mut status = ProxySiteStatus::default();
     status.hosts = state
@@ -158,6 +168,8 @@ pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
         closed.next_trial_time = to_time(closure.next_trial, clock);
         status.closed_pools.push(closed);
     }
+    let failing = state.failing_hosts.iter();
+    status.failing_hosts = failing.map(|it| reported_failure(it, clock)).collect();
     if let Some(busiest) = status.hosts.first() {
         status.learning = Some(busiest.learning.clone());
         status.learned_requests_per_second = busiest.learned_requests_per_second;

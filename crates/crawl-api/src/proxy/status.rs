@@ -240,6 +240,9 @@ pub struct ProxyStatus {
     /// How long a probe takes, in milliseconds. Updated only when it changes a lot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency_milliseconds: Option<i64>,
+    /// Host and port that probes connect to through the proxy. Leases show it in `status.probeTarget`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_target: Option<String>,
     /// The metadata.generation that this status describes. It is -1 until the operator has seen the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,

@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::allocator::engine::PROXIES_PER_LOCK;
 use crate::allocator::engine::giving_way::Offered;
+use crate::allocator::engine::{PROXIES_PER_LOCK, State};
 use crate::allocator::model::constraints::CrawlKey;
 use crate::allocator::model::proxy_info::ProxyId;
 
 /// The crawls of one pool. Their active leases must be counted first.
 #[derive(Default)]
 pub(super) struct Crawls {
-    counted: HashMap<Arc<CrawlKey>, usize>,
+    /// How many more leases each crawl needs than were counted.
+    still_needed: HashMap<Arc<CrawlKey>, usize>,
     /// The proxy and the site of leases whose crawl has extra ones. Any of them would give way. In a large pool, the first
     /// ones stand for all, so that no check holds the lock for long.
     pub(super) yielding: Vec<Offered>,
@@ -19,13 +20,20 @@ pub(super) struct Crawls {
 
 impl Crawls {
     /// Counts further leases, and returns how many of them are needed. Leases without a crawl always are.
-    pub(super) fn count_needed(&mut self, crawl: Option<&Arc<CrawlKey>>, leases: usize) -> usize {
+    pub(super) fn count_needed(
+        &mut self,
+        state: &State,
+        crawl: Option<&Arc<CrawlKey>>,
+        host: Option<&str>,
+        leases: usize,
+    ) -> usize {
         let Some(crawl) = crawl else {
             return leases;
         };
-        let counted = self.counted.entry(Arc::clone(crawl)).or_default();
-        let needed = leases.min(crawl.needed_leases - *counted);
-        *counted += needed;
+        let entry = self.still_needed.entry(Arc::clone(crawl));
+        let still_needed = entry.or_insert_with(|| state.needed_leases(crawl, host));
+        let needed = leases.min(*still_needed);
+        *still_needed -= needed;
         needed
     }
 

@@ -42,6 +42,8 @@ pub struct Refusal {
     pub evidence: Option<Evidence>,
     /// Whether it was a 5xx or no response at all, as from a host that is down.
     pub is_error: bool,
+    /// Whether it was a 502 or a 504, with which a front end says that the server behind it cannot keep up.
+    pub is_overload: bool,
 }
 
 /// What follows from a refusal.
@@ -182,6 +184,7 @@ impl Host {
         (now, patience): (f64, f64),
     ) -> Verdict {
         self.last_refusal = now;
+        self.learner.note_overload(sent, refusal.is_overload);
         let evidence = refusal.evidence.unwrap_or_default();
         if visitor.exit.pause().is_none() {
             // Waiting also cures an outage, which does not come again.

@@ -41,7 +41,7 @@ const CALM_SUCCESSES: f64 = 400.0;
 /// After so many lowerings that have not held, the refusals count as random. A rate that is far too high counts half.
 const VAIN_LOWERINGS: f64 = 5.0;
 /// The highest share of refusals that is taken for random, and the seconds after which that is tested again.
-const MAX_RANDOM_SHARE: f64 = 0.2;
+pub(super) const MAX_RANDOM_SHARE: f64 = 0.2;
 const RANDOM_SECONDS: f64 = 600.0;
 
 /// The next trial comes after so many seconds while the limit is being searched, and otherwise after `CALM_SUCCESSES`
@@ -69,6 +69,14 @@ const SHARED_FALL: f64 = 0.85;
 const SHARED_SECONDS: f64 = 20.0;
 /// Such a limit is tested again if the rate rises by this factor, or is refused for so many times fewer exits.
 const SHARED_DRIFT: f64 = 1.5;
+
+/// The queue of an overloaded server hides a rate that is too high for a while. So its trials take small and long steps.
+const OVERLOAD_MAX_STEP: f64 = 0.15;
+const OVERLOAD_STEP_SECONDS: f64 = 4.0;
+/// The queue empties only well below the capacity. So a refused trial leaves this part of the rate, and the refusals of the
+/// next so many seconds do not lower it again.
+const OVERLOAD_LEFT: f64 = 0.85;
+const OVERLOAD_DRAIN_SECONDS: f64 = 5.0;
 
 /// What is stored of a host, so that learning goes on after a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -116,6 +124,7 @@ struct Trial {
     scout: Option<Arc<str>>,
     rate: f64,
     step: f64,
+    max_step: f64,
     /// When the step and the whole trial began, and the successes since then.
     of_step: (f64, f64),
     of_all_steps: (f64, f64),
@@ -132,6 +141,17 @@ impl Tally {
     fn share(self) -> f64 {
         self.refusals / (self.refusals + self.successes).max(1.0)
     }
+}
+
+/// Whether the last refusals in a row have said that the server is overloaded.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Overload {
+    #[default]
+    No,
+    /// They came through only this one of several exits, so its proxy may be the cause.
+    OneExit(Arc<str>),
+    /// The server has one capacity for all exits together.
+    AllExits,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -160,6 +180,7 @@ pub(super) struct Learner {
     shared: (f64, f64),
     /// When a trial last raised the rate, and to what, unless that has got the other exits refused.
     raised: Option<(f64, f64)>,
+    overload: Overload,
 }
 
 impl Learner {
@@ -233,6 +254,22 @@ impl Learner {
         }
     }
 
+    /// Whether the last refusals have said that the server cannot keep up with all exits together.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.overload == Overload::AllExits
+    }
+
+    /// Counts the kind of a refusal.
+    pub(super) fn note_overload(&mut self, sent: &Sent<'_>, is_overload: bool) {
+        self.overload = match &self.overload {
+            _ if !is_overload => Overload::No,
+            _ if sent.exits <= 1.0 => Overload::AllExits,
+            Overload::No => Overload::OneExit(Arc::clone(sent.exit)),
+            Overload::OneExit(exit) if exit == sent.exit => return,
+            Overload::OneExit(_) | Overload::AllExits => Overload::AllExits,
+        };
+    }
+
     /// An exit has been refused after a success. Returns whether the learner wants the cycle, when waiting has cured it.
     pub(super) fn count_refusal(&mut self, sent: &Sent<'_>, now: f64) -> bool {
         self.since_calm.refusals += 1.0;
@@ -245,9 +282,13 @@ impl Learner {
             let is_searching = is_news && trial.rate > rate * CLOSE_ENOUGH;
             self.too_fast = Some(trial.rate);
             if trial.scout.is_none() {
-                self.lowered_at = Some(now);
+                self.note_lowering(now);
             }
-            self.hold(is_searching, sent.exits, now);
+            if self.is_overloaded() {
+                let rate = (rate * OVERLOAD_LEFT).max(MIN_RATE);
+                self.set_rate(rate, RateChange::Refused, sent.exits, now);
+            }
+            self.hold(is_searching && !self.is_overloaded(), sent.exits, now);
             return false;
         }
         let is_current = !self.is_outdated(sent.told_at);
@@ -294,6 +335,15 @@ impl Learner {
         } else {
             self.lower(cycle, exits, now);
         }
+    }
+
+    fn note_lowering(&mut self, now: f64) {
+        let drain = if self.is_overloaded() {
+            OVERLOAD_DRAIN_SECONDS
+        } else {
+            0.0
+        };
+        self.lowered_at = Some(now + drain);
     }
 
     /// Whether the rate has been lowered since a holder got its own. Its refusals must not lower it again.
@@ -356,6 +406,8 @@ impl Learner {
         if self.shared_trials >= SHARED_TRIALS && !self.learned.is_total {
             (self.learned.is_total, self.shared) = (true, (per_exit * exits, exits));
             cause = RateChange::SharedByExits;
+        } else if self.is_overloaded() {
+            (self.learned.is_total, self.shared) = (true, (per_exit * exits, exits));
         }
         self.set_rate(
             (per_exit * self.scale(exits)).max(MIN_RATE),
@@ -371,7 +423,8 @@ impl Learner {
             self.lowest_rate = Some(per_exit);
             self.vain_lowerings += if is_far_off { 0.5 } else { 1.0 };
         }
-        (self.lowered_at, self.too_fast) = (Some(now), None);
+        self.note_lowering(now);
+        self.too_fast = None;
         (self.excess, self.excess_cycles) = (0.0, Stretch::default());
         self.hold(is_searching, exits, now);
     }
@@ -379,7 +432,8 @@ impl Learner {
     fn set_rate(&mut self, mut rate: f64, cause: RateChange, exits: f64, now: f64) {
         let (rate_then, exits_then) = self.shared;
         let falls_with_exits = cause == RateChange::Refused && exits * SHARED_DRIFT < exits_then;
-        if self.learned.is_total && (falls_with_exits || rate > rate_then * SHARED_DRIFT) {
+        let has_drifted = falls_with_exits || rate > rate_then * SHARED_DRIFT;
+        if self.learned.is_total && has_drifted && !self.is_overloaded() {
             (self.learned.is_total, self.shared_trials) = (false, SHARED_TRIALS - 1);
             (rate, self.too_fast) = (rate / exits, None);
             self.state = State::Holding {
@@ -425,10 +479,16 @@ impl Learner {
         if self.raised.take().is_some() {
             self.shared_trials = 0;
         }
+        let max_step = if self.is_overloaded() {
+            OVERLOAD_MAX_STEP
+        } else {
+            MAX_STEP
+        };
         let mut trial = Trial {
             scout: (!self.learned.is_total).then(|| Arc::clone(exit)),
             rate,
-            step,
+            step: step.min(max_step),
+            max_step,
             of_step: (now, 0.0),
             of_all_steps: (now, 0.0),
             last_report: now,
@@ -442,6 +502,11 @@ impl Learner {
         // A token bucket lets a burst pass beyond its rate. A window has none, but refuses only when it is full.
         let at_once = self.first_cycle.successes * self.scale(sent.exits);
         let burst = (at_once - rate * self.first_cycle.seconds).max(1.0);
+        let least_seconds = if self.is_overloaded() {
+            OVERLOAD_STEP_SECONDS
+        } else {
+            STEP_SECONDS
+        };
         let State::Trying(trial) = &mut self.state else {
             return;
         };
@@ -458,7 +523,7 @@ impl Learner {
         let since = |(began, successes)| Stretch::default().plus(successes, now - began);
         let (step, all) = (since(trial.of_step), since(trial.of_all_steps));
         let has_filled_window = step.successes > at_once || step.seconds > MAX_PAUSE.as_secs_f64();
-        if !has_filled_window || step.seconds < STEP_SECONDS {
+        if !has_filled_window || step.seconds < least_seconds {
             return;
         }
         let [of_step, of_all] = [step, all].map(|sent| sent.plus(-burst, 0.0).rate());
@@ -492,7 +557,7 @@ impl Trial {
             (self.rate, self.step) = (self.rate * factor, FIRST_STEP);
         } else {
             self.rate *= 1.0 + self.step;
-            (self.step, *too_fast) = ((self.step * STEP_GROWTH).min(MAX_STEP), None);
+            (self.step, *too_fast) = ((self.step * STEP_GROWTH).min(self.max_step), None);
         }
         self.of_step = (now, 0.0);
     }

@@ -170,6 +170,23 @@ impl Sites {
         })
     }
 
+    /// Whether a host refuses every exit of a namespace, and has done so after the time `since`.
+    pub(crate) fn refuses_every_exit(
+        &self,
+        namespace: &str,
+        host: &str,
+        since: f64,
+        now: f64,
+    ) -> bool {
+        let domain = crawl_api::target::domain_of(host);
+        let Some(scope) = self.site(domain).and_then(|it| it.scopes.get(namespace)) else {
+            return false;
+        };
+        let name = scope.host_of_lease(&host.into(), host == domain);
+        let state = scope.host(&name).map(|host| host.state(&name, now));
+        state.is_some_and(|it| it.closed_since.is_some() && it.last_refusal > since)
+    }
+
     /// A lease has got a proxy. A tenant starts from the rate that the owner of the proxy has learned.
     pub(crate) fn join(
         &mut self,

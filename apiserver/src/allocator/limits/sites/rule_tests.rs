@@ -250,6 +250,52 @@ fn errors_of_a_failing_site_are_no_wave_of_bans_although_one_page_came_at_their_
 }
 
 #[test]
+fn an_overload_through_several_exits_teaches_a_rate_for_all_exits_together() {
+    for (refused, is_overload, is_total) in [
+        (["a", "b"], true, true),
+        (["a", "a"], true, false),
+        (["a", "b"], false, false),
+    ] {
+        let mut crawl = Crawl::of(&["a", "b"]);
+        let refusal = observed(true, false).map(|it| Refusal {
+            is_error: true,
+            is_overload,
+            ..it
+        });
+        // The server counts the exits of a host only after its first refusal.
+        crawl.report("a", 1, observed(true, false));
+        crawl.pass(2);
+        for exit in refused.repeat(2) {
+            crawl.report("b", 1, None);
+            crawl.report(exit, 5, refusal);
+            crawl.pass(2);
+            crawl.report(exit, 1, None);
+        }
+        let learned = crawl.hosts()[0].learned;
+        assert!(learned.rate.is_some());
+        assert_eq!(learned.is_total, is_total, "{refused:?}");
+    }
+}
+
+#[test]
+fn more_exits_do_not_help_an_overloaded_server_but_a_few_random_errors_are_no_overload() {
+    for (successes, is_at_limit) in [(2, true), (33, false)] {
+        let mut crawl = Crawl::of(&["a", "b"]);
+        let refusal = observed(true, false).map(|it| Refusal {
+            is_overload: true,
+            ..it
+        });
+        for exit in ["a", "b"] {
+            crawl.report(exit, successes, refusal);
+        }
+        let found = crawl
+            .sites
+            .is_at_limit(SITE, "crawlers", "fleet", crawl.now);
+        assert_eq!(found, is_at_limit);
+    }
+}
+
+#[test]
 fn leases_stop_trying_new_exits_when_many_were_refused_and_none_works() {
     let (mut crawl, mut moves) = (Crawl::of(&[]), 0);
     for exit in 0..100 {

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use crawl_api::pace::{MAX_HOSTS, OTHER_HOSTS, RateLimit};
 
 use super::host::{Host, HostState};
+use super::learner::MAX_RANDOM_SHARE;
+use crate::allocator::limits::host_records::LastFailure;
 use crate::allocator::model::pool_info::{Closure, PoolKey};
 
 /// The share of refusals is that of about the last so many seconds of crawling.
@@ -33,6 +35,7 @@ pub struct SiteState {
     /// The hosts that have refused leases of this namespace. The busiest one comes first.
     pub hosts: Vec<HostState>,
     pub closed_pools: Vec<(PoolKey, Closure)>,
+    pub failing_hosts: Vec<LastFailure>,
     pub present_rate: f64,
     pub refused_share: f64,
     pub limited_by: Option<RateLimit>,
@@ -40,6 +43,13 @@ pub struct SiteState {
     pub unpaced_leases: usize,
     pub successes: u64,
     pub refusals: u64,
+}
+
+impl SiteState {
+    /// Whether the server has found something that deserves an object.
+    pub(crate) fn has_findings(&self) -> bool {
+        !(self.hosts.is_empty() && self.closed_pools.is_empty() && self.failing_hosts.is_empty())
+    }
 }
 
 /// What one `ProxySite` stands for.
@@ -109,6 +119,14 @@ impl Scope {
             earlier_refusals * weight + f64::from(is_refusal),
             now,
         );
+    }
+
+    /// Whether an overloaded server fails more requests now than chance explains. That shows before a rate is learned.
+    pub(super) fn is_overloaded(&self, now: f64) -> bool {
+        let (successes, refusals, counted_at) = self.recent;
+        now < counted_at + RECENT_SECONDS
+            && refusals > MAX_RANDOM_SHARE * (successes + refusals)
+            && self.hosts.values().any(|it| it.learner.is_overloaded())
     }
 
     /// Also finds the busiest host again.

@@ -437,6 +437,9 @@ impl Site {
     /// The limit of a scope that its crawlers have reached, and that more exits would not raise.
     pub(super) fn reached_limit(&self, namespace: &str, now: f64) -> Option<RateLimit> {
         let scope = self.scopes.get(namespace)?;
+        if scope.is_overloaded(now) {
+            return Some(RateLimit::SiteTotal);
+        }
         let learned = scope.hosts.values().map(|host| host.learner.learned());
         let total = learned
             .filter(|it| it.is_total)
@@ -495,6 +498,7 @@ impl Site {
         Some(SiteState {
             hosts: scope.host_states(now),
             closed_pools: Vec::new(),
+            failing_hosts: Vec::new(),
             present_rate: reporting.map(|holder| holder.demand.used).sum(),
             refused_share: refusals / (successes + refusals).max(f64::MIN_POSITIVE),
             limited_by: (self.reached_limit(namespace, now))

@@ -1,0 +1,106 @@
+//! What follows from the failures that belong to a proxy or a host, and from the successes between them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::lease_report::FailureOwner;
+use crawl_api::target;
+
+use super::State;
+use crate::allocator::limits::host_records::{HostNews, LastFailure};
+use crate::allocator::limits::sites::{SiteKey, Standing};
+use crate::allocator::model::constraints::CrawlKey;
+use crate::allocator::model::lease::TrackedLease;
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::rules::{self, LeaseFacts};
+
+/// For so long, a lease prefers any other exit to the one that it has left after failures.
+const LEFT_EXIT_MEMORY: Duration = Duration::from_secs(10);
+
+impl State {
+    pub(crate) fn observe_host(&mut self, namespace: &Arc<str>, host: &str, news: HostNews) {
+        let now = self.now.as_secs_f64();
+        self.host_records.observe(namespace, host, news, now);
+    }
+
+    pub(crate) fn host_has_worked(&self, lease: &TrackedLease) -> bool {
+        let (namespace, now) = (&lease.key.namespace, self.now.as_secs_f64());
+        let host = lease.host.as_ref();
+        host.is_some_and(|host| self.host_records.has_worked(namespace, host, now))
+    }
+
+    /// How many leases of a crawl may make a pool grow. A crawl asks for further leases before it knows that its host is
+    /// dead or closed, so they count only while the host is known to work.
+    pub(super) fn needed_leases(&self, crawl: &CrawlKey, host: Option<&str>) -> usize {
+        let Some(host) = host.filter(|_| crawl.keeps_pace) else {
+            return crawl.needed_leases;
+        };
+        let (namespace, now) = (&crawl.namespace, self.now.as_secs_f64());
+        let Some(last_success) = self.host_records.last_success(namespace, host, now) else {
+            return 1;
+        };
+        if (self.sites).refuses_every_exit(namespace, host, last_success, now) {
+            return 1;
+        }
+        crawl.needed_leases
+    }
+
+    /// The failing hosts of each site, ordered by name.
+    pub(super) fn failing_hosts(&mut self) -> HashMap<SiteKey, Vec<LastFailure>> {
+        let now = self.now.as_secs_f64();
+        self.host_records.forget_old(now);
+        let mut by_site: HashMap<_, Vec<_>> = HashMap::new();
+        for namespace in self.host_records.namespaces() {
+            for last in (self.host_records).failures(namespace, FailureOwner::Host, now) {
+                let site = SiteKey {
+                    namespace: Arc::clone(namespace),
+                    domain: target::domain_of(&last.failure.host).into(),
+                };
+                by_site.entry(site).or_default().push(last.clone());
+            }
+        }
+        for hosts in by_site.values_mut() {
+            hosts.sort_by(|a, b| a.failure.host.cmp(&b.failure.host));
+            hosts.dedup_by(|a, b| a.failure.host == b.failure.host);
+            hosts.truncate(crawl_api::pace::MAX_HOSTS);
+        }
+        by_site
+    }
+
+    /// The failures of proxies that a namespace has reported for the site of `host`, or for any site.
+    pub(crate) fn proxy_failures(&self, namespace: &str, host: Option<&str>) -> Vec<LastFailure> {
+        let (site, now) = (host.map(target::domain_of), self.now.as_secs_f64());
+        let failures = (self.host_records).failures(namespace, FailureOwner::Proxy, now);
+        failures
+            .filter(|it| site.is_none_or(|site| site == target::domain_of(&it.failure.host)))
+            .cloned()
+            .collect()
+    }
+
+    pub(crate) fn note_left_exit(&mut self, lease_uid: &Arc<str>, exit: Arc<str>) {
+        let now = self.now;
+        self.left_exits
+            .retain(|_, (_, at)| now < *at + LEFT_EXIT_MEMORY);
+        self.left_exits.insert(Arc::clone(lease_uid), (exit, now));
+    }
+
+    /// If a lease would get the exit back that it has just left after failures, it gets another one that is free.
+    pub(super) fn prefer_other_exit(
+        &mut self,
+        lease: &LeaseFacts<'_>,
+        uid: &str,
+        chosen: ProxyId,
+    ) -> ProxyId {
+        let Some((left, _)) = self.left_exits.remove(uid) else {
+            return chosen;
+        };
+        let is_same = (self.proxies.get(chosen)).is_some_and(|proxy| *proxy.exit() == left);
+        if !is_same || !rules::may_take_new_exit(lease) {
+            return chosen;
+        }
+        let standing = self.sites.standings(lease.request, self.now);
+        let is_better = |exit: &str| exit != &*left && standing(exit) < Standing::Paused;
+        self.proxies.choose(lease, is_better).unwrap_or(chosen)
+    }
+}

@@ -1,0 +1,36 @@
+//! Functions for the failures that belong to a proxy or a host.
+
+use std::sync::Arc;
+
+use super::Allocator;
+use crate::allocator::limits::host_records::{HostNews, LastFailure};
+
+impl Allocator {
+    /// Counts what a lease of this namespace has reported. `host` is the one in the target of the lease.
+    pub(crate) fn observe_host(&self, namespace: &Arc<str>, host: &str, news: HostNews) {
+        let is_failure = matches!(news, HostNews::Failure(..));
+        self.0
+            .update(|state| state.observe_host(namespace, host, news));
+        if is_failure {
+            self.0.notifiers.sites.notify_one();
+        }
+    }
+
+    /// Whether the host of this lease has recently served a page to its namespace.
+    pub(crate) fn host_has_worked(&self, lease_uid: &str) -> bool {
+        self.0.update(|state| {
+            let lease = state.leases().get(lease_uid);
+            lease.is_some_and(|lease| state.host_has_worked(lease))
+        })
+    }
+
+    /// The failures of proxies that a namespace has reported for the site of `host`, or for any site.
+    pub(crate) fn proxy_failures(&self, namespace: &str, host: Option<&str>) -> Vec<LastFailure> {
+        self.0.update(|state| state.proxy_failures(namespace, host))
+    }
+
+    /// The lease is about to leave this exit after failures. It gets it back only if no other one is free.
+    pub(crate) fn note_left_exit(&self, lease_uid: &Arc<str>, exit: Arc<str>) {
+        self.0.update(|state| state.note_left_exit(lease_uid, exit));
+    }
+}
