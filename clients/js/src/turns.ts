@@ -19,6 +19,8 @@ const MAX_RESTARTS = 10;
 const OUTAGE_MS = 300_000;
 /** So many pages may wait outside their places. Further ones keep theirs, so that memory stays bounded. */
 const MAX_WAITING_PAGES = 1000;
+/** The forwarder only compares redirects, and reads no more than 8 KiB. */
+const MAX_PATH_LENGTH = 500;
 const CONTROL_PAGES = 3;
 const CONTROL_HOSTS = 500;
 
@@ -132,7 +134,8 @@ export class Turns<R extends { url: string; method: string }> {
           await place?.enter(asking.target);
           const retry = SAFE_METHODS.includes(request.method);
           const fields = { id: turn.id, ...report, retry, target: asking.target };
-          turn = await this.#ask(asking, fields, { redirect: true }).catch((error) => this.#take(asking, error));
+          const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
+          turn = await this.#ask(asking, fields, { redirect }).catch((error) => this.#take(asking, error));
           continue;
         }
         await reply?.discard?.();
@@ -140,10 +143,11 @@ export class Turns<R extends { url: string; method: string }> {
         next = start;
         asking.target = hostOf((start.at(-1) as R).url);
         await place?.enter(asking.target);
-        const retry = (refused.hadNoEffect && !sender.followsRedirects) || IDEMPOTENT_METHODS.includes(request.method);
+        const idempotent = IDEMPOTENT_METHODS.includes(request.method);
+        const retry = idempotent || (refused.hadNoEffect && !sender.followsRedirects);
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         const mayBeOutage = !refused.reply && performance.now() < outageEnd;
-        turn = await this.#ask(asking, fields).catch((error) => {
+        turn = await this.#ask(asking, fields, { idempotent }).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
           if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);
           else if (!mayBeOutage) restarts++;

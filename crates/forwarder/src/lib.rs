@@ -18,11 +18,12 @@ mod fleet;
 mod inbound;
 mod log;
 mod monitor;
-mod page;
 mod plan;
 mod refusal;
 mod relay;
+mod retry;
 mod server;
+mod turn_request;
 mod user;
 
 pub use self::config::{Config, Error};

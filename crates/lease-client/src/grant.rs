@@ -34,6 +34,10 @@ pub struct Grant {
     pub pool: Option<String>,
     /// The pools after that one, for the last attempts at a page. They are in the namespace of the proxy.
     pub fallback_pools: Vec<String>,
+    /// Host and port for a control CONNECT, which shows whether the proxy or the site has made another one fail.
+    pub probe_target: Option<String>,
+    /// Whether a lease of this namespace has recently got a page from the host of the target.
+    pub host_has_worked: bool,
     allowed_targets: Vec<String>,
     denied_targets: Vec<String>,
     pacing: Pacing,
@@ -92,6 +96,8 @@ impl Grant {
             pool: status.pool,
             exit_ip: status.exit_ip,
             can_rotate: is_fixed && spec.crawl.is_some(),
+            probe_target: status.probe_target,
+            host_has_worked: status.host_has_worked == Some(true),
             allowed_targets: status.allowed_targets,
             denied_targets: status.denied_targets,
         })

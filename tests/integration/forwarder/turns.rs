@@ -13,6 +13,9 @@ use tokio::time::timeout;
 use super::setup::{Fleet, Forwarder, site};
 use crate::support::{TIMEOUT, wait_for};
 
+/// This status stands for a 429 with `Retry-After: 3600`.
+const LIMITED_FOR_AN_HOUR: u16 = 3600;
+
 fn text<'a>(turn: &'a Value, field: &str) -> &'a str {
     turn[field].as_str().unwrap()
 }
@@ -32,7 +35,12 @@ async fn fetch(
         assert_eq!(turn["exitIP"], exit);
         let status = respond(text(&turn, "action"), &exit);
         requests.push((text(&turn, "action").to_owned(), exit, status));
-        let report = format!("id={}&httpStatus={status}&control=true", text(&turn, "id"));
+        let pause = if status == LIMITED_FOR_AN_HOUR {
+            "429&retryAfterSeconds=3600".to_owned()
+        } else {
+            status.to_string()
+        };
+        let report = format!("id={}&httpStatus={pause}&control=true", text(&turn, "id"));
         turn = forwarder.turn(user, &report).await;
     }
     requests
@@ -42,12 +50,12 @@ async fn fetch(
 async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() {
     let fleet = Fleet::start("forwarder-turns-page", |_| {}).await;
     let (forwarder, shop, other) = (fleet.forwarder(&[]).await, site(1).await, site(2).await);
-    for user in ["-", "-", "account-7"] {
+    for (user, attempts) in [("-", 3), ("-", 2), ("account-7", 3)] {
         let forbids = |action: &str, _: &str| if action == "Control" { 200 } else { 403 };
         let requests = fetch(&forwarder, user, shop, forbids).await;
         assert_eq!(
             requests.iter().filter(|it| it.2 == 403).count(),
-            3,
+            attempts,
             "{requests:?}"
         );
         assert!(user == "-" || requests.iter().all(|it| it.1 == requests[0].1));
@@ -64,6 +72,26 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
     .await;
     assert_eq!(fleet.site_status(shop, "refusals"), None);
     assert_eq!(fleet.cooldowns(), "");
+}
+
+/// `Forwarder::turn` would fail long before a wait of two minutes has ended.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_retry_after_of_one_exit_holds_up_no_page() {
+    let fleet = Fleet::start("forwarder-turns-hour", |_| {}).await;
+    let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
+    let limited = fetch(&forwarder, "-", shop, |_, _| 200).await.remove(0).1;
+    let limits = |_: &str, exit: &str| {
+        if exit == limited {
+            LIMITED_FOR_AN_HOUR
+        } else {
+            200
+        }
+    };
+    for _ in 0..5 {
+        for requests in join_all((0..4).map(|_| fetch(&forwarder, "-", shop, limits))).await {
+            assert_eq!(requests.last().unwrap().2, 200, "{requests:?}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,6 +19,7 @@ use super::usage::{Caller, Usage, lease_has_ended, pin};
 use crate::destination::Destination;
 use crate::plan::{self, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
+use crate::retry;
 
 /// The first one, and two retries.
 const ATTEMPTS: usize = 3;
@@ -41,6 +42,9 @@ pub(crate) trait Attempt: Send {
 
     /// What the client gets in place of a refusal, after [`AttemptError::ErrorPage`].
     fn take_error_page(&mut self) -> Option<Self::Output>;
+
+    /// The status that a client may take for the site's after the last failure.
+    fn failure_status(&self) -> Option<u16>;
 }
 
 /// Why an [`Attempt`] has failed.
@@ -52,7 +56,7 @@ pub(crate) enum AttemptError {
     /// The exit was drained or lost meanwhile.
     ExitWorsened,
     /// An HTTP proxy has answered a request with its own page, because it cannot or will not reach the site.
-    ErrorPage,
+    ErrorPage(proxy_dial::Error),
     /// A request was sent, and there is no response for the client. If `suspects_proxy` is set, the connection was closed
     /// where a working HTTP proxy usually sends an error page.
     NoResponse {
@@ -100,6 +104,10 @@ impl Attempt for Tunnel {
     fn take_error_page(&mut self) -> Option<Connection> {
         None
     }
+
+    fn failure_status(&self) -> Option<u16> {
+        None
+    }
 }
 
 /// Runs an attempt on the exit of a client, and on others while that may help. Returns the exit on which it has succeeded.
@@ -125,6 +133,7 @@ pub(crate) async fn connect<A: Attempt>(
         Err(refusal) => (refusal, None),
         Ok(mut usage) => {
             let result = fail_over(&mut usage, &key, connection, attempt).await;
+            usage.has_error_page = result.is_err();
             match result.or_else(|refusal| attempt.take_error_page().ok_or(refusal)) {
                 Ok(output) => {
                     usage.set_open(to, connection.client_port);
@@ -202,7 +211,8 @@ async fn try_exit<A: Attempt>(
             Err(failure) => failure,
         };
         let is_timeout = matches!(failure, AttemptError::ProxyTimeout);
-        let (refusal, blame) = Box::pin(judge(usage, &grant, to, failure)).await;
+        let is_certain = names_proxy_fault(&failure);
+        let (refusal, blame, problem) = Box::pin(judge(usage, &grant, to, failure)).await;
         let may_work_now = match blame {
             _ if is_repeated => false,
             Blame::Credentials => Box::pin(usage.exit.refresh_credentials(&grant)).await,
@@ -213,11 +223,18 @@ async fn try_exit<A: Attempt>(
         };
         if may_work_now && attempt.may_repeat() {
             is_repeated = true;
-        } else if may_work_now && blame == Blame::Credentials {
-            return Err((refusal, Blame::Nobody));
-        } else {
-            return Err((refusal, blame));
+            continue;
         }
+        let kind = match blame {
+            Blame::Nobody if refusal.kind != Kind::TooManyConnections => retry::Kind::NoResponse,
+            Blame::Path if !is_certain => retry::Kind::NoTunnel,
+            Blame::Proxy | Blame::Credentials | Blame::Path | Blame::Lease | Blame::Nobody => {
+                retry::Kind::ProxyError
+            },
+        };
+        usage.note_failure(to, kind, attempt.failure_status(), problem);
+        let is_solved = may_work_now && blame == Blame::Credentials;
+        return Err((refusal, if is_solved { Blame::Nobody } else { blame }));
     }
 }
 
@@ -250,17 +267,48 @@ pub(crate) async fn dial_proxy(
     }
 }
 
-/// Returns what to tell the client, and who is to blame. A site can make a proxy close its connection, so the proxy is tested
-/// before it is blamed for that.
+/// Whether the proxy opens a tunnel to the target of its health check. If it has no such target, that counts as a success.
+pub(super) async fn control_connect(usage: &Usage) -> bool {
+    let grant = usage.exit.grant();
+    let target = grant
+        .probe_target
+        .as_ref()
+        .and_then(|it| Destination::parse(it, None).ok());
+    match target.filter(|to| grant.allows(&to.host)) {
+        Some(to) => Box::pin(dial_proxy(usage, &grant, Some(&to))).await.is_ok(),
+        None => true,
+    }
+}
+
+/// Whether the proxy has answered with a status that it would give for any site.
+fn names_proxy_fault(failure: &AttemptError) -> bool {
+    let (AttemptError::Dial(error) | AttemptError::ErrorPage(error)) = failure else {
+        return false;
+    };
+    error
+        .status()
+        .is_some_and(|it| matches!(it.as_u16(), 402 | 407 | 429))
+}
+
+/// Returns what to tell the client, who is to blame, and what has happened. A site can make a proxy close its connection, so
+/// the proxy is tested before it is blamed for that.
 async fn judge(
     usage: &Usage,
     grant: &Grant,
     to: &Destination,
     failure: AttemptError,
-) -> (Refusal, Blame) {
+) -> (Refusal, Blame, String) {
     let (kind, blame, problem) = match failure {
-        AttemptError::Invalid(refusal) => return (refusal, Blame::Nobody),
-        AttemptError::ExitWorsened => return (lease_has_ended(), Blame::Lease),
+        AttemptError::Invalid(refusal) => {
+            return (refusal.clone(), Blame::Nobody, refusal.to_string());
+        },
+        AttemptError::ExitWorsened => {
+            return (
+                lease_has_ended(),
+                Blame::Lease,
+                lease_has_ended().to_string(),
+            );
+        },
         AttemptError::ProxyTimeout => {
             let problem = "the proxy does not answer";
             (Kind::ProxyUnreachable, Blame::Proxy, problem.to_owned())
@@ -269,10 +317,7 @@ async fn judge(
             let problem = "no answer within --connect-timeout";
             (Kind::TargetTimeout, Blame::Path, problem.to_owned())
         },
-        AttemptError::ErrorPage => {
-            let problem = "the proxy has answered with an error page";
-            (Kind::TargetUnreachable, Blame::Path, problem.to_owned())
-        },
+        AttemptError::ErrorPage(error) => (Kind::TargetUnreachable, Blame::Path, error.to_string()),
         AttemptError::NoResponse {
             problem,
             suspects_proxy,
@@ -296,18 +341,19 @@ async fn judge(
         "{} through proxy {}: {problem}",
         to.target, grant.proxy.name
     );
-    (kind.because(text), blame)
+    (kind.because(text), blame, problem)
 }
 
 fn judge_dial_error(error: &proxy_dial::Error) -> (Kind, Blame) {
-    use proxy_dial::Error::{Connect, TargetRefused};
+    // The account at the vendor is used up, whatever the site.
+    let is_used_up = error.status() == Some(StatusCode::PAYMENT_REQUIRED);
     match (error, error.fault()) {
-        (Connect(error), _) if is_our_limit(error) => (Kind::TooManyConnections, Blame::Nobody),
-        // The account at the vendor is used up, whatever the site.
-        (TargetRefused(proxy_dial::TunnelRefusal::Http(StatusCode::PAYMENT_REQUIRED)), _)
-        | (_, Fault::Proxy) => (Kind::ProxyUnreachable, Blame::Proxy),
+        (proxy_dial::Error::Connect(error), _) if is_our_limit(error) => {
+            (Kind::TooManyConnections, Blame::Nobody)
+        },
+        (_, fault) if is_used_up || fault == Fault::Proxy => (Kind::ProxyUnreachable, Blame::Proxy),
         (_, Fault::Credentials) => (Kind::ProxyAuthFailed, Blame::Credentials),
-        (_, Fault::Target) => (Kind::TargetUnreachable, Blame::Path),
+        (_, Fault::Proxy | Fault::Target) => (Kind::TargetUnreachable, Blame::Path),
     }
 }
 
@@ -337,11 +383,14 @@ fn record_blame(usage: &Usage, to: &Destination, blame: Blame, refusal: &Refusal
     }
     match blame {
         Blame::Proxy | Blame::Credentials => {
-            fleet.update(|table, now| table.state.record_proxy_failure(visit, now));
+            // For a crawl that takes turns, the rule for failures decides when its lease leaves a proxy.
+            if !usage.is_pinned || visit.key.selection.session.is_some() {
+                fleet.update(|table, now| table.state.record_proxy_failure(visit, now));
+            }
             fleet.log.warn(&refusal.reason(), &refusal.to_string());
             Some(Retry::ProxyFailed)
         },
-        // Its client reports the failure, which may be the way in which the site refuses.
+        // The rule for failures decides when its client has reported it.
         Blame::Path if usage.is_pinned => None,
         Blame::Path => fleet
             .update(|table, now| table.state.record_path_failure(visit, to, now))

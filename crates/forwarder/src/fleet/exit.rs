@@ -1,5 +1,6 @@
 //! The proxy that a lease has, as the connections that use it see it.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,12 +12,18 @@ use tokio::sync::watch;
 
 use super::cooldowns::Cooldown;
 use crate::plan::{ExitIdentity, LimitedSites, Visit};
+use crate::retry::Kind;
+use crate::turn_request::Response;
 
 /// These name the exit in responses. A report can name it by either.
 pub(crate) const EXIT_HEADER: &str = "Px-Exit";
 pub(crate) const EXIT_IP_HEADER: &str = "Px-Exit-IP";
 /// This has the earlier exit of a session in the first response that comes through another one.
 pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
+/// In the user name of a turn, this comes between the name of the exit and [`TurnRecord::generation`].
+pub(super) const GENERATION_MARK: char = '_';
+/// An exit remembers so many failed connections for the reports of its turns.
+const MAX_FAILURES: usize = 256;
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What can change while connections use an exit.
@@ -52,6 +59,55 @@ pub(super) struct TurnRecord {
     pub(super) worked_from: Option<Duration>,
     /// Whether their connections have received something since this was last reset.
     pub(super) is_receiving: bool,
+    /// It is part of their user name, so that clients open new connections when it changes.
+    pub(super) generation: u32,
+    failures: VecDeque<SeenFailure>,
+}
+
+/// The forwarder has seen a connection of a turn fail, so it knows more than the client can report.
+pub(super) struct SeenFailure {
+    pub(super) domain: String,
+    pub(super) at: Duration,
+    /// The status that the client has got in place of a response of plain HTTP.
+    pub(super) status: Option<u16>,
+    pub(super) kind: Kind,
+    pub(super) answer: String,
+}
+
+impl TurnRecord {
+    /// Returns the generation.
+    pub(super) fn begin(&mut self, visit: &Arc<Visit>) -> u32 {
+        (self.visit, self.open) = (Some(Arc::clone(visit)), self.open + 1);
+        self.free_connections = self.open.min(self.free_connections + 1);
+        self.generation
+    }
+
+    pub(super) fn add_failure(&mut self, failure: SeenFailure) {
+        if self.open > 0 {
+            self.failures.truncate(MAX_FAILURES - 1);
+            self.failures.push_front(failure);
+        }
+    }
+
+    /// Returns the failure that explains the report of a turn. The turns of an exit share a user name, so any that fits will do.
+    pub(super) fn end(
+        &mut self,
+        domain: &str,
+        began_at: Duration,
+        response: Response,
+    ) -> Option<SeenFailure> {
+        self.open -= 1;
+        let fits = |it: &SeenFailure| {
+            response.kind() != Kind::Ok
+                && it.domain == domain
+                && it.at >= began_at
+                && response
+                    .status
+                    .is_none_or(|status| it.status == Some(status))
+        };
+        let index = self.failures.iter().rposition(fits)?;
+        self.failures.remove(index)
+    }
 }
 
 pub(crate) struct Exit {

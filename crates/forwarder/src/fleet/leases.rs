@@ -5,9 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::lease_report::{Failure, FailureOwner};
 use crawl_api::target;
 use jiff::Timestamp;
-use lease_client::{Grant, HeldLease, LeaseState, ProxyLeaseSpec, ReportResult};
+use lease_client::{AfterReport, Grant, HeldLease, LeaseReportSpec, LeaseState, ProxyLeaseSpec};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::cooldowns::Cooldown;
@@ -86,7 +87,15 @@ async fn create(fleet: &Fleet, order: &LeaseOrder) -> Result<(HeldLease, Arc<Gra
         if !order.unwanted_proxies.contains(&grant.proxy.uid) {
             break;
         }
-        lease.replace(&grant, ReportResult::Error).await?;
+        let answer = "another connection through this proxy has just failed";
+        let failure = order
+            .spec
+            .target
+            .as_ref()
+            .map(|host| Failure::new(FailureOwner::Proxy, host, answer));
+        let mut spec = failure.map(failure_report).unwrap_or_default();
+        spec.then = Some(AfterReport::Replace);
+        lease.report(&grant, spec).await?;
         let Ok(other) = tokio::time::timeout(REPLACE_TIMEOUT, lease.proxy()).await else {
             let name = &grant.proxy.name;
             let text = format!("proxy {name} does not answer, and no other is free");
@@ -95,6 +104,15 @@ async fn create(fleet: &Fleet, order: &LeaseOrder) -> Result<(HeldLease, Arc<Gra
         grant = other?;
     }
     Ok((lease, grant))
+}
+
+/// A report that counts as no request, and starts neither a pause nor a cooldown.
+pub(super) fn failure_report(failure: Failure) -> LeaseReportSpec {
+    LeaseReportSpec {
+        failure: Some(failure),
+        in_traffic: Some(true),
+        ..LeaseReportSpec::default()
+    }
 }
 
 /// Hands a lease that has got a proxy to the plan.

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`cooldowns`] | watches the cooldowns |
 //! | [`exit`] | the proxy of a held lease, as open connections see it |
+//! | [`hosts`] | what clients that take turns have learned about each host |
 //! | [`shared`] | what all tasks share |
 //! | [`waiters`] | finds out which other clients wait for a proxy |
 //! | [`limits`] | finds out which sites have a ceiling or a block |
@@ -20,6 +21,7 @@
 mod cooldowns;
 mod dial;
 mod exit;
+mod hosts;
 mod leases;
 mod limits;
 mod pace;
@@ -35,5 +37,5 @@ pub(crate) use self::exit::{EXIT_HEADER, EXIT_IP_HEADER, Exit, MOVED_HEADER};
 pub(crate) use self::report::{Report, report};
 pub(crate) use self::shared::Fleet;
 pub(crate) use self::task::run;
-pub(crate) use self::turns::{TurnRequest, next_turn};
+pub(crate) use self::turns::next_turn;
 pub(crate) use self::usage::{Caller, Usage};

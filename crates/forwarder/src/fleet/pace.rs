@@ -14,12 +14,14 @@ use lease_client::{Pacer, RateRefusal, ReportResult, Turn};
 
 use super::shared::Fleet;
 use super::usage::{Usage, choose_exit};
-use crate::page::{PATIENCE, result_of};
 use crate::plan::{Connection, Retry, RouteKey};
 use crate::refusal::{Kind, Refusal};
+use crate::turn_request::result_of;
 
 /// A connection waits at least this long for its turn, also with `--wait=0`.
 const MIN_WAIT: Duration = Duration::from_secs(10);
+/// A client that takes turns waits this long for one, and for proxies that have failed.
+pub(super) const PATIENCE: Duration = Duration::from_mins(5);
 /// How often a connection that waits for its turn looks for an exit whose turn comes sooner.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 

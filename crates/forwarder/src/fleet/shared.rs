@@ -14,12 +14,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::cooldowns::Cooldowns;
 use super::exit::Exit;
+use super::hosts::Hosts;
 use crate::config::Config;
 use crate::log::Log;
 use crate::monitor::Monitor;
-use crate::page::Response;
 use crate::plan::{Admission, ConnectionId, LeaseId, RequestId, Settings, State};
 use crate::refusal::Refusal;
+use crate::retry::LeaseBackoff;
+use crate::turn_request::TurnRequest;
 
 /// The answer to a connection that has waited.
 pub(super) type Reply = Result<Admission, Refusal>;
@@ -40,6 +42,7 @@ pub(crate) struct Fleet {
     pub(super) id: String,
     /// A connection locks it twice for a moment, when it begins and when it ends.
     pub(super) table: Mutex<Table>,
+    pub(super) hosts: Mutex<Hosts>,
     /// Wakes the task that runs the plan.
     pub(super) wake: Notify,
 }
@@ -51,7 +54,7 @@ pub(super) struct Table {
     pub(super) exits: HashMap<LeaseId, Arc<Exit>>,
     pub(super) replies: HashMap<ConnectionId, oneshot::Sender<Reply>>,
     /// Where the report of each open turn goes, by its ID.
-    pub(super) turns: HashMap<String, oneshot::Sender<(Response, TurnReply)>>,
+    pub(super) turns: HashMap<String, oneshot::Sender<(TurnRequest, TurnReply)>>,
     /// When a page of each host last came through each pool. Only turns with fallback pools are recorded.
     pub(super) last_pages: HashMap<(String, Target), Duration>,
     /// The task that creates the lease of each request. If it is dropped, the lease is deleted.
@@ -109,6 +112,7 @@ impl Fleet {
             leases,
             id: LeaseClient::new_name(),
             table: Mutex::new(table),
+            hosts: Mutex::default(),
             wake: Notify::new(),
         }
     }
@@ -123,6 +127,16 @@ impl Fleet {
     /// Tells the plan when the next turn of a lease comes.
     pub(super) fn publish_pace(&self, id: LeaseId, pacer: &Pacer) {
         self.table.lock().state.update_pace(id, pacer.outlook());
+    }
+
+    /// Reads or changes the backoff of a lease. One that has left its exit gets a new backoff, which is dropped afterwards.
+    pub(super) fn with_backoff<T>(
+        &self,
+        id: LeaseId,
+        change: impl FnOnce(&mut LeaseBackoff) -> T,
+    ) -> T {
+        let (state, mut unused) = (&mut self.table.lock().state, LeaseBackoff::default());
+        change(state.backoff_mut(id).unwrap_or(&mut unused))
     }
 
     /// Counts a refusal, and warns of it. Many clients show neither its reason nor its message.

@@ -7,15 +7,16 @@ use std::time::Duration;
 use lease_client::{ReportResult, Traffic, Turn};
 use tokio::sync::oneshot;
 
-use super::exit::{Exit, MOVED_HEADER, is_header_value};
+use super::exit::{Exit, GENERATION_MARK, MOVED_HEADER, SeenFailure, is_header_value};
 use super::shared::{Fleet, Reply};
 use crate::destination::Destination;
 use crate::monitor::ConnectionRecord;
-use crate::page::result_of;
 use crate::plan::{
     Admission, Arrival, Connection, ConnectionId, ExitIdentity, RouteId, RouteKey, Visit,
 };
 use crate::refusal::{Kind, Refusal};
+use crate::retry;
+use crate::turn_request::result_of;
 use crate::user::Selection;
 
 /// The client that wants a connection.
@@ -44,6 +45,8 @@ pub(crate) struct Usage {
     pub(super) turn: Option<Turn>,
     /// Its user name names the exit of a turn. The turn keeps the lease busy, and the connection itself does not.
     pub(super) is_pinned: bool,
+    /// Its response is a proxy's own page, which has been counted as an error.
+    pub(super) has_error_page: bool,
     moved_from: Option<Arc<ExitIdentity>>,
     has_response: AtomicBool,
     /// The duration in the log begins here, because plain HTTP counts as open only when its response comes.
@@ -126,8 +129,9 @@ pub(super) fn pin(
     let Some(name) = caller.selection.exit.take() else {
         return Ok(None);
     };
+    let name = name.split(GENERATION_MARK).next().unwrap_or_default();
     let table = fleet.table.lock();
-    let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| *own == name);
+    let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| own == name);
     let exit = table.exits.values().find(is_named);
     let known = exit.and_then(|exit| Some((exit.turns.lock().visit.clone()?, Arc::clone(exit))));
     let (visit, exit) = known.ok_or_else(|| {
@@ -184,6 +188,7 @@ impl Usage {
             has_failed_before,
             turn: None,
             is_pinned: false,
+            has_error_page: false,
             moved_from,
             has_response: AtomicBool::new(false),
             admitted_at: fleet.clock.elapsed(),
@@ -203,7 +208,7 @@ impl Usage {
     pub(crate) fn set_status(&mut self, status: u16) {
         *self.has_response.get_mut() = true;
         match result_of(status) {
-            _ if self.is_reported() => {},
+            _ if self.is_reported() || self.has_error_page => {},
             ReportResult::Ok => self.exit.lease.count(Traffic {
                 ok: 1,
                 ..Traffic::default()
@@ -253,8 +258,34 @@ impl Usage {
     }
 
     /// Whether the connection belongs to a turn, whose report counts the request.
-    fn is_reported(&self) -> bool {
+    pub(crate) fn is_reported(&self) -> bool {
         self.is_pinned || (self.turn.is_none() && self.exit.turns.lock().open > 0)
+    }
+
+    /// Keeps a failure for the report of the turn that has caused this connection.
+    pub(super) fn note_failure(
+        &self,
+        to: &Destination,
+        kind: retry::Kind,
+        status: Option<u16>,
+        answer: String,
+    ) {
+        let (domain, at) = (to.domain.clone(), self.fleet.clock.elapsed());
+        self.exit.turns.lock().add_failure(SeenFailure {
+            domain,
+            at,
+            status,
+            kind,
+            answer,
+        });
+    }
+
+    /// A response of plain HTTP has come through an HTTP proxy. A broken one answers like this without naming itself.
+    pub(crate) fn note_unsigned_response(&self, to: &Destination, status: u16) {
+        if matches!(status, 501 | 502 | 504..600) && self.exit.turns.lock().worked_from.is_none() {
+            let answer = format!("the proxy or the site answers {status}");
+            self.note_failure(to, retry::Kind::NoTunnel, Some(status), answer);
+        }
     }
 
     pub(super) fn count_error(&self) {

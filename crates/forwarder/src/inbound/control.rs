@@ -9,13 +9,13 @@ use lease_client::{AfterReport, ReportResult};
 use serde_json::{Map, Value};
 
 use crate::destination::{CONTROL_HOST, Destination};
-use crate::fleet::{Report, TurnRequest};
-use crate::page::{Response, result_of};
+use crate::fleet::Report;
 use crate::refusal::{Kind, Refusal};
+use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, control, retry and browser";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, control, retry, idempotent, browser, redirect and wait";
 
 pub(super) enum Command {
     Turn(TurnRequest),
@@ -148,6 +148,9 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "retryAfterSeconds" => response.retry_after = Some(parse_seconds(&value)?),
             "control" => response.has_control_page = flag()?,
             "retry" => response.is_last_attempt = !flag()?,
+            "idempotent" => response.is_post = !flag()?,
+            "redirect" => request.redirect = value.split(['?', '#']).next().map(str::to_owned),
+            "wait" => request.can_wait = flag()?,
             "browser" => response.is_of_browser = flag()?,
             _ => return Err(UNKNOWN_TURN_FIELD.into()),
         }
@@ -160,6 +163,11 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "ask for a turn with target=HOST, and report its response with the id= of the answer"
                 .into(),
         );
+    }
+    if request.redirect.is_some()
+        && (request.next.is_none() || response.result != Some(ReportResult::Ok))
+    {
+        return Err("redirect needs the httpStatus of the redirect, and its host in target".into());
     }
     Ok(request)
 }
@@ -194,6 +202,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::retry;
 
     #[test]
     fn a_wrong_field_is_refused_with_the_remedy() {
@@ -225,13 +234,23 @@ mod tests {
             ("target=a.example&httpStatus=200", "with the id="),
             ("id=1&id=2", "twice"),
             ("id=1&control=yes", "control must be true or false"),
+            (
+                "id=1&httpStatus=302&redirect=a.example/b",
+                "its host in target",
+            ),
             ("id=1&exit=a", "unknown field"),
         ] {
             let error = parse_turn(query, b"").unwrap_err();
             assert!(error.contains(problem), "{query}: {error}");
         }
         let of_curl = parse_turn("id=1&httpStatus=000&retryAfterSeconds=", b"").unwrap();
-        assert!(of_curl.response.is(ReportResult::Error));
+        assert_eq!(of_curl.response.result, Some(ReportResult::Error));
+        let kind = |query| parse_turn(query, b"").unwrap().response.kind();
+        assert_eq!(kind("id=1&httpStatus=503"), retry::Kind::ServerError);
+        assert_eq!(
+            kind("id=1&httpStatus=503&retryAfterSeconds=30"),
+            retry::Kind::Busy
+        );
         let captcha = parse_turn(
             "",
             br#"{"id": "1", "httpStatus": 200, "result": "Banned", "retry": false}"#,

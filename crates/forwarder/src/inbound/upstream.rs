@@ -15,8 +15,9 @@ use http::{HeaderMap, Request, Response, StatusCode, Uri, Version, header};
 use http_body_util::{Either, Empty};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::SendRequest;
+use hyper::ext::ReasonPhrase;
 use hyper_util::rt::TokioIo;
-use lease_client::Grant;
+use lease_client::{Grant, ReportResult};
 use proxy_dial::{Connection, Fault, Target};
 use runtime_kit::chain;
 use tokio::sync::Notify;
@@ -27,6 +28,7 @@ use super::headers;
 use crate::destination::Destination;
 use crate::fleet::{Attempt, AttemptError, Exit, Usage, dial_proxy};
 use crate::refusal::Kind;
+use crate::turn_request::result_of;
 
 /// For the head of a response. A client that has closed its side may still want it, so nothing else ends the wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(5);
@@ -34,6 +36,16 @@ const RESPONSE_TIMEOUT_WITH_UPLOAD: Duration = Duration::from_hours(1);
 /// How long an upload with `Expect: 100-continue` waits for the site to ask for it. Many sites never do.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_HEADERS: usize = 500;
+/// An error page with one of these headers and such a value names a proxy as its author.
+const AUTHORS: [(&str, &str); 7] = [
+    ("proxy-status", "error="),
+    ("x-squid-error", "ERR_"),
+    ("server", "tinyproxy"),
+    ("x-brd-err-code", ""),
+    ("x-soax-error", ""),
+    ("x-webshare-reason", ""),
+    ("zyte-error-type", ""),
+];
 
 type RequestBody = Either<Upload, Empty<Bytes>>;
 
@@ -63,7 +75,7 @@ pub(super) struct Forwarding {
     idle: Option<Upstream>,
     exchange: Arc<Exchange>,
     may_repeat: bool,
-    error_page: Option<Outcome>,
+    error_page: Option<Box<(Response<Incoming>, Upstream)>>,
 }
 
 impl Forwarding {
@@ -200,24 +212,28 @@ impl Attempt for Forwarding {
         {
             // The proxy has not passed the request on.
             self.may_repeat = !self.has_body;
-            return Err(AttemptError::Dial(proxy_dial::Error::CredentialsRefused));
+            return Err(AttemptError::Dial(quote(&response, grant)));
         }
         if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
             let problem = "the site has answered 407, which a client would take for a challenge of the forwarder";
             return Err(no_response(&problem));
         }
-        let is_error_page = proxy.is_some() && is_error_page(status, fields);
-        if !is_error_page {
-            usage.record_response(status, fields);
-        }
         upstream.is_new = false;
-        let outcome = Outcome::Response(Box::new((response, upstream)));
-        if is_error_page {
-            self.may_repeat = !self.has_body && self.head.method.is_safe();
-            self.error_page = Some(outcome);
-            return Err(AttemptError::ErrorPage);
+        if proxy.is_none() || !is_error_page(status, fields) {
+            usage.record_response(status, fields);
+            if proxy.is_some() {
+                usage.note_unsigned_response(to, status.as_u16());
+            }
+            return Ok(Outcome::Response(Box::new((response, upstream))));
         }
-        Ok(outcome)
+        self.may_repeat = !self.has_body && self.head.method.is_safe();
+        let error = quote(&response, grant);
+        // A client that takes turns would report a 402 as a success, so it gets our own error if it may repeat the request.
+        let is_hidden = self.may_repeat
+            && usage.is_reported()
+            && result_of(status.as_u16()) == ReportResult::Ok;
+        self.error_page = (!is_hidden).then(|| Box::new((response, upstream)));
+        Err(AttemptError::ErrorPage(error))
     }
 
     fn may_repeat(&self) -> bool {
@@ -225,8 +241,31 @@ impl Attempt for Forwarding {
     }
 
     fn take_error_page(&mut self) -> Option<Outcome> {
-        self.error_page.take()
+        self.error_page.take().map(Outcome::Response)
     }
+
+    fn failure_status(&self) -> Option<u16> {
+        let page = self.error_page.as_ref();
+        Some(
+            page.map_or(StatusCode::SERVICE_UNAVAILABLE, |it| it.0.status())
+                .as_u16(),
+        )
+    }
+}
+
+fn quote(response: &Response<Incoming>, grant: &Grant) -> proxy_dial::Error {
+    let reason = response.extensions().get::<ReasonPhrase>();
+    let (status, reason) = (
+        response.status(),
+        reason.map(ReasonPhrase::as_bytes).unwrap_or_default(),
+    );
+    let answer = proxy_dial::quote_answer(
+        status,
+        reason,
+        response.headers(),
+        grant.credentials.as_ref(),
+    );
+    proxy_dial::Error::Refused { status, answer }
 }
 
 fn no_response(problem: &dyn std::fmt::Display) -> AttemptError {
@@ -257,16 +296,13 @@ async fn refuses_credentials(
     }
 }
 
-/// Whether an HTTP proxy says that it has made this response itself: as RFC 9209 describes, or as squid or tinyproxy do.
+/// Whether an HTTP proxy has made this response itself. Vendors answer 402 when an account is used up.
 fn is_error_page(status: StatusCode, fields: &HeaderMap) -> bool {
-    let has = |name: &str, text: &str| {
+    let has = |&(name, text): &(&str, &str)| {
         let mut values = fields.get_all(name).iter();
         values.any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
     };
-    (status == StatusCode::FORBIDDEN || status.is_server_error())
-        && (has("proxy-status", "error=")
-            || has("x-squid-error", "ERR_")
-            || has("server", "tinyproxy"))
+    status == StatusCode::PAYMENT_REQUIRED || (status.as_u16() >= 400 && AUTHORS.iter().any(has))
 }
 
 fn build_interim(status: StatusCode, fields: &HeaderMap) -> Vec<u8> {

@@ -135,6 +135,24 @@ pub(super) fn choose_for_retry<'a>(
     })
 }
 
+/// Whether a page has failed more than once, and through all leases of its route, while idle leases for other sites fill the
+/// pool. No spare lease can come then, so the page asks for one as if it had none.
+pub(super) fn lacks_untried_exit(state: &State, route: &Route, tried: &[LeaseId]) -> bool {
+    let could_give_way = |(_, owner, lease): (LeaseId, &Route, &Lease)| {
+        owner.id != route.id
+            && owner.key.selection == route.key.selection
+            && lease.open_connections == 0
+    };
+    tried.len() > 1
+        && route.key.is_shared()
+        && route.next_growth.is_some()
+        && route.leases.iter().all(|id| tried.contains(id))
+        && (state
+            .requests_of(route)
+            .any(|it| it.purpose == Purpose::Needed)
+            || state.all_leases().any(could_give_way))
+}
+
 /// Whether connections wait for the pace of a route's exits, and a further exit would make them faster.
 pub(super) fn is_held_back(state: &State, route: &Route, now: Duration) -> bool {
     let paces = || {

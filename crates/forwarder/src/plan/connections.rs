@@ -6,7 +6,9 @@ use crawl_api::lease::denial::{LeaseDenial, Reason};
 use crawl_api::target;
 
 use super::action::Action;
-use super::choice::{Choice, Fitness, choose_for_retry, compute_fitness, expects_spare_lease};
+use super::choice::{
+    Choice, Fitness, choose_for_retry, compute_fitness, expects_spare_lease, lacks_untried_exit,
+};
 use super::lease::Lease;
 use super::request::{Purpose, Request, Retry, WaitingConnection};
 use super::route::Route;
@@ -60,7 +62,9 @@ fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Dura
     let (to, settings) = (&connection.to, &state.settings);
     let waited = now.saturating_sub(connection.since);
     let best = choose_for_retry(state, route, to, &connection.tried, now);
+    let needs_other = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
     match best {
+        Some(_) if needs_other => {},
         Some(Choice { lease, fitness, .. }) if fitness.is_good() => {
             return match (
                 expects_spare_lease(state, route, now),
@@ -96,7 +100,7 @@ fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Dura
         };
     };
     if best.is_some() {
-        return if prefers_to_wait(state, connection, request, now) {
+        return if needs_other || prefers_to_wait(state, connection, request, now) {
             Verdict::Wait
         } else {
             Verdict::Serve

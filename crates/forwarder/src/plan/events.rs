@@ -9,6 +9,7 @@ use crawl_api::target;
 
 use super::choice::{
     choose_for_retry, count_present_need, expects_spare_lease, is_growth_due, is_held_back,
+    lacks_untried_exit,
 };
 use super::lease::{ExitIdentity, ExitStatus, Lease, LeaseId, SiteCooldown};
 use super::request::{
@@ -96,7 +97,8 @@ impl State {
             let waits_for_spare = (grows || !route.requests.is_empty())
                 && choice.lease.total_connections >= allowance
                 && expects_spare_lease(self, route, now);
-            (choice.fitness.is_good() && !waits_for_spare).then_some((choice.id, grows))
+            let waits = waits_for_spare || lacks_untried_exit(self, route, tried);
+            (choice.fitness.is_good() && !waits).then_some((choice.id, grows))
         });
         if let Some((lease, needs_plan)) = chosen
             && let Some(admission) = self.admit(route_id, lease, connection, now)
@@ -299,6 +301,7 @@ impl State {
             site: site.map(str::to_owned),
             pace: None,
             is_detour: request.purpose == Purpose::Detour && !serves_all,
+            backoff: request.backoff,
             refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,
             is_in_contact: true,
@@ -466,6 +469,7 @@ impl State {
             step: Step::Queued,
             refusal: None,
             wanted_until: now + LINGER,
+            backoff: lease.backoff,
             wait: Wait::new(now, None),
         };
         Some(self.add_request(request))

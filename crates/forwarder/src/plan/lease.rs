@@ -9,6 +9,7 @@ use crawl_api::lease_report::LeaseBinding;
 use lease_client::Outlook;
 
 use crate::destination::Destination;
+use crate::retry::LeaseBackoff;
 
 /// Identifies one grant of a proxy. A lease that gets another proxy also gets another ID, and later grants have greater ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,6 +95,8 @@ pub(super) struct Lease {
     pub(super) is_in_contact: bool,
     /// The last attempt to connect to its proxy has failed.
     pub(super) has_failed: bool,
+    /// Only clients that take turns start it and wait for it.
+    pub(super) backoff: LeaseBackoff,
     /// When a client has reported a refusal, if that was its last report.
     pub(super) refused_at: Option<Duration>,
     /// It gets no new connections, and is released when its last one has ended.
@@ -158,7 +161,12 @@ impl Lease {
     /// For about how long a further connection would wait for its turn.
     pub(super) fn wait_for_turn(&self, to: &Destination, now: Duration) -> Duration {
         let pace = self.pace.as_ref().filter(|_| self.is_for_site_of(to));
-        pace.map_or(Duration::ZERO, |pace| pace.next_turn.saturating_sub(now))
+        let wait = pace.map_or(Duration::ZERO, |pace| pace.next_turn.saturating_sub(now));
+        wait.max(self.backoff_left(now))
+    }
+
+    pub(super) fn backoff_left(&self, now: Duration) -> Duration {
+        Duration::try_from_secs_f64(self.backoff.until() - now.as_secs_f64()).unwrap_or_default()
     }
 
     /// A connection takes the next turn, so the one after it comes an interval later.

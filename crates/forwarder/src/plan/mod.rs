@@ -37,6 +37,7 @@ mod upkeep;
 pub(crate) use self::action::Offer;
 pub(crate) use self::events::{Admission, Arrival, Demand};
 pub(crate) use self::lease::{ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
+pub(crate) use self::pace::Obstacle;
 pub(crate) use self::reports::ReportedConnection;
 pub(crate) use self::request::{Connection, ConnectionId, Retry};
 pub(crate) use self::route::{LimitedSites, RequestId, RouteId, RouteKey, Visit};

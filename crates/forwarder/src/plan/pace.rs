@@ -7,16 +7,66 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::PoolRef;
+use crawl_api::pace::MAX_PAUSE;
 use lease_client::Outlook;
 
 use super::choice::{choose_for_retry, compute_fitness};
 use super::lease::LeaseId;
 use super::request::Connection;
-use super::route::{LimitedSites, Visit};
+use super::room::is_for_release;
+use super::route::{LimitedSites, RouteKey, Visit};
 use super::state::State;
 use crate::destination::Destination;
+use crate::refusal::Refusal;
+use crate::retry::LeaseBackoff;
+
+/// A page spends this last part of a pause in the line of its exit, where the pace counts it as held back.
+const SHORT_PAUSE: Duration = Duration::from_secs(3);
+
+/// Why a page can have no turn soon.
+pub(crate) enum Obstacle {
+    /// The best lease backs off or pauses for this long.
+    Backoff(Duration),
+    Pause(Duration),
+    /// There is no lease, because others have the proxies, or for another reason.
+    Full(Refusal),
+    Denied(Refusal),
+}
 
 impl State {
+    pub(crate) fn find_obstacle(
+        &self,
+        key: &RouteKey,
+        connection: Connection<'_>,
+        now: Duration,
+    ) -> Option<Obstacle> {
+        let route = self.routes.get(self.route_ids.get(key)?)?;
+        let Some(best) = choose_for_retry(self, route, connection.to, connection.tried?, now)
+        else {
+            let request = self.requests_of(route).find(|it| it.refusal.is_some())?;
+            let obstacle = if is_for_release(&request.wait) {
+                Obstacle::Full
+            } else {
+                Obstacle::Denied
+            };
+            return request.refusal.clone().map(obstacle);
+        };
+        let backoff = best.lease.backoff_left(now);
+        if !backoff.is_zero() {
+            return Some(Obstacle::Backoff(backoff));
+        }
+        let pause = best
+            .lease
+            .pace?
+            .stopped_until
+            .checked_sub(now + SHORT_PAUSE)?;
+        (pause < MAX_PAUSE).then_some(Obstacle::Pause(pause))
+    }
+
+    pub(crate) fn backoff_mut(&mut self, id: LeaseId) -> Option<&mut LeaseBackoff> {
+        Some(&mut self.lease_mut(id)?.backoff)
+    }
+
     /// Forgets the limited sites of pools without a route, and returns the other pools whose sites are known.
     pub(crate) fn retain_pools_in_use(&mut self) -> Vec<Option<PoolRef>> {
         let has_route = |pool: &_| self.route_ids.keys().any(|key| key.selection.pool == *pool);
@@ -39,15 +89,15 @@ impl State {
         self.limited_sites.insert(pool, sites);
     }
 
-    /// A client has reported a response. Returns whether the one before it was a refusal.
-    pub(crate) fn record_response(&mut self, id: LeaseId, refused_at: Option<Duration>) -> bool {
+    /// A client has reported a response.
+    pub(crate) fn record_response(&mut self, id: LeaseId, refused_at: Option<Duration>) {
         let Some((route, lease)) = self.leases.get_mut(&id) else {
-            return false;
+            return;
         };
         if let Some(route) = self.routes.get_mut(route) {
             route.may_have_logged_in |= refused_at.is_none();
         }
-        std::mem::replace(&mut lease.refused_at, refused_at).is_some()
+        lease.refused_at = refused_at;
     }
 
     pub(crate) fn may_have_logged_in(&self, visit: &Visit) -> bool {

@@ -9,6 +9,7 @@ use super::lease::LeaseId;
 use super::route::{RequestId, RouteId};
 use crate::destination::Destination;
 use crate::refusal::Refusal;
+use crate::retry::LeaseBackoff;
 
 /// Older connections have smaller IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,6 +79,8 @@ pub(super) struct Request {
     pub(super) refusal: Option<Refusal>,
     /// It goes on until this time, even if no connection waits for it.
     pub(super) wanted_until: Duration,
+    /// The backoff of the lease that has given up its exit, which goes on with the next one.
+    pub(super) backoff: LeaseBackoff,
     pub(super) wait: Wait,
 }
 

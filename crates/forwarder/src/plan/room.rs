@@ -100,7 +100,7 @@ impl<'a> Waiter<'a> {
 }
 
 /// Whether the release of some lease could end the wait.
-fn is_for_release(wait: &Wait) -> bool {
+pub(super) fn is_for_release(wait: &Wait) -> bool {
     let mut reasons = wait.denial.iter().flat_map(|denial| &denial.reasons);
     reasons.any(|reason| match reason.ended_by() {
         EndedBy::ReleaseInPool | EndedBy::ReleaseForTarget | EndedBy::AnyRelease => true,

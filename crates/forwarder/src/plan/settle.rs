@@ -18,6 +18,7 @@ use super::state::State;
 use super::upkeep::plan_upkeep;
 use crate::destination::Destination;
 use crate::refusal::Refusal;
+use crate::retry::LeaseBackoff;
 
 /// [`State::settle`] stops after this many rounds, so that it does not hold up connections. Its next call goes on.
 const MAX_ROUNDS: usize = 64;
@@ -229,6 +230,7 @@ impl State {
         };
         let has_fallback = choose(self, route, &to, now).is_some();
         let request = Request {
+            backoff: LeaseBackoff::default(),
             route: route_id,
             purpose,
             spec: self.build_spec(route, purpose, &to),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crawl_api::lease_report::LeaseReportStatus;
-use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 use tokio::sync::{Notify, watch};
@@ -314,6 +314,17 @@ impl Pacer {
         self.timekeeper.lock().outlook(self.clock.elapsed())
     }
 
+    /// Whether the pace is a limit that the server has learned from the site, and no ceiling.
+    pub fn has_learned_rate(&self) -> bool {
+        let limit = self
+            .timekeeper
+            .lock()
+            .pace
+            .as_ref()
+            .and_then(|it| it.limited_by);
+        matches!(limit, Some(RateLimit::SitePerExit | RateLimit::SiteTotal))
+    }
+
     /// Signals each new pace and each pause.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
@@ -375,8 +386,7 @@ impl Pacer {
     /// An offer got no answer, so others may have this lease's share of a ceiling by now. The next report tells.
     pub(crate) fn doubt_share(&self) {
         if let Some(pace) = &mut self.timekeeper.lock().pace
-            && (pace.under_ceiling
-                || pace.limited_by == Some(crawl_api::pace::RateLimit::CeilingPerExit))
+            && (pace.under_ceiling || pace.limited_by == Some(RateLimit::CeilingPerExit))
         {
             pace.requests_per_second = Some(Rate(0.0));
         }

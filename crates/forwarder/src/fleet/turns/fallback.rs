@@ -3,118 +3,162 @@
 use std::time::Duration;
 
 use crawl_api::pace::MAX_PAUSE;
-use lease_client::{AfterReport, LeaseReportSpec, PoolRef, ReportResult};
+use lease_client::{AfterReport, LeaseReportSpec};
 
 use super::{Attempts, Reported};
 use crate::fleet::leases::await_replacement;
-use crate::plan::RouteKey;
-use crate::refusal::Kind;
+use crate::fleet::pace::PATIENCE;
+use crate::refusal::{self, Refusal};
+use crate::retry::{IN_A_ROW, Kind, LeaseBackoff, RATE_LIMITED_STRIKES, backoff};
 
-/// The attempts through each fallback pool. A forbidden page must not cost much, so it gets the larger number only if the
-/// pool has recently had a page of the host, or if the site asks to wait.
-const ATTEMPTS: usize = 2;
-const PROMISING_ATTEMPTS: usize = 6;
 /// Tells the client that its page is waiting for a fallback pool, so that it never gives the page up for this error.
 const WAIT_CAUSE: &str = "FallbackPool";
+/// A page that has waited this long for a fallback pool tries its own pool again.
+const LONGEST_WAIT: Duration = Duration::from_mins(1);
+
+/// How the attempts through one pool have ended.
+enum End {
+    Came,
+    Failed,
+    NoLease,
+}
 
 impl Attempts {
-    /// Remembers that a page of the host has come through a pool.
-    pub(super) fn record_page(&self, pool: &str, now: Duration) {
+    /// Remembers that a page of the host has come through the pool of this exit.
+    pub(super) fn record_page(&self, page: &Reported) {
+        let (grant, now) = (page.exit.grant(), page.at);
+        let Some(pool) = grant
+            .pool
+            .clone()
+            .filter(|_| page.is_of_fallback || page.attempt.has_fallback)
+        else {
+            return;
+        };
         let pages = &mut self.fleet.table.lock().last_pages;
-        if pages
-            .insert((pool.to_owned(), self.to.target.clone()), now)
-            .is_none()
-        {
+        if pages.insert((pool, self.to.target.clone()), now).is_none() {
             pages.retain(|_, at| now < *at + MAX_PAUSE);
         }
     }
 
     fn has_recent_page(&self, pool: &str) -> bool {
-        let last = self
-            .fleet
-            .table
-            .lock()
-            .last_pages
-            .get(&(pool.to_owned(), self.to.target.clone()))
-            .copied();
+        let key = (pool.to_owned(), self.to.target.clone());
+        let last = self.fleet.table.lock().last_pages.get(&key).copied();
         last.is_some_and(|at| self.fleet.clock.elapsed() < at + MAX_PAUSE)
     }
 
-    /// Tries the fallback pools if the page would be given up, and once before that if its own pool seems closed. Returns
-    /// `None` if the page needs nothing more.
-    pub(super) async fn fall_back(
-        &mut self,
-        refused: &Reported,
-        is_given_up: bool,
-        is_exit_at_fault: bool,
-    ) -> Option<()> {
-        let (grant, has_session) = (refused.exit.grant(), self.key.selection.session.is_some());
-        let Some(own) = grant
-            .pool
-            .as_deref()
-            .filter(|_| !refused.response.is_last_attempt)
-        else {
-            return Some(());
-        };
-        let seems_closed = |page: &Self| {
-            !refused.response.is(ReportResult::RateLimited) && !page.has_recent_page(own)
-        };
+    /// Returns whether the page has had its attempts in the fallback pools, or `None` if it needs nothing more.
+    pub(super) async fn fall_back(&mut self, cause: &Reported) -> Option<bool> {
+        let grant = cause.exit.grant();
         let has_worked = grant
             .fallback_pools
             .iter()
             .any(|pool| self.has_recent_page(pool));
-        let is_due = if seems_closed(self) {
-            is_given_up
-                || ((is_exit_at_fault || has_worked)
-                    && !std::mem::replace(&mut self.has_fallen_back, true))
-        } else {
-            is_given_up && !has_session
-        };
-        for pool in grant.fallback_pools.iter().filter(|_| is_due) {
-            if self.try_pool(pool).await? {
-                // The first page that comes may only show that an outage has ended.
-                if seems_closed(self) && has_worked {
-                    self.report_fallback(refused).await;
-                }
-                return None;
-            }
-        }
-        Some(())
-    }
-
-    /// Returns whether the page has come.
-    async fn try_pool(&mut self, pool: &str) -> Option<bool> {
-        let mut selection = self.key.selection.clone();
-        let own = selection
-            .pool
-            .as_ref()
-            .or(self.fleet.config.lease.pool_ref.as_ref());
-        selection.pool = Some(PoolRef {
-            name: pool.to_owned(),
-            namespace: own.and_then(|it| it.namespace.clone()),
-        });
-        let (key, mut tried) = (RouteKey::new(selection, &self.to.domain), Vec::new());
-        while tried.len() < PROMISING_ATTEMPTS {
-            let usage = match self.take_turn(&key, &tried).await? {
-                Ok(usage) => usage,
-                Err(refusal) if refusal.kind == Kind::LeaseRefused || refusal.is_about_host() => {
-                    break;
-                },
-                Err(refusal) => return self.refuse(refusal.with_cause(WAIT_CAUSE)),
-            };
-            let reported = self.hand_over(&usage, "Retry").await?;
-            if reported.response.is(ReportResult::Ok) {
-                self.record_page(pool, reported.at);
-                return Some(true);
-            }
-            tried.push(reported.lease);
-            if reported.response.is_last_attempt {
-                return None;
-            } else if reported.response.is(ReportResult::RateLimited) {
-                self.blame(&reported, false).await;
-            } else if tried.len() >= ATTEMPTS && !self.has_recent_page(pool) {
+        let (own_tried, mut end) = (std::mem::take(&mut self.tried), End::Failed);
+        for pool in &grant.fallback_pools {
+            end = self.try_pool(pool, cause).await?;
+            self.tried.clear();
+            if !matches!(end, End::Failed) {
                 break;
             }
+        }
+        self.tried = own_tried;
+        if matches!(end, End::NoLease) {
+            return Some(false);
+        }
+        let (now, has_come) = (self.now(), matches!(end, End::Came));
+        self.retries
+            .end_fallback(&mut cause.host.lock().rule, now, has_come);
+        if !has_come {
+            return Some(true);
+        }
+        self.last_answer = None;
+        let is_silent = !self.has_recent_page(grant.pool.as_deref()?);
+        // The first page that comes may only show that an outage has ended.
+        if has_worked && is_silent && cause.attempt.kind != Kind::RateLimited {
+            self.report_fallback(cause).await;
+        }
+        None
+    }
+
+    async fn try_pool(&mut self, pool: &str, cause: &Reported) -> Option<End> {
+        let (mut paid, mut failing_since, mut waits_since) = (0, None, self.fleet.clock.elapsed());
+        loop {
+            let last = match self.load(Some(pool)).await? {
+                Ok((_, last)) => last,
+                Err(refusal) if is_final(&refusal) => return Some(End::Failed),
+                Err(refusal) if !self.client.can_wait => {
+                    return self.client.refuse(refusal.with_cause(WAIT_CAUSE));
+                },
+                Err(refusal)
+                    if self
+                        .wait_for_pool(pool, refusal.clone(), waits_since)
+                        .await? =>
+                {
+                    continue;
+                },
+                Err(_) => return Some(End::NoLease),
+            };
+            let kind = last.attempt.kind;
+            if kind == Kind::Ok {
+                self.confirm_redirects(&last);
+                self.fleet.with_backoff(last.lease, LeaseBackoff::reset);
+                return Some(End::Came);
+            }
+            self.note_failure(&last);
+            waits_since = last.at;
+            if !last.attempt.may_repeat {
+                return None;
+            }
+            if kind == Kind::ProxyError
+                && last.at < *failing_since.get_or_insert(last.at) + PATIENCE
+            {
+                self.back_off(&last).await;
+                continue;
+            }
+            paid += 1;
+            let mut most = cause.host.lock().rule.fallback_attempts(self.now());
+            if kind == Kind::RateLimited && cause.attempt.kind != kind && last.pacer().is_some() {
+                self.blame(&last, &last, false).await;
+                most = RATE_LIMITED_STRIKES;
+            }
+            if paid >= most {
+                return Some(End::Failed);
+            }
+        }
+    }
+
+    /// A failure that is certainly the proxy's uses up no paid attempt.
+    async fn back_off(&mut self, last: &Reported) {
+        let failures = self.fleet.with_backoff(last.lease, |lease| {
+            lease.fail(last.attempt.ended);
+            lease.failures
+        });
+        self.not_before = last.at + Duration::from_secs_f64(backoff(failures));
+        let failure = self.tell_of_proxy(last, failures);
+        self.report(
+            last,
+            failure,
+            failures >= IN_A_ROW && self.selection.session.is_none(),
+        )
+        .await;
+    }
+
+    /// Returns whether the page should ask for a turn in this pool again.
+    async fn wait_for_pool(
+        &mut self,
+        pool: &str,
+        mut refusal: Refusal,
+        since: Duration,
+    ) -> Option<bool> {
+        while self.fleet.clock.elapsed() < since + LONGEST_WAIT {
+            let error = refusal.with_cause(WAIT_CAUSE);
+            let mut fields = self.describe_wait(&error);
+            fields["error"] = error.to_string().into();
+            self.fleet.log.warn(&error.reason(), &error.to_string());
+            refusal = match self.await_lease(Some(pool), fields).await? {
+                Err(refusal) if !is_final(&refusal) => refusal,
+                Ok(()) | Err(_) => return Some(true),
+            };
         }
         Some(false)
     }
@@ -136,4 +180,9 @@ impl Attempts {
             await_replacement(&self.fleet, refused.lease);
         }
     }
+}
+
+/// Whether the page will never get a lease of the pool.
+fn is_final(refusal: &Refusal) -> bool {
+    refusal.kind == refusal::Kind::LeaseRefused || refusal.is_about_host() || refusal.is_blocked()
 }

@@ -1,0 +1,116 @@
+//! The client of one page, which gets answers and comes back with its next request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lease_client::LeaseClient;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+
+use crate::fleet::pace::LOOK_INTERVAL;
+use crate::fleet::shared::{Fleet, TurnReply};
+use crate::refusal::Refusal;
+use crate::turn_request::TurnRequest;
+
+/// A turn keeps its lease busy for at most this long, because its client may have died.
+const REPORT_TIMEOUT: Duration = Duration::from_mins(2);
+/// A client that waits comes back after this time, and later for each other open turn, so that thousands of pages can wait.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_DELAY_PER_TURN: Duration = Duration::from_millis(5);
+
+/// A method returns `None` if the client has gone.
+pub(super) struct Client {
+    fleet: Arc<Fleet>,
+    reply: Option<TurnReply>,
+    pub(super) can_wait: bool,
+    /// Whether it has been told to wait, and has let another page take its place.
+    is_aside: bool,
+    /// Whether its last request asks for a turn at another page if this one has ended.
+    has_next_page: bool,
+}
+
+impl Client {
+    pub(super) fn new(fleet: Arc<Fleet>, reply: TurnReply, can_wait: bool) -> Self {
+        Self {
+            fleet,
+            reply: Some(reply),
+            can_wait,
+            is_aside: false,
+            has_next_page: false,
+        }
+    }
+
+    /// Sends an answer with a new ID, and returns the request that names this ID.
+    pub(super) async fn exchange(&mut self, mut answer: Value) -> Option<TurnRequest> {
+        let (reply, id, (sender, next)) = (
+            self.reply.take()?,
+            LeaseClient::new_name(),
+            oneshot::channel(),
+        );
+        answer["id"] = id.clone().into();
+        self.fleet.table.lock().turns.insert(id.clone(), sender);
+        let limit = reply
+            .send(Ok(answer))
+            .map_or(Duration::ZERO, |()| REPORT_TIMEOUT);
+        let next = tokio::time::timeout(limit, next).await;
+        self.fleet.table.lock().turns.remove(&id);
+        let (request, reply) = next.ok()?.ok()?;
+        (self.reply, self.can_wait) = (Some(reply), request.can_wait);
+        self.has_next_page = request.next.is_some();
+        Some(request)
+    }
+
+    /// Lets a part of `time` pass, after which the caller checks whether the page still has to wait. `fields` go into the
+    /// answer `Wait`.
+    pub(super) async fn pause(&mut self, time: Duration, mut fields: Value) -> Option<()> {
+        if !self.can_wait || (time <= LOOK_INTERVAL && !self.is_aside) {
+            let clock = Arc::clone(&self.fleet.clock);
+            return self.unless_gone(clock.sleep(time.min(LOOK_INTERVAL))).await;
+        }
+        let turns = u32::try_from(self.fleet.table.lock().turns.len()).ok()?;
+        let shortest = (POLL_DELAY_PER_TURN * (turns + 1)).min(REPORT_TIMEOUT / 2);
+        fields["seconds"] = time
+            .clamp(shortest, shortest + POLL_INTERVAL)
+            .as_secs_f64()
+            .into();
+        self.is_aside = true;
+        self.say_wait(fields).await
+    }
+
+    /// Ends the wait, and returns when the client is ready for a turn.
+    pub(super) async fn resume(&mut self) -> Option<()> {
+        if std::mem::take(&mut self.is_aside) {
+            self.say_wait(json!({"seconds": 0})).await?;
+        }
+        Some(())
+    }
+
+    async fn say_wait(&mut self, mut answer: Value) -> Option<()> {
+        answer["action"] = "Wait".into();
+        self.exchange(answer).await?;
+        // Here the target is that of the same page. Without one, the client gives the page up.
+        std::mem::take(&mut self.has_next_page).then_some(())
+    }
+
+    pub(super) async fn unless_gone<T>(&mut self, task: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.reply.as_mut()?.closed() => None,
+            output = task => Some(output),
+        }
+    }
+
+    pub(super) fn refuse<T>(&mut self, refusal: Refusal) -> Option<T> {
+        drop(self.reply.take()?.send(Err(refusal)));
+        None
+    }
+
+    /// The page has ended. `message` says why, if it was given up.
+    pub(super) fn stop(self, message: Option<String>) {
+        if let Some(reply) = self.reply.filter(|_| !self.has_next_page) {
+            let mut answer = json!({"action": "Stop"});
+            answer["message"] = message.into();
+            drop(reply.send(Ok(answer)));
+        }
+    }
+}

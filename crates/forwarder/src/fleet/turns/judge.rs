@@ -1,0 +1,283 @@
+//! Hands the attempts at a page to the rule for failures, and carries out its decisions with leases, reports and logs.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use crawl_api::lease::SessionPolicy;
+use crawl_api::lease_report::{Failure, FailureOwner};
+use crawl_api::pace::Evidence;
+use lease_client::{AfterReport, LeaseReportSpec, RateRefusal};
+
+use super::{Attempts, Reported};
+use crate::fleet::dial::control_connect;
+use crate::fleet::leases::{await_replacement, failure_report};
+use crate::fleet::pace::LOOK_INTERVAL;
+use crate::fleet::usage::Usage;
+use crate::retry::{Decision, IN_A_ROW, Kind, LeaseBackoff, Owner, Retries};
+
+/// The server hears of a host that has failed so often in a row, and again after so many seconds.
+const REPORTED_FAILURES: u32 = 16;
+const REPORT_SECONDS: f64 = 10.0;
+
+/// A failed attempt, which may count against an exit if the page comes.
+pub(super) struct Suspect {
+    redirects: Vec<Reported>,
+    last: Reported,
+}
+
+impl Attempts {
+    pub(super) async fn succeed(&mut self, last: &Reported) {
+        self.last_answer = None;
+        self.confirm_redirects(last);
+        let mut blamed = Vec::new();
+        for Suspect {
+            redirects,
+            last: refused,
+        } in &self.suspects
+        {
+            let taken = |index: usize| self.redirects.get(index).map(|it| &it.report.redirect);
+            let mut steps = redirects.iter().enumerate();
+            let Some((_, step)) =
+                steps.find(|(index, it)| taken(*index) != Some(&it.report.redirect))
+            else {
+                continue;
+            };
+            // The page has come without this redirect, so the exit that fetched its target is not at fault.
+            self.retries.strikes.retain(|it| *it != refused.attempt);
+            step.host.lock().rule.blame(&step.attempt, self.now());
+            blamed.push((step, refused));
+        }
+        let strikes = {
+            let host = &mut self.host.lock().rule;
+            self.fleet.with_backoff(last.lease, |lease| {
+                self.retries.succeed(host, lease, &last.attempt)
+            })
+        };
+        // With --no-pace, the rule takes each exit for a gateway, but the lease still leaves one that was refused.
+        let is_unpaced =
+            |it: &Reported| it.exit.pacer.is_none() && self.retries.strikes.contains(&it.attempt);
+        let refusals = self.suspects.iter().map(|it| &it.last);
+        blamed.extend(
+            refusals
+                .filter(|it| strikes.contains(&&it.attempt) || is_unpaced(it))
+                .map(|it| (it, it)),
+        );
+        for (culprit, refusal) in blamed {
+            self.blame(culprit, refusal, true).await;
+        }
+    }
+
+    /// The page has come, so its redirects were no refusals.
+    pub(super) fn confirm_redirects(&self, last: &Reported) {
+        for step in &self.redirects {
+            step.record_success();
+            self.fleet.with_backoff(step.lease, LeaseBackoff::reset);
+            if !last.is_of_fallback {
+                step.host.lock().rule.record(&step.attempt, false);
+            }
+        }
+        if last.report.redirect.is_some() {
+            last.record_success();
+        }
+    }
+
+    pub(super) async fn fail(&mut self, mut usage: Usage, last: &mut Reported) -> Option<Decision> {
+        self.retries.was_redirected = self.was_redirected || !self.redirects.is_empty();
+        self.retries.is_idempotent = !last.report.response.is_post;
+        last.attempt.is_pausing = last.has_paused();
+        let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
+        if needs_connect && !control_connect(&usage).await {
+            last.attempt.kind = Kind::ProxyError;
+        }
+        let needs_control = self
+            .retries
+            .needs_control(&self.host.lock().rule, &last.attempt);
+        let control = if needs_control && wait_for_control(&mut usage, last).await {
+            Some(self.hand_over(&usage, "Control").await?)
+        } else {
+            last.attempt.is_pausing = last.has_paused();
+            None
+        };
+        let (decision, proxy_failures) = {
+            let host = &mut self.host.lock().rule;
+            self.fleet.with_backoff(last.lease, |lease| {
+                (
+                    self.retries.fail(
+                        host,
+                        lease,
+                        &last.attempt,
+                        control.as_ref().map(|it| &it.attempt),
+                    ),
+                    lease.failures,
+                )
+            })
+        };
+        self.note_failure(last);
+        if decision.owner != Owner::Proxy && last.attempt.kind != Kind::NoTunnel {
+            let redirects = last
+                .attempt
+                .status
+                .map(|_| self.redirects.clone())
+                .unwrap_or_default();
+            self.suspects.push(Suspect {
+                redirects,
+                last: last.clone(),
+            });
+        }
+        if decision.pauses_exit || (decision.owner == Owner::Exit && last.exit.pacer.is_none()) {
+            self.blame(last, last, false).await;
+        }
+        let failure = self.tell(
+            control
+                .as_ref()
+                .filter(|_| decision.owner == Owner::Proxy)
+                .unwrap_or(last),
+            decision,
+            proxy_failures,
+        );
+        let leaves_exit = self.leaves_exit(&usage, last, decision);
+        self.report(last, failure, leaves_exit).await;
+        Some(decision)
+    }
+
+    /// Tells the user why pages wait. Returns what the server should hear.
+    fn tell(
+        &mut self,
+        last: &Reported,
+        decision: Decision,
+        proxy_failures: u32,
+    ) -> Option<Failure> {
+        self.trouble = None;
+        if decision.owner == Owner::Proxy {
+            return self.tell_of_proxy(last, proxy_failures);
+        } else if decision.owner != Owner::Host {
+            return None;
+        }
+        let (name, answer, now, mut host) =
+            (&self.to.host, &last.answer, self.now(), self.host.lock());
+        if decision.delay.is_none() && !host.rule.has_worked {
+            self.fleet.hosts.lock().give_up(&mut host, now);
+        }
+        let effect = if host.rule.is_down() {
+            "now get one attempt each"
+        } else {
+            "are waiting"
+        };
+        let text = format!("pages of {name} {effect}, because no exit gets any of them: {answer}");
+        if host.rule.is_open() {
+            self.fleet.log.warn("FailingHost", &text);
+        }
+        (host.trouble, self.trouble) = (Some(text.clone()), Some(text));
+        if !host.rule.is_open()
+            || host.rule.streak.failures < REPORTED_FAILURES
+            || now < host.next_report
+        {
+            return None;
+        }
+        host.next_report = now + REPORT_SECONDS;
+        Some(Failure::new(FailureOwner::Host, name, answer))
+    }
+
+    pub(super) fn tell_of_proxy(&mut self, last: &Reported, failures: u32) -> Option<Failure> {
+        let (name, answer, proxy) = (&self.to.host, &last.answer, &last.exit.grant().proxy.name);
+        self.trouble = Some(format!(
+            "pages of {name} are waiting, because they fail at proxy {proxy}: {answer}"
+        ));
+        self.host.lock().trouble.clone_from(&self.trouble);
+        self.proxies_fail_since.get_or_insert(last.at);
+        (failures >= IN_A_ROW).then(|| Failure::new(FailureOwner::Proxy, name, answer))
+    }
+
+    fn leaves_exit(&self, usage: &Usage, last: &Reported, decision: Decision) -> bool {
+        let is_forbidden = last.attempt.kind == Kind::Forbidden;
+        if self.selection.session.is_none() {
+            // A page that searches for an exit that is not banned may have tried as many leases as a crawl can have.
+            let is_searching = is_forbidden
+                && decision.owner == Owner::Host
+                && decision.delay.is_some_and(|it| it <= 0.0);
+            return decision.leaves_exit
+                || (is_searching && self.tried.len() >= self.fleet.config.leases_per_paced_site);
+        }
+        // Unless its exit is at fault, a session moves only as long as it cannot have logged in.
+        let is_new = || {
+            decision.delay.is_some()
+                && !self
+                    .fleet
+                    .table
+                    .lock()
+                    .state
+                    .may_have_logged_in(&usage.visit)
+        };
+        let has_reason = decision.owner == Owner::Proxy
+            || (is_forbidden && (decision.owner == Owner::Exit || is_new()));
+        decision.leaves_exit && has_reason && !self.requires_own_exit()
+    }
+
+    fn requires_own_exit(&self) -> bool {
+        self.selection.session.is_some()
+            && self.fleet.config.lease.session_policy == Some(SessionPolicy::Required)
+    }
+
+    /// Pauses an exit, and lets the server decide what the refusal means. A lease that cannot pause takes another exit.
+    pub(super) async fn blame(&self, culprit: &Reported, refusal: &Reported, has_page_come: bool) {
+        let (response, kind, mut evidence) = (
+            refusal.report.response,
+            refusal.attempt.kind,
+            Evidence::default(),
+        );
+        evidence.unexplained = kind != Kind::RateLimited;
+        evidence.has_passed = culprit.exit.turns.lock().worked_from >= Some(culprit.at);
+        evidence.other_exit_worked = has_page_come && !evidence.has_passed;
+        if let Some(pacer) = culprit.pacer() {
+            let refusal = RateRefusal::new(response.status, response.retry_after);
+            pacer.record_refusal(
+                culprit.turn.unwrap_or_default(),
+                refusal.with_evidence(evidence),
+            );
+            return self.fleet.publish_pace(culprit.lease, pacer);
+        }
+        // A session leaves its exit only after what looks like a ban.
+        let may_move = self.selection.session.is_none()
+            || (kind == Kind::Forbidden && !self.requires_own_exit());
+        self.report(culprit, None, may_move && !evidence.has_passed)
+            .await;
+    }
+
+    /// Neither the failure nor the wish for another exit starts a cooldown.
+    pub(super) async fn report(
+        &self,
+        about: &Reported,
+        failure: Option<Failure>,
+        leaves_exit: bool,
+    ) {
+        let (exit, grant) = (Arc::clone(&about.exit), about.exit.grant());
+        let spec = failure.map(failure_report);
+        if leaves_exit {
+            let spec = LeaseReportSpec {
+                then: Some(AfterReport::Replace),
+                ..spec.unwrap_or_default()
+            };
+            if exit.lease.report(&grant, spec).await.is_ok() {
+                await_replacement(&self.fleet, about.lease);
+            }
+        } else if let Some(spec) = spec {
+            // If this report is lost, the next failure causes another one.
+            tokio::spawn(async move { exit.lease.report(&grant, spec).await });
+        }
+    }
+}
+
+/// Waits for another turn on the same exit. Returns `false` if that pauses or is lost meanwhile.
+async fn wait_for_control(usage: &mut Usage, refused: &Reported) -> bool {
+    let Some(pacer) = &refused.exit.pacer else {
+        return true;
+    };
+    let mut turn = pin!(pacer.wait_in_line(true));
+    while !refused.has_paused() {
+        if let Ok(turn) = tokio::time::timeout(LOOK_INTERVAL, &mut turn).await {
+            usage.turn = turn;
+            return turn.is_some();
+        }
+    }
+    false
+}

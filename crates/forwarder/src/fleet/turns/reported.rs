@@ -1,0 +1,173 @@
+//! Hands a turn to the client, and joins its report with what the forwarder has seen itself.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use lease_client::{Pacer, Traffic, Turn};
+use serde_json::json;
+
+use super::Attempts;
+use crate::destination::Destination;
+use crate::fleet::exit::{Exit, GENERATION_MARK};
+use crate::fleet::hosts::SharedHost;
+use crate::fleet::usage::Usage;
+use crate::plan::LeaseId;
+use crate::retry::{Attempt, Kind};
+use crate::turn_request::TurnRequest;
+use crate::user::EXIT_KEY;
+
+/// A request whose response the client has reported.
+#[derive(Clone)]
+pub(super) struct Reported {
+    pub(super) report: TurnRequest,
+    pub(super) attempt: Attempt,
+    /// What the proxy or the site has answered.
+    pub(super) answer: String,
+    began_at: Duration,
+    pub(super) at: Duration,
+    pub(super) host: SharedHost,
+    pub(super) lease: LeaseId,
+    pub(super) exit: Arc<Exit>,
+    pub(super) is_of_fallback: bool,
+    /// It is set if the request has kept the pace of its lease.
+    pub(super) turn: Option<Turn>,
+}
+
+impl Reported {
+    /// The pacer of the exit, if that can pause.
+    pub(super) fn pacer(&self) -> Option<&Pacer> {
+        self.exit.pacer.as_deref().filter(|pacer| pacer.can_pause())
+    }
+
+    /// Whether another page has shown meanwhile that the exit is refused.
+    pub(super) fn has_paused(&self) -> bool {
+        let paced = self.pacer().zip(self.turn);
+        paced.is_some_and(|(pacer, turn)| pacer.has_paused_since(turn))
+    }
+
+    /// The host of the page's next request, if the response is a redirect and a retry may repeat this request.
+    pub(super) fn redirects_to(&self) -> Option<&Destination> {
+        let report = &self.report;
+        let follows = report.redirect.is_some() && !report.response.is_last_attempt;
+        report
+            .next
+            .as_ref()
+            .filter(|_| follows && self.attempt.kind == Kind::Ok)
+    }
+
+    /// Counts a success for the exit and its pace. A redirect is one only if its page comes, because it may be a refusal.
+    pub(super) fn record_success(&self) {
+        let mut turns = self.exit.turns.lock();
+        turns.worked_from = turns.worked_from.max(Some(self.began_at));
+        if let Some((pacer, turn)) = self.exit.pacer.as_deref().zip(self.turn) {
+            pacer.record_success(turn);
+        }
+    }
+}
+
+impl Attempts {
+    /// Gives the client its turn, and waits for the report.
+    pub(super) async fn hand_over(&mut self, usage: &Usage, action: &str) -> Option<Reported> {
+        let (exit, visit, began_at) = (&usage.exit, &usage.visit, self.fleet.clock.elapsed());
+        let name = visit.exit.name();
+        let user = match exit.turns.lock().begin(visit) {
+            0 => format!("{EXIT_KEY}{name}"),
+            generation => format!("{EXIT_KEY}{name}{GENERATION_MARK}{generation}"),
+        };
+        let fallback = (visit.key.selection.pool != self.selection.pool).then_some(true);
+        let answer = json!({"action": action, "user": user, "exit": name, "exitIP": visit.exit.ip, "fallback": fallback});
+        let report = self.client.exchange(answer).await;
+        let response = report.as_ref().map(|it| it.response).unwrap_or_default();
+        let seen = exit.turns.lock().end(&self.to.domain, began_at, response);
+        self.fleet.monitor.count_report(response.result?);
+        let (kind, status, answer) = match seen {
+            Some(failure) => (failure.kind, None, failure.answer),
+            None => (response.kind(), response.status, response.quote()),
+        };
+        let (at, grant, pacer) = (
+            self.fleet.clock.elapsed(),
+            exit.grant(),
+            exit.pacer.as_deref(),
+        );
+        let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
+        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
+        let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
+        self.host.lock().rule.has_worked |= has_rate || (grant.host_has_worked && is_own_host);
+        let random = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
+        let attempt = Attempt {
+            exit: if is_gateway {
+                name
+            } else {
+                visit.exit.address().to_owned()
+            },
+            kind,
+            started: began_at.as_secs_f64(),
+            ended: at.as_secs_f64(),
+            status,
+            retry_after: status.and(response.retry_after).unwrap_or(0).into(),
+            is_gateway,
+            has_session: self.selection.session.is_some(),
+            has_rate,
+            has_control_page: response.has_control_page,
+            has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
+            may_repeat: !response.is_last_attempt,
+            dead_hosts: self.fleet.hosts.lock().count_dead(at.as_secs_f64()),
+            jitter: f64::from(random) / 1000.0,
+            ..Attempt::default()
+        };
+        let reported = Reported {
+            report: report?,
+            attempt,
+            answer,
+            began_at,
+            at,
+            host: Arc::clone(&self.host),
+            lease: visit.lease,
+            exit: Arc::clone(exit),
+            is_of_fallback: fallback.is_some(),
+            turn: usage.turn,
+        };
+        self.count(&reported);
+        Some(reported)
+    }
+
+    /// Counts a response for the lease, its pace and the plan.
+    fn count(&self, reported: &Reported) {
+        let (exit, attempt) = (&reported.exit, &reported.attempt);
+        let is_ok = attempt.kind == Kind::Ok;
+        let has_no_tunnel = matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel);
+        if is_ok || has_no_tunnel || attempt.kind == Kind::NoResponse {
+            exit.lease.count(Traffic {
+                ok: is_ok.into(),
+                errors: (!is_ok).into(),
+                bytes: 0,
+            });
+        } else {
+            exit.count_refusal();
+        }
+        if let Some(pacer) = exit.pacer.as_ref().filter(|_| reported.turn.is_some()) {
+            pacer.set_counts_pages();
+            if reported.report.response.is_of_browser {
+                pacer.record_uncounted_requests();
+            }
+        }
+        if has_no_tunnel {
+            return;
+        }
+        let refused_at = (!is_ok).then_some(reported.at);
+        self.fleet
+            .table
+            .lock()
+            .state
+            .record_response(reported.lease, refused_at);
+        // A rotating gateway changes its address only with the connection.
+        if !is_ok && attempt.is_gateway && !attempt.has_session && exit.grant().exit_ip.is_none() {
+            exit.turns.lock().generation += 1;
+        }
+        if is_ok && reported.report.redirect.is_none() {
+            reported.record_success();
+            self.record_page(reported);
+        }
+    }
+}

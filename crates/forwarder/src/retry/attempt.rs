@@ -1,0 +1,89 @@
+//! What the rule for failures gets to know about one request.
+
+/// The retries of a page, and the seconds for which it gets retries that do not count.
+pub(crate) const DEFAULT_RETRIES: u32 = 5;
+pub(crate) const RETRY_DEADLINE: f64 = 300.0;
+/// A longer gap between two attempts is a wait for a lease or a budget, so the rest of it does not count as time.
+const LONGEST_GAP: f64 = 20.0;
+pub(super) const MAX_PAUSE: f64 = crawl_api::pace::MAX_PAUSE.as_secs_f64();
+
+/// How an attempt has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Kind {
+    #[default]
+    Ok,
+    /// The proxy is unreachable, has said 402, 407 or 429, or has failed the control CONNECT too.
+    ProxyError,
+    /// Any other failed CONNECT.
+    NoTunnel,
+    /// A cut connection or a timeout.
+    NoResponse,
+    ServerError,
+    Forbidden,
+    RateLimited,
+    /// A 503 with `Retry-After`, which may be a rate limit or an outage.
+    Busy,
+}
+
+/// One request, and what the client knows when it has ended.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Attempt {
+    pub(crate) exit: String,
+    pub(crate) kind: Kind,
+    pub(crate) started: f64,
+    pub(crate) ended: f64,
+    pub(crate) status: Option<u16>,
+    pub(crate) retry_after: f64,
+    /// Whether each request may come from another address, so that the exit cannot pause.
+    pub(crate) is_gateway: bool,
+    /// Whether the lease has a session, or belongs to a crawl that may have logged in.
+    pub(crate) has_session: bool,
+    pub(crate) has_login: bool,
+    /// Whether the exit is pausing by now, and whether the server has learned a rate for the host.
+    pub(crate) is_pausing: bool,
+    pub(crate) has_rate: bool,
+    pub(crate) has_control_page: bool,
+    pub(crate) has_fallback: bool,
+    /// Whether the request is safe to send again, and the user allows retries.
+    pub(crate) may_repeat: bool,
+    /// How many hosts the crawler has given up in the last five minutes without a page.
+    pub(crate) dead_hosts: u32,
+    /// A random number from 0 to 1.
+    pub(crate) jitter: f64,
+}
+
+impl Attempt {
+    pub(super) fn is_refusal(&self) -> bool {
+        self.kind == Kind::Forbidden || self.asks_to_wait()
+    }
+
+    pub(super) fn asks_to_wait(&self) -> bool {
+        matches!(self.kind, Kind::RateLimited | Kind::Busy)
+    }
+
+    pub(super) fn keeps_exit(&self) -> bool {
+        self.has_session || self.has_login
+    }
+
+    pub(super) fn asked_pause(&self) -> f64 {
+        self.retry_after.min(MAX_PAUSE)
+    }
+}
+
+/// The time since the first of a row of failures, without waits for a lease or a budget.
+#[derive(Debug, Default)]
+pub(super) struct Stopwatch {
+    pub(super) seconds: f64,
+    pub(super) last_failure: Option<f64>,
+    asked_pause: f64,
+}
+
+impl Stopwatch {
+    pub(super) fn add(&mut self, attempt: &Attempt) {
+        let last = self.last_failure.unwrap_or(attempt.started);
+        let longest = attempt.ended - attempt.started + LONGEST_GAP + self.asked_pause;
+        self.seconds += (attempt.ended - last).max(0.0).min(longest);
+        self.last_failure = Some(last.max(attempt.ended));
+        self.asked_pause = attempt.asked_pause();
+    }
+}

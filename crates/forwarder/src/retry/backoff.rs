@@ -1,0 +1,46 @@
+//! The exponential backoff of pages, and of leases whose proxy fails.
+
+pub(super) const MAX_BACKOFF: f64 = 16.0;
+
+/// The seconds to wait after so many failures: none after the first two, and then 1, 2, 4, 8 and 16.
+pub(crate) fn backoff(failures: u32) -> f64 {
+    let doublings = failures.checked_sub(3);
+    doublings.map_or(0.0, |it| f64::from(1 << it.min(10)).min(MAX_BACKOFF))
+}
+
+/// The failures in a row of a lease's proxies. It outlasts an exit, because a vendor may refuse all of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseBackoff {
+    pub(crate) failures: u32,
+    pub(super) failing_since: f64,
+    pub(super) failed_at: f64,
+}
+
+impl Default for LeaseBackoff {
+    fn default() -> Self {
+        Self {
+            failures: 0,
+            failing_since: f64::INFINITY,
+            failed_at: f64::INFINITY,
+        }
+    }
+}
+
+impl LeaseBackoff {
+    /// Before this time, the lease takes no request.
+    pub(crate) fn until(self) -> f64 {
+        if self.failures == 0 {
+            return f64::NEG_INFINITY;
+        }
+        self.failed_at + backoff(self.failures)
+    }
+
+    pub(crate) fn fail(&mut self, now: f64) {
+        self.failures += 1;
+        (self.failing_since, self.failed_at) = (self.failing_since.min(now), now);
+    }
+
+    pub(crate) fn reset(&mut self) {
+        *self = Self::default();
+    }
+}

@@ -1,0 +1,154 @@
+//! Runs the cases that the Python client passes too. Their file describes their format.
+
+use std::collections::HashMap;
+
+use serde_json::{Value, json};
+
+use super::*;
+
+const KINDS: [(Kind, Option<u16>); 8] = [
+    (Kind::Ok, Some(200)),
+    (Kind::ProxyError, None),
+    (Kind::NoTunnel, None),
+    (Kind::NoResponse, None),
+    (Kind::ServerError, Some(500)),
+    (Kind::Forbidden, Some(403)),
+    (Kind::RateLimited, Some(429)),
+    (Kind::Busy, Some(503)),
+];
+
+fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
+    value.as_u64()?.try_into().ok()
+}
+
+fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64)) -> Attempt {
+    let (kind, status) = KINDS
+        .into_iter()
+        .find(|(it, _)| *kind == format!("{it:?}"))
+        .unwrap();
+    Attempt {
+        exit: exit.to_owned(),
+        kind,
+        started,
+        ended,
+        status,
+        retry_after: step["retryAfter"].as_f64().unwrap_or(0.0),
+        is_gateway: step["isGateway"] == true,
+        has_session: step["hasSession"] == true,
+        has_login: step["hasLogin"] == true,
+        is_pausing: step["isPausing"] == true,
+        has_rate: step["hasRate"] == true,
+        has_control_page: step["hasControlPage"] == true,
+        has_fallback: step["hasFallback"] == true,
+        may_repeat: step["mayRepeat"] != false,
+        dead_hosts: number(&step["deadHosts"]).unwrap_or(0),
+        jitter: step["jitter"].as_f64().unwrap_or(0.0),
+    }
+}
+
+struct Run {
+    host: Host,
+    now: f64,
+    retries: u32,
+    pages: HashMap<String, Retries>,
+    leases: HashMap<String, LeaseBackoff>,
+}
+
+impl Run {
+    /// Returns what the step has shown.
+    fn step(&mut self, step: &Value, round: u32) -> Value {
+        let [name, exit] = ["page", "exit"].map(|key| {
+            step[key]
+                .as_str()
+                .unwrap_or("")
+                .replace('#', &round.to_string())
+        });
+        let used = number(&step["usedRetries"]).unwrap_or(0);
+        let mut new = Retries::new(self.retries, used, name == "robots.txt");
+        (new.was_redirected, new.is_idempotent) =
+            (step["wasRedirected"] == true, step["isPost"] != true);
+        let (host, page) = (&mut self.host, self.pages.entry(name).or_insert(new));
+        let lease = self
+            .leases
+            .entry(step["lease"].as_str().unwrap_or(&exit).to_owned())
+            .or_default();
+        self.now += step["after"].as_f64().unwrap_or(0.125);
+        if !step["fallback"].is_null() {
+            page.end_fallback(host, self.now, step["fallback"] == "Ok");
+            return json!({});
+        }
+        if step["kind"].is_null() {
+            return json!({"wait": host.take_turn(self.now)});
+        }
+        let started = self.now;
+        self.now += step["seconds"].as_f64().unwrap_or(0.125);
+        let mut sent = request(step, &exit, &step["kind"], (started, self.now));
+        sent.status = number(&step["status"]).or(sent.status);
+        if sent.kind == Kind::Ok {
+            let blamed: Vec<_> = page
+                .succeed(host, lease, &sent)
+                .iter()
+                .map(|it| &it.exit)
+                .collect();
+            return json!({"blamed": blamed});
+        }
+        let needs = (
+            Retries::needs_control_connect(host, &sent),
+            page.needs_control(host, &sent),
+        );
+        let control = (needs.1 && step["control"].is_string()).then(|| {
+            self.now += 0.25;
+            request(step, &exit, &step["control"], (self.now - 0.125, self.now))
+        });
+        let decision = page.fail(host, lease, &sent, control.as_ref());
+        json!({
+            "needsControlConnect": needs.0,
+            "needsControl": needs.1,
+            "owner": format!("{:?}", decision.owner),
+            "delay": decision.delay,
+            "fallsBack": decision.falls_back,
+            "pausesExit": decision.pauses_exit,
+            "leavesExit": decision.leaves_exit,
+            "leaseDelay": (lease.until() - sent.ended).max(0.0),
+        })
+    }
+}
+
+#[test]
+fn the_rule_passes_the_shared_cases() {
+    let file: Value =
+        serde_json::from_str(include_str!("../../../../testing/retry-cases.json")).unwrap();
+    for case in file["cases"].as_array().unwrap() {
+        let mut run = Run {
+            host: Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE)),
+            now: 0.0,
+            retries: number(&case["retries"]).unwrap_or(DEFAULT_RETRIES),
+            pages: HashMap::new(),
+            leases: HashMap::new(),
+        };
+        run.host.has_worked = case["hostHasWorked"] == true;
+        for (index, given) in case["steps"].as_array().unwrap().iter().enumerate() {
+            let mut step = case["defaults"].as_object().cloned().unwrap_or_default();
+            step.extend(given.as_object().cloned().unwrap());
+            let (step, mut seen) = (Value::Object(step), Value::Null);
+            for round in 0..number(&step["repeat"]).unwrap_or(1) {
+                seen = run.step(&step, round);
+            }
+            seen["isOpen"] = run.host.is_open().into();
+            seen["fallbackAttempts"] = run.host.fallback_attempts(run.now).into();
+            let as_float = |value: &Value| {
+                value
+                    .as_f64()
+                    .map_or_else(|| value.clone(), |it| json!((it * 1e6).round()))
+            };
+            for (key, expected) in step["expect"].as_object().into_iter().flatten() {
+                assert_eq!(
+                    seen.get(key).map(as_float),
+                    Some(as_float(expected)),
+                    "{}, step {index}: {key}",
+                    case["name"]
+                );
+            }
+        }
+    }
+}

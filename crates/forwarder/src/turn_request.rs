@@ -1,0 +1,64 @@
+//! What a client says in a request to `/turn`, which docs/turns.md describes.
+
+use lease_client::{RateRefusal, ReportResult};
+
+use crate::destination::Destination;
+use crate::retry::Kind;
+
+/// The report of a turn, the wish for the next one, or both.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TurnRequest {
+    pub(crate) id: Option<String>,
+    pub(crate) response: Response,
+    pub(crate) next: Option<Destination>,
+    /// The URL that the response redirects to, without its query. Its host is `next`.
+    pub(crate) redirect: Option<String>,
+    /// Whether the client understands the action `Wait`.
+    pub(crate) can_wait: bool,
+}
+
+/// What a client reports about its turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Response {
+    /// It is `None` if the client has not used the turn.
+    pub(crate) result: Option<ReportResult>,
+    pub(crate) status: Option<u16>,
+    pub(crate) retry_after: Option<u32>,
+    pub(crate) has_control_page: bool,
+    pub(crate) is_last_attempt: bool,
+    pub(crate) is_post: bool,
+    pub(crate) is_of_browser: bool,
+}
+
+pub(crate) fn result_of(status: u16) -> ReportResult {
+    match status {
+        403 => ReportResult::Banned,
+        429 => ReportResult::RateLimited,
+        500..600 => ReportResult::Error,
+        _ => ReportResult::Ok,
+    }
+}
+
+impl Response {
+    /// Classifies a response that has come from the site.
+    pub(crate) fn kind(self) -> Kind {
+        let asks_to_wait = |status| RateRefusal::of_response(status, self.retry_after).is_some();
+        match (self.result.unwrap_or_default(), self.status) {
+            (ReportResult::Ok, _) => Kind::Ok,
+            (ReportResult::Banned, _) => Kind::Forbidden,
+            (ReportResult::RateLimited, _) => Kind::RateLimited,
+            (ReportResult::Error, None) => Kind::NoResponse,
+            (ReportResult::Error, Some(status)) if asks_to_wait(status) => Kind::Busy,
+            (ReportResult::Error, Some(_)) => Kind::ServerError,
+        }
+    }
+
+    /// What has happened, for messages.
+    pub(crate) fn quote(self) -> String {
+        match self.status {
+            None => "no complete response came".to_owned(),
+            Some(status) if status < 400 => format!("the site answers {status} with a refusal"),
+            Some(status) => format!("the site answers {status}"),
+        }
+    }
+}
