@@ -78,7 +78,7 @@ def _failed_gates(row: Row) -> list[str]:
         when = "not yet" if _release_variables() else "not"
         return [*row["gates"], f"{when} compared with the last release"]
     if lost and lost > row["release"]["lost"]:
-        return [*row["gates"], f"{lost} pages lost, more than with the last release"]
+        return [*row["gates"], f"pages lost: {lost}, more than with the last release"]
     return row["gates"]
 
 

@@ -45,9 +45,9 @@ def judge(case: Case, ours: Crawl, round_robin: Crawl) -> list[Finding]:
 
 def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding]:
     if ours.lost > round_robin.lost:
-        yield Finding(f"{ours.lost} pages lost, more than with round robin")
+        yield Finding(f"pages lost: {ours.lost}, more than with round robin")
     elif ours.lost:
-        yield Finding(f"{ours.lost} pages lost", is_gate=bool(case.vendor_outage or case.outage or case.is_broad))
+        yield Finding(f"pages lost: {ours.lost}", is_gate=bool(case.vendor_outage or case.outage or case.is_broad))
     if ours.was_stopped and not case.closed:
         yield Finding("stopped at the time limit", is_gate=False, is_about_time=True)
     for name, crawl in (("our crawler", ours), ("round robin", round_robin)):
