@@ -92,6 +92,7 @@ GROUPS: Groups = {
     # Crawls of sites with unusual behaviour. They need much processor time.
     "more-crawls": {
         PYTHON + "test_(crawlee_robots|false_bans|gevent|redirects|scrapy_settings|vendor_list)::": [],
+        PYTHON + "test_(seeded|proxy)_failures::": [],
         PYTHON + r"test_logged_in::(?!test_it_does_not_give_way.*\[requests-None|.*\[requests-\{\}|test_other)": [],
         PYTHON + r"test_fallback::(test_a_crawl_returns|.*\[(one|unpaced)\])": [],
         OPERATOR + "forwarder::rotation::": [],

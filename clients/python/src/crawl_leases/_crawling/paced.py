@@ -9,6 +9,7 @@ from functools import partial
 from time import monotonic
 from typing import Generic
 
+from .._leases.lease_manager import FEW_SITES
 from .._leases.lease_set import Use
 from .._leases.pace import Refusal
 from .crawl import WARN_AFTER, FailedAttempt, R
@@ -95,11 +96,16 @@ class PacedRule(Generic[R]):
         if decision.pauses_exit:
             self._pause(failure)
         self._tell(use, control if control and decision.owner is Owner.PROXY else outcome, decision)
-        page.failures.append(failure)
+        # In a full pool, dead hosts would keep their leases while they wait for each other's exits.
+        may_be_dead = decision.owner is Owner.HOST and not (host.streak.has_responded or host.is_open)
+        if may_be_dead and page.crawl.hosts > FEW_SITES and page.wanted.session is None:
+            page.crawl.leases.release_soon(use)
+        else:
+            page.failures.append(failure)
         page.failed_at, page.waits_until = failure.at, failure.at + (decision.delay or 0)
         page.retries = self._retries.used_retries(host)
         # While all pages fail, new ones must get through, in case those that wait are bad ones.
-        is_open_case = decision.owner is Owner.UNKNOWN or len(page.failures) == 1
+        is_open_case = decision.owner is Owner.UNKNOWN or len(page.failures) == 1 or not host.has_worked
         page.is_urgent = is_open_case and (decision.delay or 0) <= URGENT_SECONDS
         return decision
 
@@ -168,7 +174,7 @@ class PacedRule(Generic[R]):
         page.log(verdict, use, outcome, reason, gives_up=decision.delay is None)
         is_reported = False
         if decision.owner is Owner.PROXY:
-            is_reported = use.member.backoff.failures >= IN_A_ROW
+            is_reported = use.member.backoff.is_failing
             if is_reported or outcome.is_proxy_at_fault:
                 message = "%s does not pass requests for %s on: %s. They take another proxy or wait, and use no retry"
                 page.crawl.warnings.warn(message, use.exit.name, page.hostname, outcome.answer)

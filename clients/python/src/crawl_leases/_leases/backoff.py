@@ -24,6 +24,10 @@ class LeaseBackoff:
         """Before this time, the lease takes no request."""
         return self.failed_at + backoff(self.failures) if self.failures else -math.inf
 
+    @property
+    def is_failing(self) -> bool:
+        return backoff(self.failures) > 0
+
     def fail(self, now: float) -> None:
         self.failures, self.failing_since, self.failed_at = self.failures + 1, min(self.failing_since, now), now
 

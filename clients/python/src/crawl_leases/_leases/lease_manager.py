@@ -173,6 +173,17 @@ class LeaseManager:
         """Reports on the exit, and gets another one."""
         _background.call(self._replace, use, report)
 
+    def release_soon(self, use: Use) -> None:
+        """Releases the lease of a request that is about to be put back, unless others use it."""
+
+        def release() -> None:
+            with self._lock:
+                if use.member.requests == 1 and use.member in use.leases.members:
+                    self._collect_counts()
+                    use.leases.drop(use.member)
+
+        _background.call(release)
+
     def report_soon(self, use: Use, report: Mapping[str, Any]) -> None:
         _background.call(lambda: self._finish_before_close(use.member.holding.start_report(use.exit, report)))
 

@@ -454,7 +454,9 @@ class LeaseSet:
     def _allowed_for_retry(self, tried: Tried, ready: list[Member]) -> list[Member]:
         """A retry takes another exit if one can be had."""
         if untried := [member for member in ready if tried.is_new(member)]:
-            return untried
+            # Dead proxies must not keep a page from the only ones that work.
+            are_dead = all(member.backoff.is_failing for member in untried)
+            return ready if are_dead else untried
         if not self._must_repeat_exit(tried):
             return []
         if self._expects_better_exit(tried):

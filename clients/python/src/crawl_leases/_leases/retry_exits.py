@@ -37,7 +37,8 @@ def best_for_retry(allowed: list[Member], tried: Tried, host: str | None, ready:
     longest = max(tried.at + LONGEST_WAIT, monotonic())
     if allowed and all(member.paused_until(host) > longest for member in allowed):
         allowed = _working_refusers(tried, ready) or allowed
-    members = _prefer(allowed, lambda it: it.paused_until(host) <= monotonic())
+    members = _prefer(allowed, lambda it: not it.backoff.is_failing)
+    members = _prefer(members, lambda it: it.paused_until(host) <= monotonic())
     if not tried.with_error and all(it.pacer and not it.exit.is_fixed for it in members):
         # A new address of a gateway is as likely to work as one that has had its requests.
         return members

@@ -218,6 +218,9 @@ class Host:
         streak = self.streak
         if attempt.started < streak.probed_at:
             return
+        if attempt.kind is Kind.PROXY_ERROR:
+            streak.next_probe = attempt.ended  # This probe has not reached the host.
+            return
         streak.probes += 1
         # An exit that pauses has its own backoff, and the server needs to hear of each one to find a ban.
         delay = 1.0 if pauses_exit else max(backoff(streak.probes + 2), attempt.asked_pause)

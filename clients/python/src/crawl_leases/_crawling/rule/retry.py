@@ -108,8 +108,9 @@ class Retries:
             decision = self._exit_fails(host, lease, attempt, control)
         else:
             decision = self._strike(host, attempt, is_last=is_last_strike, is_confirmed=is_confirmed)
-        if host.is_open and attempt.kind is not Kind.PROXY_ERROR:
+        if host.is_open:
             host.plan_probe(attempt, pauses_exit=decision.pauses_exit)
+        if host.is_open and attempt.kind is not Kind.PROXY_ERROR:
             decision = replace(decision, owner=Owner.HOST, delay=None if host.is_down else decision.delay)
         if self._is_out_of_time(host, attempt, decision.owner) or not attempt.may_repeat:
             decision = replace(decision, delay=None)
