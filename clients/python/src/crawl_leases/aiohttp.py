@@ -61,7 +61,7 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
             attempt.headers["Proxy-Authorization"] = exit.authorization
         response = await handler(attempt)
         _measure(attempt, response, meter)
-        if protocol := getattr(response, "_protocol", None):
+        if (protocol := getattr(response, "_protocol", None)) is not None:
             protocols.add(protocol)
         if self._reads_body:
             await response.read()

@@ -340,7 +340,7 @@ class LeaseMiddleware:
         if outcome.no_tunnel:
             outcome = await _without_blocking(page.check_proxy(download.use, outcome))
         if outcome.is_proxy_at_fault:
-            self._downloads.handlers.close_unused_connections(request)
+            self._downloads.handlers.close_unused_connections()
         download.evidence, control = self._observe(request, download.use, page, outcome)
         if control is not None:
             with self._downloads.contexts.without_counting(download.browser, request):

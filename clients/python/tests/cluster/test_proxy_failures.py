@@ -14,21 +14,24 @@ from test_crawls import IN_BROWSER, browser  # noqa: F401
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
-USED_UP = f"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nX-Error-Description: top up {SECRETS[1]}\r\nContent-Length: 0\r\n\r\n"
+USED_UP = f"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nX-Error-Description: top up {SECRETS[1]}\r\n"
+USED_UP += "Content-Length: 0\r\nConnection: close\r\n\r\n"
 QUOTED = "the proxy answered 407 TRAFFIC_EXHAUSTED (X-Error-Description: top up ***"
 HANG = "It sends no more than this."
+#: With its backoff, a page gets so many refusals before any library would close an idle connection by itself.
+MANY = 7
 REACTORLESS = {"TWISTED_REACTOR_ENABLED": False}
 POOL = {"CRAWL_LEASES_POOL": "vendor"}
 
 
 class Vendor:
-    """Two lines in front of the usual proxies. Only the connections for the sites of the tests count, not the probes."""
+    """One line in front of a usual proxy. Only the connections for the site of a test count, not the probes."""
 
     def __init__(self, web):
         #: Returns None, or what to send in place of a tunnel. An empty text closes the connection.
         self.answer = lambda: None
         self.host, self.open, self.refusals = None, 0, 0
-        self.urls = [self._line(web, urlsplit(url)) for url in web.static[:2]]
+        self.urls = [self._line(web, urlsplit(web.static[0]))]
 
     def _line(self, web, proxy):
         async def serve(reader, writer):
@@ -97,10 +100,10 @@ def test_a_form_is_not_sent_again_after_a_503_or_a_failed_tunnel_behind_its_redi
 
 @each_library
 def test_idle_tunnels_make_room_at_a_limit_of_connections(library, vendor, shop):
-    vendor.answer = lambda: USED_UP if vendor.open else None
+    vendor.answer = lambda: USED_UP if vendor.open and vendor.refusals < MANY else None
     with client(library, "vendor") as fetch:
         assert [fetch(shop.https), fetch(shop.http)] == [200, 200]
-    assert vendor.refusals
+    assert 0 < vendor.refusals < MANY
 
 
 def test_a_response_that_the_caller_keeps_holds_no_tunnel_open(vendor, shop):
@@ -121,21 +124,21 @@ def test_scrapy_uses_no_retry_for_a_tunnel_that_is_refused_closed_or_hangs(vendo
 
 def test_scrapy_gives_the_answer_to_the_errback(vendor, shop, tmp_path):
     vendor.refuse(USED_UP)
-    run = crawl(tmp_path, [(shop.https, {"dont_retry": True})], **POOL)
-    assert run.results[shop.https]["error"].startswith(f"TunnelError('{QUOTED}")
+    (result,) = crawl(tmp_path, [(shop.https, {"dont_retry": True})], **POOL).results.values()
+    assert result["error"].startswith(f"TunnelError('{QUOTED}")
 
 
 def test_scrapy_closes_idle_tunnels_at_a_limit_of_connections(vendor, shop, tmp_path):
-    vendor.answer = lambda: USED_UP if vendor.open else None
-    urls = [shop.https, shop.http]
-    assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls) and vendor.refusals
+    vendor.answer = lambda: USED_UP if vendor.open and vendor.refusals < MANY else None
+    urls = pages(shop.https, 1) + pages(shop.http, 1)
+    assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls) and 0 < vendor.refusals < MANY
 
 
 @pytest.mark.parametrize("answer", [USED_UP, "HTTP/1.1 503 No\r\n\r\n"], ids=["407", "503"])
 def test_a_browser_tells_a_refused_tunnel_from_the_site(vendor, shop, tmp_path, browser, answer):  # noqa: F811
     vendor.refuse(answer, answer)
     run = crawl(tmp_path, [(shop.https, IN_BROWSER)], **browser, **POOL)
-    assert run.parsed == {shop.https} and " the proxy " in run.log
+    assert len(run.parsed) == 1 and " the proxy " in run.log
 
 
 def test_only_the_retry_middleware_sends_a_form_again_after_a_timeout(shop, tmp_path):

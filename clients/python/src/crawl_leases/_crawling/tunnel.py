@@ -88,6 +88,8 @@ class NetworkError:
     def explain(self, exit: Exit) -> str:
         """Returns what happened. The exception says the same afterwards, and no longer shows the password."""
         error, kind = self._error, type(self._error).__name__
+        if code := re.match(r"Page\.goto: (?:net::)?([A-Z_]{5,60})\b", str(error)):
+            kind = code[1]  # A browser has one class for all errors.
         if self.status is not None:
             answer = quote_answer(self.status, self._reason, self.head or "", exit)
         elif self.is_unreachable:

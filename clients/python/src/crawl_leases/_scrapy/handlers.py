@@ -103,12 +103,13 @@ class Handlers:
             close()
         return close is not None
 
-    def close_unused_connections(self, request: Request) -> None:
-        """Only the default handler can do that."""
-        pool: Any = getattr(self._instance(request), "_pool", None)
-        for timeout in list(getattr(pool, "_timeouts", {}).values()):
-            if timeout.getTime() - timeout.seconds() < pool.cachedConnectionTimeout - IDLE_SECONDS:
-                timeout.reset(0)
+    def close_unused_connections(self) -> None:
+        """Only the default handler can do that. Each scheme has its own instance."""
+        for handler in self._crawler.engine.downloader.handlers._handlers.values():
+            pool: Any = getattr(handler, "_pool", None)
+            for timeout in list(getattr(pool, "_timeouts", {}).values()):
+                if timeout.getTime() - timeout.seconds() < pool.cachedConnectionTimeout - IDLE_SECONDS:
+                    timeout.reset(0)
 
     def limit_idle_connections(self, request: Request) -> None:
         """Lets the timeouts of the oldest ones end now."""
