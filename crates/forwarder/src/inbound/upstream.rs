@@ -215,6 +215,10 @@ impl Attempt for Forwarding {
             return Err(AttemptError::Dial(quote(&response, grant)));
         }
         if status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
+            // A vendor that limits connections may have had one free for our test.
+            if proxy.is_some() && usage.is_reported() {
+                return Err(AttemptError::ErrorPage(quote(&response, grant)));
+            }
             let problem = "the site has answered 407, which a client would take for a challenge of the forwarder";
             return Err(no_response(&problem));
         }

@@ -124,7 +124,12 @@ pub(super) fn choose_for_retry<'a>(
         } else {
             1 + u32::from(lease.is_refused())
         };
-        let doubts = u32::from(tried.contains(id)) + doubts_about_turn;
+        // A lease that backs off comes after all that work, even if they have been tried.
+        let doubts = if lease.backoff_left(now).is_zero() {
+            u32::from(tried.contains(id)) + doubts_about_turn
+        } else {
+            4
+        };
         let is_in_doubt = lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
         (
             *fitness,

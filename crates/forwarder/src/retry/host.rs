@@ -66,7 +66,7 @@ pub(crate) struct Streak {
     pub(crate) failures: u32,
     pages: u32,
     pub(super) time: Stopwatch,
-    has_responded: bool,
+    pub(crate) has_responded: bool,
     overloads: u32,
     /// Whether its last response was a 429 or a 503, and whether it was a 429.
     pub(super) is_busy: bool,
@@ -328,6 +328,10 @@ impl Host {
     pub(super) fn plan_probe(&mut self, attempt: &Attempt, pauses_exit: bool) {
         let streak = &mut self.streak;
         if attempt.started < streak.probed_at {
+            return;
+        }
+        if attempt.kind == Kind::ProxyError {
+            streak.next_probe = attempt.ended; // This probe has not reached the host.
             return;
         }
         streak.probes += 1;

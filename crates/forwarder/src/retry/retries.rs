@@ -159,8 +159,10 @@ impl Retries {
             _ if is_exit_refused => self.exit_fails(host, lease, attempt, control),
             _ => self.strike(host, attempt, is_last_strike, is_confirmed),
         };
-        if host.is_open() && attempt.kind != Kind::ProxyError {
+        if host.is_open() {
             host.plan_probe(attempt, decision.pauses_exit);
+        }
+        if host.is_open() && attempt.kind != Kind::ProxyError {
             (decision.owner, decision.delay) =
                 (Owner::Host, decision.delay.filter(|_| !host.is_down()));
         }

@@ -114,11 +114,18 @@ impl Attempts {
         };
         self.note_failure(last);
         if decision.owner != Owner::Proxy && last.attempt.kind != Kind::NoTunnel {
-            let redirects = last
+            let redirects: Vec<_> = last
                 .attempt
                 .status
                 .map(|_| self.redirects.clone())
                 .unwrap_or_default();
+            for step in &redirects {
+                self.fleet
+                    .table
+                    .lock()
+                    .state
+                    .record_response(step.lease, Some(last.at));
+            }
             self.suspects.push(Suspect {
                 redirects,
                 last: last.clone(),

@@ -47,8 +47,7 @@ impl Attempts {
             let namespace = own.and_then(|it| it.namespace.clone());
             selection.pool = Some(PoolRef { name, namespace });
         }
-        // A retry asks for a further lease, which a host that fails through all of them does not need.
-        let needs_other = pool.is_some() || !self.host.lock().rule.is_open();
+        let needs_other = pool.is_some() || self.needs_other_lease();
         let tried = self
             .tried
             .iter()
@@ -59,6 +58,15 @@ impl Attempts {
             client_port: self.client_port,
             tried: tried.map(|it| it.1).collect(),
         }
+    }
+
+    /// A host that fails through all leases needs no further one. Nor does one that may be dead, while other pages have none.
+    fn needs_other_lease(&self) -> bool {
+        let host = &self.host.lock().rule;
+        let may_be_dead =
+            !host.has_worked && !host.streak.has_responded && host.streak.failures > 0;
+        let is_contested = || self.fleet.table.lock().state.waiting_connections() > 0;
+        !(host.is_open() || (may_be_dead && is_contested()))
     }
 
     /// Returns when the next request may start.
