@@ -232,7 +232,7 @@ impl ProbeFailure {
         }
     }
 
-    fn answer(&self) -> Option<&Answer> {
+    pub(crate) fn answer(&self) -> Option<&Answer> {
         match self {
             Self::ProxyAuth(answer) => answer.as_ref(),
             Self::TunnelRefused(answer) | Self::UnexpectedStatus(answer) => Some(answer),

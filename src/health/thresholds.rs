@@ -274,9 +274,12 @@ impl ProbeHistory {
         if self.refusals_at_limit < thresholds.failures {
             return false;
         }
+        let answer = failure
+            .answer()
+            .map_or("a SOCKS5 error", |it| &it.quotation);
         self.set_traffic_reported(format!(
             "clients report successful traffic through this account, so it has probably reached the vendor's limit on \
-             connections. The proxy counts as healthy although {failure}"
+             connections. The proxy counts as healthy although it refuses probes with {answer}"
         ))
     }
 
