@@ -109,7 +109,7 @@ impl LeaseStrategy {
         let refusal = (report.result == ReportResult::RateLimited).then_some(Refusal {
             evidence: pace.evidence,
             is_error: is_error(report),
-            is_overload: matches!(report.http_status, Some(502 | 504)),
+            status: report.http_status,
             retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
         });
         if ctx.dry_run || binding.ended_at.is_some() {

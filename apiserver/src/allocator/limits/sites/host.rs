@@ -42,8 +42,7 @@ pub struct Refusal {
     pub evidence: Option<Evidence>,
     /// Whether it was a 5xx or no response at all, as from a host that is down.
     pub is_error: bool,
-    /// Whether it was a 502 or a 504, with which a front end says that the server behind it cannot keep up.
-    pub is_overload: bool,
+    pub status: Option<u16>,
 }
 
 /// What follows from a refusal.
@@ -184,13 +183,14 @@ impl Host {
         (now, patience): (f64, f64),
     ) -> Verdict {
         self.last_refusal = now;
-        self.learner.note_overload(sent, refusal.is_overload);
+        self.learner.count_status(sent, refusal.status);
         let evidence = refusal.evidence.unwrap_or_default();
         if visitor.exit.pause().is_none() {
             // Waiting also cures an outage, which does not come again.
             let is_repeated = now < visitor.cured_at + REPEATED_SECONDS;
             let is_limit = !evidence.unexplained || evidence.has_passed || is_repeated;
-            let is_wanted = self.learner.count_refusal(sent, now);
+            let is_wanted =
+                self.learner.count_refusal(sent, now) && !self.learner.is_chance(refusal.status);
             let teaches = is_limit && is_wanted && sent.stretch.seconds > 0.0;
             visitor.refused_rate_at = teaches.then_some(sent.told_at);
             visitor.has_witness = false;
@@ -284,6 +284,11 @@ impl Host {
                 _ => Standing::Open,
             })
         }
+    }
+
+    /// Whether its server cannot keep up now. That shows before a rate is learned.
+    pub(super) fn is_overloaded(&self, now: f64) -> bool {
+        self.learner.is_overloaded() && now < self.last_refusal + SILENT_SECONDS
     }
 
     fn works(&self, now: f64) -> bool {

@@ -41,7 +41,7 @@ const CALM_SUCCESSES: f64 = 400.0;
 /// After so many lowerings that have not held, the refusals count as random. A rate that is far too high counts half.
 const VAIN_LOWERINGS: f64 = 5.0;
 /// The highest share of refusals that is taken for random, and the seconds after which that is tested again.
-pub(super) const MAX_RANDOM_SHARE: f64 = 0.2;
+const MAX_RANDOM_SHARE: f64 = 0.2;
 const RANDOM_SECONDS: f64 = 600.0;
 
 /// The next trial comes after so many seconds while the limit is being searched, and otherwise after `CALM_SUCCESSES`
@@ -70,6 +70,9 @@ const SHARED_SECONDS: f64 = 20.0;
 /// Such a limit is tested again if the rate rises by this factor, or is refused for so many times fewer exits.
 const SHARED_DRIFT: f64 = 1.5;
 
+/// Server errors are chance until there are so many more of them than this share of the successes.
+const EXCESS_SERVER_ERRORS: f64 = 6.0;
+const TOLERATED_SERVER_ERRORS: f64 = 0.1;
 /// The queue of an overloaded server hides a rate that is too high for a while. So its trials take small and long steps.
 const OVERLOAD_MAX_STEP: f64 = 0.15;
 const OVERLOAD_STEP_SECONDS: f64 = 4.0;
@@ -181,6 +184,8 @@ pub(super) struct Learner {
     /// When a trial last raised the rate, and to what, unless that has got the other exits refused.
     raised: Option<(f64, f64)>,
     overload: Overload,
+    /// The server errors beyond the tolerated ones.
+    server_errors: f64,
 }
 
 impl Learner {
@@ -226,6 +231,7 @@ impl Learner {
     pub(super) fn count_successes(&mut self, sent: &Sent<'_>, now: f64) {
         let successes = sent.stretch.successes;
         self.since_calm.successes += successes;
+        self.server_errors = (self.server_errors - successes * TOLERATED_SERVER_ERRORS).max(0.0);
         if self.is_outdated(sent.told_at) {
             return;
         }
@@ -259,10 +265,20 @@ impl Learner {
         self.overload == Overload::AllExits
     }
 
-    /// Counts the kind of a refusal.
-    pub(super) fn note_overload(&mut self, sent: &Sent<'_>, is_overload: bool) {
+    /// Whether a refusal is one of the few server errors that come at any rate.
+    pub(super) fn is_chance(&self, status: Option<u16>) -> bool {
+        is_server_error(status)
+            && self.server_errors < EXCESS_SERVER_ERRORS
+            && !self.is_overloaded()
+    }
+
+    /// Counts the status of a refusal. With 502 and 504, a front end says that the server behind it cannot keep up.
+    pub(super) fn count_status(&mut self, sent: &Sent<'_>, status: Option<u16>) {
+        if is_server_error(status) {
+            self.server_errors = (self.server_errors + 1.0).min(2.0 * EXCESS_SERVER_ERRORS);
+        }
         self.overload = match &self.overload {
-            _ if !is_overload => Overload::No,
+            _ if !matches!(status, Some(502 | 504)) || self.is_chance(status) => Overload::No,
             _ if sent.exits <= 1.0 => Overload::AllExits,
             Overload::No => Overload::OneExit(Arc::clone(sent.exit)),
             Overload::OneExit(exit) if exit == sent.exit => return,
@@ -543,6 +559,11 @@ impl Learner {
             self.set_rate(proved, RateChange::Accepted, sent.exits, now);
         }
     }
+}
+
+/// A 503 does not count, because nginx answers it to an address that exceeds its limit.
+fn is_server_error(status: Option<u16>) -> bool {
+    status.is_some_and(|status| status >= 500 && status != 503)
 }
 
 impl Trial {

@@ -249,49 +249,54 @@ fn errors_of_a_failing_site_are_no_wave_of_bans_although_one_page_came_at_their_
     }
 }
 
-#[test]
-fn an_overload_through_several_exits_teaches_a_rate_for_all_exits_together() {
-    for (refused, is_overload, is_total) in [
-        (["a", "b"], true, true),
-        (["a", "a"], true, false),
-        (["a", "b"], false, false),
-    ] {
-        let mut crawl = Crawl::of(&["a", "b"]);
-        let refusal = observed(true, false).map(|it| Refusal {
-            is_error: true,
-            is_overload,
-            ..it
-        });
-        // The server counts the exits of a host only after its first refusal.
-        crawl.report("a", 1, observed(true, false));
+/// Each of these exits in turn gets so many pages, is refused with a status, and works again after its pause.
+fn refused_in_turn(exits: &[&'static str], pages: u32, status: u16, rounds: usize) -> Crawl {
+    let mut crawl = Crawl::of(&["a", "b"]);
+    let refusal = observed(true, false).map(|it| Refusal {
+        is_error: true,
+        status: Some(status),
+        ..it
+    });
+    for exit in exits.repeat(rounds) {
+        crawl.report(exit, pages, refusal);
         crawl.pass(2);
-        for exit in refused.repeat(2) {
-            crawl.report("b", 1, None);
-            crawl.report(exit, 5, refusal);
-            crawl.pass(2);
+        for exit in ["a", "b"] {
             crawl.report(exit, 1, None);
         }
+    }
+    crawl
+}
+
+#[test]
+fn an_overload_through_several_exits_teaches_a_rate_for_all_exits_together() {
+    for (exits, status, is_total) in [
+        (["a", "b"], 504, true),
+        (["a", "b"], 502, true),
+        (["a", "a"], 502, false),
+        (["a", "b"], 503, false),
+    ] {
+        let mut crawl = refused_in_turn(&exits, 1, status, 6);
         let learned = crawl.hosts()[0].learned;
-        assert!(learned.rate.is_some());
-        assert_eq!(learned.is_total, is_total, "{refused:?}");
+        assert!(learned.rate.is_some(), "{exits:?} {status}");
+        assert_eq!(learned.is_total, is_total, "{exits:?} {status}");
+        let is_at_limit = crawl
+            .sites
+            .is_at_limit(SITE, "crawlers", "fleet", crawl.now);
+        assert_eq!(is_at_limit, is_total, "{exits:?} {status}");
     }
 }
 
 #[test]
-fn more_exits_do_not_help_an_overloaded_server_but_a_few_random_errors_are_no_overload() {
-    for (successes, is_at_limit) in [(2, true), (33, false)] {
-        let mut crawl = Crawl::of(&["a", "b"]);
-        let refusal = observed(true, false).map(|it| Refusal {
-            is_overload: true,
-            ..it
-        });
-        for exit in ["a", "b"] {
-            crawl.report(exit, successes, refusal);
-        }
-        let found = crawl
-            .sites
-            .is_at_limit(SITE, "crawlers", "fleet", crawl.now);
-        assert_eq!(found, is_at_limit);
+fn a_few_server_errors_teach_no_rate_and_are_no_overload() {
+    for status in [500, 502, 504] {
+        let mut crawl = refused_in_turn(&["a", "b"], 20, status, 50);
+        let host = crawl.hosts().remove(0);
+        assert_eq!((host.learned.rate, host.last_change), (None, None));
+        assert!(
+            !crawl
+                .sites
+                .is_at_limit(SITE, "crawlers", "fleet", crawl.now)
+        );
     }
 }
 

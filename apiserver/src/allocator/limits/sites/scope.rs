@@ -6,7 +6,6 @@ use std::sync::Arc;
 use crawl_api::pace::{MAX_HOSTS, OTHER_HOSTS, RateLimit};
 
 use super::host::{Host, HostState};
-use super::learner::MAX_RANDOM_SHARE;
 use crate::allocator::limits::host_records::LastFailure;
 use crate::allocator::model::pool_info::{Closure, PoolKey};
 
@@ -119,14 +118,6 @@ impl Scope {
             earlier_refusals * weight + f64::from(is_refusal),
             now,
         );
-    }
-
-    /// Whether an overloaded server fails more requests now than chance explains. That shows before a rate is learned.
-    pub(super) fn is_overloaded(&self, now: f64) -> bool {
-        let (successes, refusals, counted_at) = self.recent;
-        now < counted_at + RECENT_SECONDS
-            && refusals > MAX_RANDOM_SHARE * (successes + refusals)
-            && self.hosts.values().any(|it| it.learner.is_overloaded())
     }
 
     /// Also finds the busiest host again.

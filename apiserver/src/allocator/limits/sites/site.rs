@@ -437,7 +437,7 @@ impl Site {
     /// The limit of a scope that its crawlers have reached, and that more exits would not raise.
     pub(super) fn reached_limit(&self, namespace: &str, now: f64) -> Option<RateLimit> {
         let scope = self.scopes.get(namespace)?;
-        if scope.is_overloaded(now) {
+        if scope.hosts.values().any(|host| host.is_overloaded(now)) {
             return Some(RateLimit::SiteTotal);
         }
         let learned = scope.hosts.values().map(|host| host.learner.learned());
