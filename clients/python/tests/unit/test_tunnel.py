@@ -34,12 +34,14 @@ def proxy(answer):
     """Yields the exit of a proxy that gives this answer and closes the connection. With None, nothing listens."""
 
     def serve():
-        with suppress(OSError), server.accept()[0] as connection:
-            connection.recv(9999)
-            if answer is not HANG:
-                connection.sendall(answer.encode())
-            if answer:
+        # aiohttp tries once more after a closed connection.
+        for _ in range(1 if answer else 2):
+            with suppress(OSError), server.accept()[0] as connection:
                 connection.recv(9999)
+                if answer is not HANG:
+                    connection.sendall(answer.encode())
+                if answer:
+                    connection.recv(9999)
 
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
