@@ -133,7 +133,13 @@ def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo
 
 @pytest.mark.parametrize(
     ("answer", "stands"),
-    [("HTTP/1.0 200 OK\r\n\r\n", True), ("HTTP/1.1 502 No\r\n\r\n", False), ("", False), (None, False)],
+    [
+        ("HTTP/1.0 200 OK\r\n\r\n", True),
+        ("HTTP/1.1 403 Only port 443\r\n\r\n", True),
+        ("HTTP/1.1 502 No\r\n\r\n", False),
+        ("", False),
+        (None, False),
+    ],
 )
 def test_a_control_connect_says_whether_the_tunnel_stood(answer, stands):
     with proxy(answer) as exit:

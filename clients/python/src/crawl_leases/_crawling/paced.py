@@ -70,6 +70,7 @@ class PacedRule(Generic[R]):
 
     def succeed(self, use: Use, outcome: Outcome) -> None:
         attempt = Attempt(use.exit.name, Kind.OK, use.started, monotonic(), dead_hosts=self._page.crawl.dead_hosts)
+        use.leases.is_failing = False
         for strike in self._retries.succeed(self._page.site.host, use.member.backoff, attempt):
             self._pause(self._failures[strike])
 
@@ -92,6 +93,7 @@ class PacedRule(Generic[R]):
                 page.crawl.distrust(page.key, page.control)
         self._failures[attempt] = failure
         decision = self._retries.fail(host, use.member.backoff, attempt, tested)
+        use.leases.is_failing = host.streak.failures >= IN_A_ROW
         decision = self._keep_login(use, outcome, decision)
         if decision.pauses_exit:
             self._pause(failure)

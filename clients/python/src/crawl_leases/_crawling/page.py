@@ -220,8 +220,8 @@ class Page(PageState[R]):
         with self.crawl.lock:
             if is_ban_by_redirect(evidence, control):
                 self.site.warn(
-                    "the site refuses with a redirect to %s. Requests that have followed it may be lost. "
-                    'To lose none, let a rule return "Banned" for this Location',
+                    'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '
+                    "follows it",
                     evidence.outcome.redirect,
                 )
                 control = replace(evidence.outcome, result=Result.BANNED)

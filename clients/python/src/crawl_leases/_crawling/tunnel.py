@@ -1,6 +1,7 @@
 """Tells whether a request has passed its proxy, and quotes what the proxy has answered."""
 
 import asyncio
+import os
 import re
 import ssl
 import sys
@@ -93,7 +94,8 @@ class NetworkError:
         if self.status is not None:
             answer = quote_answer(self.status, self._reason, self.head or "", exit)
         elif self.is_unreachable:
-            answer = f"the proxy is unreachable ({kind})"
+            numbers = [it.errno for it in self._causes if isinstance(it, OSError) and (it.errno or 0) > 0]
+            answer = f"the proxy is unreachable ({os.strerror(numbers[-1] or 0) if numbers else kind})"
         else:
             answer = f"no response ({kind})" if self.head is None else f"the proxy opened no tunnel ({kind})"
         hide_password(error, exit)
@@ -168,6 +170,8 @@ async def control_connect(exit: Exit, target: str) -> bool:
             reader, writer = await asyncio.open_connection(proxy.hostname, proxy.port or port, ssl=tls)
             with closing(writer):
                 writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
-                return (await reader.readline()).partition(b" ")[2].startswith(b"2")
+                status = (await reader.readline()).partition(b" ")[2]
+                # Many proxies allow tunnels only to port 443. Such a refusal shows that they work, too.
+                return status.startswith(b"2") or (status.startswith((b"403", b"405")) and not target.endswith(":443"))
     except (OSError, ValueError):
         return False

@@ -43,6 +43,8 @@ TICK_SECONDS = 0.25
 FULL_SECONDS = 15.0
 #: A site that has waited so many seconds for one of these slots joins the server's queue.
 QUEUE_AFTER = 5.0
+#: A site whose requests fail waits for up to so many seconds while other sites need a slot.
+FAILING_QUEUE_AFTER = 60.0
 #: Seconds between two messages about waiting requests.
 LOG_SECONDS = 30.0
 #: The server does not know why a crawl keeps its exit, so this is added to its explanation.
@@ -313,6 +315,8 @@ class LeaseManager:
     def may_create(self, leases: LeaseSet) -> bool:
         """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
         now, pool = monotonic(), leases.wanted.pool
+        if leases.is_failing and now < leases.last_progress + FAILING_QUEUE_AFTER and self._has_working_rival(leases):
+            return False
         if leases.members or now > leases.last_progress + QUEUE_AFTER:
             return True
         if pool in self._without_slot:
@@ -330,6 +334,9 @@ class LeaseManager:
         if taken + len(self._unsent) >= slots:
             self._without_slot.add(pool)
         return pool not in self._without_slot
+
+    def _has_working_rival(self, leases: LeaseSet) -> bool:
+        return any(not it.is_failing and it.needs_slot and _compete(it, leases) for it in self._sets.values())
 
     def has_other_proxy(self, leases: LeaseSet) -> bool:
         """Whether another site has a proxy that this one has not, or is about to get or to release one."""
@@ -360,6 +367,10 @@ class LeaseManager:
         now = monotonic()
         for leases in self._sets.values():
             for member in [member for member in leases.members if not member.requests]:
+                is_in_the_way = leases.is_failing and member.turn > now and member is not leases.kept
+                if is_in_the_way and self._has_working_rival(leases):
+                    leases.drop(member)
+                    continue
                 if now < member.history.keep_until:
                     continue
                 if leases.waiters and (member.holding.is_changing or member.history.is_leaving or member.turn > now):

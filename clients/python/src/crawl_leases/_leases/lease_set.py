@@ -174,6 +174,8 @@ class LeaseSet:
         #: Whether it would keep the exit of a login. That ends when it sends the login through several at a time.
         self._may_keep = not (self._spreads or wanted.session)
         self.login = Login()
+        #: Whether its last requests have all failed. In a full pool, other sites then come first.
+        self.is_failing = False
         self._has_warned_of_rate = False
         self._announced = wanted
         self._fallback_pools: tuple[str, ...] = ()
