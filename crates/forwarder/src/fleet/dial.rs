@@ -274,9 +274,18 @@ pub(super) async fn control_connect(usage: &Usage) -> bool {
         .probe_target
         .as_ref()
         .and_then(|it| Destination::parse(it, None).ok());
-    match target.filter(|to| grant.allows(&to.host)) {
-        Some(to) => Box::pin(dial_proxy(usage, &grant, Some(&to))).await.is_ok(),
-        None => true,
+    let Some(to) = target.filter(|to| grant.allows(&to.host)) else {
+        return true;
+    };
+    match Box::pin(dial_proxy(usage, &grant, Some(&to))).await {
+        // Many proxies allow tunnels only to port 443, and the health check needs none for an http:// URL.
+        Err(AttemptError::Dial(error)) => {
+            to.target.port() != 443
+                && error
+                    .status()
+                    .is_some_and(|it| matches!(it.as_u16(), 403 | 405))
+        },
+        dialed => dialed.is_ok(),
     }
 }
 

@@ -130,7 +130,10 @@ impl Usage {
             read_retry_after(fields, self.fleet.clock.now())
         };
         match RateRefusal::of_response(status.as_u16(), retry_after) {
-            None if result_of(status.as_u16()) == ReportResult::Ok => pacer.record_success(turn),
+            None if result_of(status.as_u16()) == ReportResult::Ok => {
+                pacer.record_success(turn);
+                self.fleet.announce_success(self.visit.lease, pacer);
+            },
             None => pacer.record_unconfirmed_success(turn),
             Some(refusal) if pacer.can_pause() => {
                 pacer.record_refusal(turn, refusal);
@@ -145,7 +148,10 @@ impl Usage {
     pub(super) fn record_tunnel(&self) {
         let pacer = self.exit.pacer_for(&self.visit.to.domain);
         match (pacer.filter(|_| !self.is_pinned), self.turn) {
-            (Some(pacer), Some(turn)) => pacer.record_tunnel(turn),
+            (Some(pacer), Some(turn)) => {
+                pacer.record_tunnel(turn);
+                self.fleet.announce_success(self.visit.lease, pacer);
+            },
             (Some(pacer), None) => pacer.record_uncounted_requests(),
             (None, _) => {},
         }

@@ -129,6 +129,13 @@ impl Fleet {
         self.table.lock().state.update_pace(id, pacer.outlook());
     }
 
+    /// The server counts a crawl's further leases as demand only after a success, so the first one waits for no renewal.
+    pub(super) fn announce_success(&self, id: LeaseId, pacer: &Pacer) {
+        if self.table.lock().state.take_first_success(id) {
+            pacer.ask_for_pace();
+        }
+    }
+
     /// Reads or changes the backoff of a lease. One that has left its exit gets a new backoff, which is dropped afterwards.
     pub(super) fn with_backoff<T>(
         &self,

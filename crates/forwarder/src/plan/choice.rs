@@ -122,13 +122,14 @@ pub(super) fn choose_for_retry<'a>(
         let doubts_about_turn = if tried.is_empty() || is_likely_accepted {
             0
         } else {
-            1 + u32::from(lease.is_refused())
+            // If a page keeps failing, many exits may be banned, and so may a new one.
+            1 + u32::from(lease.is_refused()) + u32::from(tried.len() > 1 && !lease.has_worked)
         };
         // A lease that backs off comes after all that work, even if they have been tried.
         let doubts = if lease.backoff_left(now).is_zero() {
             u32::from(tried.contains(id)) + doubts_about_turn
         } else {
-            4
+            5
         };
         let is_in_doubt = lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
         (

@@ -302,6 +302,7 @@ impl State {
             pace: None,
             is_detour: request.purpose == Purpose::Detour && !serves_all,
             backoff: request.backoff,
+            has_worked: false,
             refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,
             is_in_contact: true,

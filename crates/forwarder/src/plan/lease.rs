@@ -97,6 +97,8 @@ pub(super) struct Lease {
     pub(super) has_failed: bool,
     /// Only clients that take turns start it and wait for it.
     pub(super) backoff: LeaseBackoff,
+    /// Whether a page of a turn has come through it.
+    pub(super) has_worked: bool,
     /// When a client has reported a refusal, if that was its last report.
     pub(super) refused_at: Option<Duration>,
     /// It gets no new connections, and is released when its last one has ended.

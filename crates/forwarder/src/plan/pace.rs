@@ -100,6 +100,23 @@ impl State {
         lease.refused_at = refused_at;
     }
 
+    pub(crate) fn record_page(&mut self, id: LeaseId) {
+        if let Some(lease) = self.lease_mut(id) {
+            lease.has_worked = true;
+        }
+    }
+
+    /// Returns `true` once for each route that has had several connections, and so may ask for further leases.
+    pub(crate) fn take_first_success(&mut self, id: LeaseId) -> bool {
+        let route = self
+            .leases
+            .get(&id)
+            .and_then(|(route, _)| self.routes.get_mut(route));
+        route.is_some_and(|it| {
+            it.total_connections > 1 && !std::mem::replace(&mut it.has_reported_success, true)
+        })
+    }
+
     pub(crate) fn may_have_logged_in(&self, visit: &Visit) -> bool {
         self.routes
             .get(&visit.route)

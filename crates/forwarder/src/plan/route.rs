@@ -103,6 +103,7 @@ pub(super) struct Route {
     pub(super) reported_sites: BTreeSet<String>,
     /// A turn has worked, or it had connections before its first turn.
     pub(super) may_have_logged_in: bool,
+    pub(super) has_reported_success: bool,
     pub(super) requests: Vec<RequestId>,
     /// The latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -141,6 +142,7 @@ impl Route {
             limited_sites: Arc::default(),
             reported_sites: BTreeSet::new(),
             may_have_logged_in: false,
+            has_reported_success: false,
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),

@@ -61,7 +61,7 @@ impl Attempts {
                 break;
             }
         }
-        self.tried = own_tried;
+        (self.lasting_tried, self.tried) = (own_tried.len(), own_tried);
         if matches!(end, End::NoLease) {
             return Some(false);
         }

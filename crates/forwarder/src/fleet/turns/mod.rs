@@ -101,6 +101,7 @@ async fn find_answer(
         is_probe: false,
         proxies_fail_since: None,
         tried: Vec::new(),
+        lasting_tried: 0,
         suspects: Vec::new(),
         last_answer: None,
         trouble: None,
@@ -129,6 +130,8 @@ struct Attempts {
     proxies_fail_since: Option<Duration>,
     /// The leases that retries avoid, each with the number of redirects before its request.
     tried: Vec<(usize, LeaseId)>,
+    /// So many of them stay in the list after the next failure.
+    lasting_tried: usize,
     suspects: Vec<Suspect>,
     /// What the proxy or the site has answered, if the last attempt has failed.
     last_answer: Option<String>,
@@ -199,8 +202,13 @@ impl Attempts {
 
     /// The next attempts avoid the leases of this one.
     fn note_failure(&mut self, last: &Reported) {
+        // A proxy's failure says nothing about the page, so only the next attempt avoids that lease.
+        self.tried.truncate(self.lasting_tried);
         let leases = self.redirects.iter().chain([last]).map(|it| it.lease);
         self.tried.extend(leases.enumerate());
+        if last.attempt.kind != retry::Kind::ProxyError {
+            self.lasting_tried = self.tried.len();
+        }
         self.last_answer = Some(last.answer.clone());
     }
 }

@@ -168,6 +168,10 @@ impl Attempts {
         if is_ok && reported.report.redirect.is_none() {
             reported.record_success();
             self.record_page(reported);
+            self.fleet.table.lock().state.record_page(reported.lease);
+            if let Some(pacer) = &exit.pacer {
+                self.fleet.announce_success(reported.lease, pacer);
+            }
         }
     }
 }

@@ -1,0 +1,117 @@
+"""The npm package meets failures of proxies, hosts, exits and pages."""
+
+from collections import Counter
+
+import pytest
+from crawling.node import connect
+from crawling.proxy_sites import site_status
+from crawling.run import pages
+from crawling.system import cooldowns, wait_for
+from test_fallback import PAGE, paid_paths, set_budget, two_pools
+from test_nodejs import CHEERIO, FETCH, requests_for, run, started
+
+from crawl_leases.requests import LeaseSession
+
+#: Each program gets `load(urls)`, which returns the status of each page, or the message of its error.
+LOADERS = {
+    "fetch": FETCH
+    + """
+        const fetch = leaseFetch({ tls, concurrency: 2 });
+        const get = (url) => fetch(url).then(({ status }) => status, ({ message }) => message);
+        const load = (urls, each = () => {}) => Promise.all(urls.map((url) => get(url).finally(() => each(url))));""",
+    "crawlee": CHEERIO
+    + """
+        async function load(urls, each = () => {}) {
+            const results = {};
+            let running = 0;
+            await leaseCrawler(CheerioCrawler, {}, {
+                minConcurrency: 2,
+                maxConcurrency: 2,
+                async requestHandler({ request, response }) {
+                    assert(++running <= 2);
+                    results[request.url] = response.statusCode;
+                    await new Promise(setImmediate).then(() => each(request.url)).finally(() => running--);
+                },
+                failedRequestHandler: ({ request, response }, error) =>
+                    void (results[request.url] = response?.statusCode ?? error.message),
+                maxRequestRetries: 0,
+            }).run(urls);
+            return urls.map((url) => results[url]);
+        }""",
+}
+ALL_PAGES_COME = "assert.deepEqual(await load(urls), urls.map(() => 200));"
+PRINT_WARNINGS = 'process.on("warning", ({ message }) => console.log(message));'
+each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
+
+
+@pytest.mark.parametrize(
+    ("pool", "scheme", "status"), [("six", "https", 502), ("six", "http", 402), ("rotating", "https", 429)]
+)
+def test_pages_wait_for_a_vendor_and_the_warning_quotes_it(shop, pool, scheme, status):
+    shop.proxy_error = lambda _: status if shop.visits else None
+    text = LOADERS["fetch"] + PRINT_WARNINGS + "await load([urls[0]]);" + ALL_PAGES_COME
+    # Without keep-alive, each page needs a tunnel of its own.
+    shop.page = (200, {"Connection": "close"}, "Hello")
+    with connect(pool) as forwarder, started(forwarder, text, urls=pages(getattr(shop, scheme), 8)) as process:
+        assert f"the proxy answers {status} Status" in process.stdout.readline().decode()
+        wait_for("more failures than a page has attempts", lambda: shop.proxy_errors > 16 or pool == "rotating")
+        shop.proxy_error = lambda _: None
+    assert (len(shop.visits), cooldowns(shop), site_status(shop).get("refusals")) == (9, set(), None)
+
+
+@each_library
+def test_the_pages_of_a_dead_host_fail_with_the_answer_of_the_proxy(shop, loader):
+    shop.proxy_error = lambda _: 503
+    text = "for (const result of await load(urls)) assert.match(result, /the proxy answers 503 Status/);"
+    with connect("six") as forwarder:
+        run(forwarder, loader + text, urls=pages(shop.https, 40))
+    assert shop.proxy_errors <= 2 * 40 and cooldowns(shop) == set()
+
+
+@each_library
+def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(shop, loader):
+    def policy(visit):
+        if visit.path.startswith("/sorry"):
+            return 429, {}, "Unusual traffic"
+        return (
+            (302, {"Location": f"/sorry?continue={visit.path}"}, "") if visit.address == shop.addresses()[0] else None
+        )
+
+    shop.policy = policy
+    with connect("six") as forwarder:
+        run(forwarder, loader + ALL_PAGES_COME, urls=pages(shop.https, 30))
+    redirects = [visit for visit in shop.visits if visit.was_refused and not visit.path.startswith("/sorry")]
+    assert sum(visit.path.startswith("/sorry") for visit in shop.visits) <= len(redirects) < 15
+    assert cooldowns(shop) <= {shop.addresses()[0]}
+
+
+@each_library
+def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
+    text = """
+        let good = 0;
+        const results = await load(urls, (url) => url.includes("good") && ++good === 10 && console.log("good"));
+        assert.deepEqual(results, [200, ...Array(4).fill(403), ...Array(10).fill(200)]);"""
+    urls = [shop.https, *pages(shop.https, 4, "forbidden"), *pages(shop.https, 10, "good")]
+    shop.page = PAGE
+    with two_pools(web, budgetPerDay="0.01") as pool, connect(pool.cheap, "--wait=1s") as forwarder:
+        with LeaseSession(pool.dear) as session:
+            session.get(shop.http)
+        shop.visits.clear()
+        with started(forwarder, loader + PRINT_WARNINGS + text, urls=urls) as process:
+            lines = iter(process.stdout)
+            seen = ""
+            while "good\n" not in seen or "budgetPerDay" not in seen:
+                seen += next(lines).decode()
+            set_budget(pool, "100")
+    assert set(Counter(paid_paths(shop)).values()) == {2}
+    assert len(requests_for(shop, "/forbidden/0")) <= 6 + 2
+
+
+def test_a_post_gets_another_exit_although_idle_leases_for_other_sites_fill_the_pool(web, shop):
+    shop.ban_first()
+    text = """
+        const fetch = leaseFetch({ tls });
+        for (const other of others) await fetch(other);
+        assert.equal((await fetch(site, { method: "POST", body: "a=1" })).status, 200);"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + text, site=shop.https, others=[web.site().https for _ in range(5)])
