@@ -337,7 +337,7 @@ class LeaseMiddleware:
     async def _investigate(
         self, request: Request, download: Download, page: Page[Request], outcome: Outcome
     ) -> Outcome:
-        if outcome.no_tunnel:
+        if outcome.result == Result.ERROR:
             outcome = await _without_blocking(page.check_proxy(download.use, outcome))
         if outcome.is_proxy_at_fault:
             self._downloads.handlers.close_unused_connections()

@@ -187,3 +187,34 @@ def test_the_attempts_are_bounded_if_the_block_page_has_a_new_path_each_time(sho
         shop.policy = lambda visit: visit.path == "/gone" and (302, {"Location": f"/forbidden/{len(shop.visits)}"}, "")
         assert session.get(f"{shop.http}/gone").status_code == 403
     assert sum(visit.path == "/gone" for visit in shop.visits) == 3
+
+
+def test_a_restart_follows_the_new_query_of_a_redirect(shop):
+    def policy(visit):
+        if visit.path == "/file":
+            return 302, {"Location": f"/download?token={len(shop.visits)}"}, ""
+        return (403, {}, "This token is used up") if visit.path == "/download?token=1" else None
+
+    shop.policy = policy
+    with LeaseSession("six") as session:
+        assert session.get(f"{shop.https}/file", verify=False).ok
+    assert [visit.path for visit in shop.visits].count("/download?token=1") == 1
+
+
+def test_a_post_is_not_taken_for_the_hop_of_a_redirect(shop):
+    shop.policy = lambda visit: (302, {"Location": "/forbidden"}, "") if len(shop.visits) == 1 else None
+    with LeaseSession("six", retries=1) as session:
+        assert session.get(f"{shop.http}/account", allow_redirects=False).status_code == 302
+        assert session.post(f"{shop.http}/forbidden", data="login").status_code == 403
+
+
+@pytest.mark.parametrize("good_pages", [0, 1])
+def test_a_page_outlasts_an_outage_that_redirects_to_a_maintenance_page(shop, good_pages):
+    def policy(visit):
+        if visit.path == "/maintenance":
+            return 503, {}, "Back soon"
+        return (302, {"Location": "/maintenance"}, "") if good_pages < len(shop.visits) <= 11 else None
+
+    shop.policy = policy
+    with LeaseSession("six") as session:
+        assert all(session.get(url, verify=False).ok for url in pages(shop.https, good_pages + 1))

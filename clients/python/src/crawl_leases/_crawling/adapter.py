@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from time import monotonic
 from typing import Any, ClassVar, Generic, NamedTuple, TypedDict, TypeVar
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote, urljoin, urlsplit
 
 from .. import _background
 from .._leases.exit import hide_password
@@ -189,8 +189,8 @@ class Adapter(Generic[Request, Response, Transport]):
         # A free proxy takes a moment, too.
         page.patience = max(self._wait, MIN_REPLACE_SECONDS)
         call = own = _Call(request, method, url, can_resend, is_stream)
-        if chain := _claim_redirect(crawl, page):
-            chain.add_hop(page, call)
+        if chain := _claim_redirect(crawl, page, method):
+            page = chain.add_hop(page, call)
         while True:
             use, response, outcome, tries_again = await self._attempt(crawl, page, call)
             if tries_again and chain and chain.may_restart(outcome):
@@ -202,7 +202,8 @@ class Adapter(Generic[Request, Response, Transport]):
                 may_restart = call.method in SAFE_METHODS and call.can_resend
                 chain = chain or RedirectChain(page, call, restarts=self._retries if may_restart else 0)
                 chain.follow(page, use, outcome.redirect)
-                if chain.next is None:
+                # A new query may have a token that is valid only for this exit.
+                if chain.next is None or chain.next[1].url != self._location(call, response):
                     _last_redirect.set([(crawl, outcome.redirect, chain)])
                     break
                 page, call = chain.next
@@ -221,6 +222,9 @@ class Adapter(Generic[Request, Response, Transport]):
             self._library.replace_request(request, call.request, response)
         return response
 
+    def _location(self, call: _Call, response: Any) -> str:
+        return urljoin(call.url, self._library.head(response)[1]["location"])
+
     async def _attempt(
         self, crawl: Crawl[Request], page: Page[Request], call: _Call
     ) -> tuple[Use, Response | Exception, Outcome, bool]:
@@ -233,7 +237,7 @@ class Adapter(Generic[Request, Response, Transport]):
             if call.can_resend and not call.is_stream:
                 page.remember(method, outcome, lambda: request)
             is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
-            if outcome.no_tunnel:
+            if outcome.result == Result.ERROR:
                 outcome = await self._result(page.check_proxy(use, outcome))
             if outcome.is_proxy_at_fault:
                 await self._close_idle_routes()
@@ -377,13 +381,14 @@ class Adapter(Generic[Request, Response, Transport]):
             await self._library.discard(response)
 
 
-def _claim_redirect(crawl: object, page: Page[Any]) -> RedirectChain[_Call] | None:
+def _claim_redirect(crawl: object, page: Page[Any], method: str) -> RedirectChain[_Call] | None:
     """Returns the chain if this page follows the last redirect. Tasks inherit the list, so only one of them gets it."""
     try:
         owner, target, chain = _last_redirect.get([]).pop()
     except IndexError:
         return None
-    return chain if owner is crawl and unquote(target) == unquote(page.host_and_path) else None
+    is_hop = owner is crawl and method in SAFE_METHODS and unquote(target) == unquote(page.host_and_path)
+    return chain if is_hop else None
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:

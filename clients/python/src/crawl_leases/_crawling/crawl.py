@@ -19,7 +19,7 @@ from .._leases.lease_set import Use
 from .._leases.wanted import Wanted
 from ..errors import ConfigurationError
 from .odd_status import OddStatuses
-from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict
+from .outcome import Evidence, Outcome, Result, Verdict
 from .rule.attempt import DEFAULT_RETRIES, RETRY_DEADLINE
 from .rule.host import Host
 from .site_record import SiteRecord, Streak
@@ -154,10 +154,8 @@ class Crawl(Generic[R]):
         return site
 
     def remember_result(self, host_and_path: str, result: Result) -> None:
-        if result == Result.ERROR:
-            return
         self._refused.pop(host_and_path, None)
-        if result in REFUSALS:
+        if result != Result.OK:
             self._refused[host_and_path] = None
             if len(self._refused) > REFUSED_PAGES:
                 self._refused.popitem(last=False)

@@ -13,7 +13,7 @@ from typing import Generic
 
 from .._leases.backoff import backoff
 from .._leases.lease_set import Use
-from .._leases.pace import Refusal
+from .._leases.pace import MAX_PAUSE, Refusal
 from .._leases.retry_exits import Tried
 from .._leases.wanted import Wanted
 from .crawl import FailedAttempt, R
@@ -25,8 +25,6 @@ from .rule.retry import RATE_LIMITED_STRIKES
 
 log = logging.getLogger("crawl_leases")
 
-#: A pool is silent if no page of the host has come through it for so many seconds.
-SILENT_SECONDS = 120.0
 #: A page that has waited so many seconds for a fallback pool tries its own pool again.
 WAIT_SECONDS = 60.0
 #: Seconds between two pages of a host that tell the server of their fallback.
@@ -82,6 +80,10 @@ class Fallback(Generic[R]):
         self.pools, self._exits, self._waits_since = self._next_pools(), [], math.inf
         self._is_last, self.has_started, self._page.is_urgent = is_last, True, True
         self._page.waits_until, self._started_at = 0, math.inf
+
+    def take_over(self, hop: "Fallback[R]") -> None:
+        """The page's redirects have ended at a refusal that falls back, so its first URL has to do so too."""
+        self.pools, self._causes, self._is_last = list(hop.pools), hop._causes, hop._is_last
 
     # --- The wait for a lease ------------------------------------------------------------------
 
@@ -158,4 +160,5 @@ class Fallback(Generic[R]):
 
     @property
     def is_pool_silent(self) -> bool:
-        return monotonic() > self._page.site.came_at.get(self._cause.use.exit.pool, -math.inf) + SILENT_SECONDS
+        """Whether no page of the host has come through the page's own pool for two minutes."""
+        return monotonic() > self._page.site.came_at.get(self._cause.use.exit.pool, -math.inf) + MAX_PAUSE

@@ -55,7 +55,6 @@ class PacedRule(Generic[R]):
         self._page = page
         self._retries = Retries(page.crawl.retries, page.retries, is_robots_txt=page.is_robots_txt)
         self._failures: dict[Attempt, FailedAttempt] = {}
-        self._effects = 0
         #: When the last attempt ended, which is before its control request.
         self._ended = 0.0
 
@@ -85,7 +84,6 @@ class PacedRule(Generic[R]):
     def fail(self, failure: FailedAttempt, control: Outcome | None) -> Decision:
         page, use, outcome, host = self._page, failure.use, failure.evidence.outcome, self._page.site.host
         attempt, tested = self._attempt(use, outcome), None
-        self._effects += self._may_have_effect(outcome)
         if control is not None:
             # The control request began after the attempt had ended.
             tested = replace(self._attempt(use, control), started=self._ended + 1e-6, ended=failure.at)
@@ -115,10 +113,9 @@ class PacedRule(Generic[R]):
         self._retries.end_fallback(self._page.site.host, monotonic(), has_come=has_come)
 
     def _attempt(self, use: Use, outcome: Outcome) -> Attempt:
-        page, pace = self._page, use.member.pace
+        page, pace = self._page, use.pacer.turns.of(use.host).pace if use.pacer else None
         has_rate = pace is not None and pace.limited_by in ("SitePerExit", "SiteTotal")
         page.site.host.has_worked |= has_rate or (use.exit.host_has_worked and page.hostname == page.wanted.target)
-        has_effects_left = not self._may_have_effect(outcome) or self._effects < page.crawl.retries
         return Attempt(
             use.exit.name,
             kind_of(use, outcome),
@@ -133,14 +130,10 @@ class PacedRule(Generic[R]):
             has_rate=has_rate,
             has_control_page=page.has_good_page,
             has_fallback=page.has_fallback,
-            may_repeat=page.may_repeat and has_effects_left,
+            may_repeat=page.may_repeat,
             dead_hosts=page.crawl.dead_hosts,
             jitter=random.random(),
         )
-
-    def _may_have_effect(self, outcome: Outcome) -> bool:
-        """Scrapy repeats a POST after an error, but each such attempt uses a retry."""
-        return outcome.result == Result.ERROR and not (outcome.no_tunnel or self._page.is_idempotent)
 
     def _keep_login(self, use: Use, outcome: Outcome, decision: Decision) -> Decision:
         """Another exit would get the login form. So a crawl that has logged in stays, unless it may be banned."""

@@ -44,13 +44,12 @@ class Page(PageState[R]):
         #: Exits that the next attempts avoid without blaming them.
         self._avoided_exits: set[str] = set()
         self._was_retried = retries > 0
+        self._is_delayed = False
 
     @property
     def is_held_back(self) -> bool:
-        """Whether `take` waits for a backoff, or because the site refuses every exit."""
-        now = monotonic()
-        host = self.site.host
-        return now < self.waits_until or host.holds_pages(now) or host.interval > 0 or self.site.record.is_slowed_down
+        """Whether `take` waits for a backoff or because the site refuses every exit, and not for a lease."""
+        return self._is_delayed or self.site.record.is_slowed_down
 
     def move(self, wanted: Wanted) -> None:
         """Its next attempts need another kind of lease."""
@@ -63,7 +62,7 @@ class Page(PageState[R]):
     def take(self, gives_up: Callable[[], bool]) -> "Future[Use | None]":
         """Waits for a lease, if possible with an exit that was not tried. The future may be cancelled at any time."""
         host = self.site.host
-        if host.has_worked and not (self.fallback.pools or self.is_held_back):
+        if host.has_worked and not (self.fallback.pools or host.is_open or self._delay()):
             return self.crawl.leases.take_soon(self.wanted, self._tried(), gives_up, self._paced_host)
         taken: Future[Use | None] = _background.Future()
         has_given_up = is_probe = False
@@ -133,10 +132,12 @@ class Page(PageState[R]):
 
     def _delay(self) -> float:
         now = monotonic()
-        if now < self.waits_until:
-            return self.waits_until - now
-        with self.crawl.lock:
-            return 0 if self.fallback.pools else self.site.host.take_turn(now) or self.site.record.take_turn(now)
+        delay = max(0.0, self.waits_until - now)
+        if not (delay or self.fallback.pools):
+            with self.crawl.lock:
+                delay = self.site.host.take_turn(now) or self.site.record.take_turn(now)
+        self._is_delayed = delay > 0
+        return delay
 
     def _tried(self) -> Tried | None:
         if self.fallback.pools:
@@ -201,8 +202,7 @@ class Page(PageState[R]):
             evidence = Evidence(outcome, is_last_attempt=not may_retry, redirects_to_refusal=may_be_ban)
             if use.pacer is None and (outcome.result != Result.OK or may_be_ban):
                 evidence = self._unpaced.add_evidence(use, evidence)
-            # A rate limit says nothing about a page, unless exits are sent there.
-            if outcome.result != Result.RATE_LIMITED or use.pacer is None or self.was_redirected:
+            if self._shows_state_of_page(use, outcome):
                 self.crawl.remember_result(self.host_and_path, outcome.result)
             if self.fallback.pools:
                 is_needed = False
@@ -212,6 +212,14 @@ class Page(PageState[R]):
                 is_needed = needs_control(evidence) if use.pacer is None else self._paced.needs_control(use, evidence)
             self.control = self.crawl.most_similar(self.key, self.url) if is_needed else None
         return evidence, self.control.request() if self.control else None
+
+    def _shows_state_of_page(self, use: Use, outcome: Outcome) -> bool:
+        """A rate limit or an error says nothing about a page, unless requests are redirected there."""
+        if use.pacer is None:
+            return outcome.result != Result.ERROR
+        if self.was_redirected:
+            return outcome.status is not None and not outcome.no_tunnel
+        return outcome.result in (Result.OK, Result.BANNED)
 
     def decide(self, use: Use, evidence: Evidence, control: Outcome | None, sign: LoginSign) -> bool:
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
@@ -226,6 +234,9 @@ class Page(PageState[R]):
                 )
                 control = replace(evidence.outcome, result=Result.BANNED)
                 evidence = replace(evidence, outcome=control)
+            elif control is not None and use.pacer is not None and control.redirect == self.host_and_path:
+                # A page that worked before now leads here, too.
+                control = evidence.outcome
             _update_login(use, control or evidence.outcome, sign)
             requests = [outcome.counted_as for outcome in (evidence.outcome, control) if outcome]
             # These come first, so that they go with the reports that they cause.
@@ -234,7 +245,7 @@ class Page(PageState[R]):
             counted: str | None = None
             is_cleared = tries_again = False
             if evidence.outcome.result == Result.OK:
-                counted, is_cleared = "OK", self._succeed(use, evidence.outcome)
+                counted, is_cleared = "OK", self._succeed(use, evidence)
             else:
                 counted, tries_again = self._fail(use, evidence, control)
             _update_history(use, evidence, control)
@@ -257,7 +268,7 @@ class Page(PageState[R]):
         with self.crawl.lock:
             if outcome.result != Result.OK:
                 tries_again = self.fallback.fail(use, outcome, may_repeat=self.may_repeat)
-            elif outcome.is_served:
+            elif outcome.is_served and not evidence.redirects_to_refusal:
                 use.member.backoff.reset()
                 self.fallback.succeed()
             _update_history(use, evidence, None)
@@ -282,7 +293,8 @@ class Page(PageState[R]):
 
     def _fail_unpaced(self, failure: FailedAttempt) -> tuple[str | None, bool]:
         outcome = failure.evidence.outcome
-        self.has_fallback &= self.wanted.session is None or self.fallback.is_pool_silent
+        if self.has_fallback and self.wanted.session is not None:
+            self.has_fallback = self.fallback.is_pool_silent
         verdict, tries_again = self._unpaced.fail(failure)
         if self.has_fallback:
             # An early attempt tells a site that is closed from one that is down.
@@ -295,8 +307,11 @@ class Page(PageState[R]):
         is_unexplained = may_be_proxy and verdict == Verdict.UNDECIDED and not tries_again
         return "Error" if outcome.is_proxy_failure or is_unexplained else None, tries_again
 
-    def _succeed(self, use: Use, outcome: Outcome) -> bool:
+    def _succeed(self, use: Use, evidence: Evidence) -> bool:
         """Returns whether this clears an exit that was suspected of a ban."""
+        outcome = evidence.outcome
+        if evidence.redirects_to_refusal and use.pacer is not None:
+            return False  # Only the end of the redirect shows whether the host works.
         site, exit, status = self.site, use.exit.name, outcome.status or 0
         if site.statuses.add(exit, status):
             log.warning(

@@ -24,7 +24,8 @@ class RedirectChain(Generic[R]):
         """So many different hops may cause a restart. A block page may have a new path each time."""
         self.first = page, request
         self._restarts = restarts
-        self._known: dict[tuple[str, ...], tuple[Page[Any], R]] = {(): self.first}
+        self._pages: dict[tuple[str, ...], Page[Any]] = {(): page}
+        self._requests: dict[tuple[str, ...], R] = {(): request}
         self._followed: list[_Redirect] = []
         self._refused_hops: set[tuple[str, ...]] = set()
         self._suspects: list[tuple[_Redirect, Outcome]] = []
@@ -32,7 +33,7 @@ class RedirectChain(Generic[R]):
     @property
     def next(self) -> tuple[Page[Any], R] | None:
         """The page and the request that come next, if the redirects have led there before."""
-        return self._known.get(self._path)
+        return (self._pages[self._path], self._requests[self._path]) if self._path in self._requests else None
 
     @property
     def is_at_start(self) -> bool:
@@ -41,10 +42,11 @@ class RedirectChain(Generic[R]):
     def add_hop(self, page: Page[Any], request: R) -> Page[Any]:
         """Returns the page of the hop's earlier attempts, if there is one."""
         page.was_redirected = not self.is_at_start
-        return self._known.setdefault(self._path, (page, request))[0]
+        self._requests[self._path] = request
+        return self._pages.setdefault(self._path, page)
 
     def forget(self, request: R) -> None:
-        self._known = {path: hop for path, hop in self._known.items() if hop[1] is not request}
+        self._requests = {path: known for path, known in self._requests.items() if known is not request}
 
     def follow(self, page: Page[Any], use: Use | None, target: str) -> None:
         self._followed.append(_Redirect(page, use, (*self._path, target)))
@@ -62,6 +64,8 @@ class RedirectChain(Generic[R]):
         self._refused_hops.add(self._path)
         for step in self._followed:
             step.page.reopen(step.use.exit.name if step.use else None)
+            if hop := self._pages.get(self._path):
+                step.page.fallback.take_over(hop.fallback)
             self._suspects.append((step, refusal))
         self._followed = []
 

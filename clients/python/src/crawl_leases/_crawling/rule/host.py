@@ -180,7 +180,7 @@ class Host:
         streak = self.streak
         if streak.failures >= IN_A_ROW and streak.time.seconds >= self._patience_for_streak():
             return True
-        if self.has_worked:
+        if self.worked_from > -math.inf:
             return streak.failures >= BREAKER_FAILURES
         return streak.pages >= BREAKER_PAGES and (streak.failures >= BREAKER_FAILURES or not streak.has_responded)
 

@@ -221,9 +221,11 @@ class Retries:
         misses_control = attempt.has_control_page and not (is_confirmed or self._is_robots_txt)
         if not is_last or misses_control:
             return Decision(Owner.UNKNOWN, self._delay_after_strike(host, attempt))
+        if len(self._strikes) == 1:
+            return Decision(Owner.UNKNOWN, None)
         if is_confirmed:
             host.forbidden_status = attempt.status
-        return Decision(Owner.PAGE if len(self._strikes) > 1 else Owner.UNKNOWN, None)
+        return Decision(Owner.PAGE, None)
 
     def _counted_strikes(self, host: Host) -> list[Attempt]:
         strikes = [strike for strike in self._strikes[self._cleared :] if strike.ended > host.recovered_at]
