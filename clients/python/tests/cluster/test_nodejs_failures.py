@@ -85,6 +85,19 @@ def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(sho
     assert cooldowns(shop) <= {shop.addresses()[0]}
 
 
+def test_a_page_outlasts_an_outage_that_redirects_every_page(shop):
+    def policy(visit):
+        if visit.path == "/maintenance":
+            return 503, {}, "Back soon"
+        is_down = visit is not shop.visits[0] and len(requests_for(shop, "/maintenance")) < 5
+        return (302, {"Location": "/maintenance"}, "") if is_down else None
+
+    shop.policy = policy
+    with connect("six") as forwarder:
+        text = LOADERS["fetch"] + "await load([site]);" + ALL_PAGES_COME
+        run(forwarder, text, site=shop.https, urls=pages(shop.https, 1))
+
+
 @each_library
 def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
     text = """

@@ -17,7 +17,6 @@ pub(super) struct HostRecord {
     pub(super) trouble: Option<String>,
     /// The server hears of the host's failures again at this time.
     pub(super) next_report: f64,
-    is_given_up: bool,
 }
 
 /// A record is locked before the table of the fleet, and never after it.
@@ -27,7 +26,7 @@ pub(super) type SharedHost = Arc<Mutex<HostRecord>>;
 pub(super) struct Hosts {
     records: HashMap<(Selection, String), SharedHost>,
     /// When hosts were given up that had served no page, the oldest first.
-    given_up: VecDeque<f64>,
+    given_up: VecDeque<(String, f64)>,
 }
 
 impl Hosts {
@@ -40,7 +39,6 @@ impl Hosts {
             rule: Host::new(RETRY_DEADLINE),
             trouble: None,
             next_report: 0.0,
-            is_given_up: false,
         };
         Arc::clone(
             self.records
@@ -49,16 +47,16 @@ impl Hosts {
         )
     }
 
-    pub(super) fn give_up(&mut self, host: &mut HostRecord, now: f64) {
-        if !std::mem::replace(&mut host.is_given_up, true) {
-            self.given_up.push_back(now);
+    pub(super) fn give_up(&mut self, host: &str, now: f64) {
+        if self.given_up.iter().all(|(name, _)| name != host) {
+            self.given_up.push_back((host.to_owned(), now));
         }
     }
 
     pub(super) fn count_dead(&mut self, now: f64) -> u32 {
         let old = self
             .given_up
-            .partition_point(|at| now > at + RETRY_DEADLINE);
+            .partition_point(|(_, at)| now > at + RETRY_DEADLINE);
         self.given_up.drain(..old);
         self.given_up.len().try_into().unwrap_or_default()
     }

@@ -273,7 +273,7 @@ impl Host {
         if streak.failures >= IN_A_ROW && streak.time.seconds >= self.patience_for_streak() {
             return true;
         }
-        if self.has_worked {
+        if self.worked_from > NEVER {
             return streak.failures >= BREAKER_FAILURES;
         }
         streak.pages >= BREAKER_PAGES

@@ -364,17 +364,13 @@ impl Retries {
         if !is_last || misses_control {
             return Decision::new(Owner::Unknown, Some(self.delay_after_strike(host, attempt)));
         }
+        if self.strikes.len() == 1 {
+            return Decision::new(Owner::Unknown, None);
+        }
         if is_confirmed {
             host.forbidden_status = attempt.status;
         }
-        Decision::new(
-            if self.strikes.len() > 1 {
-                Owner::Page
-            } else {
-                Owner::Unknown
-            },
-            None,
-        )
+        Decision::new(Owner::Page, None)
     }
 
     fn uncleared_strikes(&self) -> impl Iterator<Item = &Attempt> {

@@ -93,7 +93,7 @@ impl Attempts {
             .retries
             .needs_control(&self.host.lock().rule, &last.attempt);
         let control = if needs_control && wait_for_control(&mut usage, last).await {
-            Some(self.hand_over(&usage, "Control").await?)
+            Some(self.hand_over(&usage, "Control", Some(last)).await?)
         } else {
             last.attempt.is_pausing = last.has_paused();
             None
@@ -163,7 +163,7 @@ impl Attempts {
         let (name, answer, now, mut host) =
             (&self.to.host, &last.answer, self.now(), self.host.lock());
         if decision.delay.is_none() && !host.rule.has_worked {
-            self.fleet.hosts.lock().give_up(&mut host, now);
+            self.fleet.hosts.lock().give_up(name, now);
         }
         let effect = if host.rule.is_down() {
             "now get one attempt each"

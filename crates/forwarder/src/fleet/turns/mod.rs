@@ -188,7 +188,7 @@ impl Attempts {
                 Ok(usage) => usage,
                 Err(refusal) => return Some(Err(refusal)),
             };
-            let reported = self.hand_over(&usage, action).await?;
+            let reported = self.hand_over(&usage, action, None).await?;
             let Some(to) = reported
                 .redirects_to()
                 .filter(|_| self.redirects.len() < MAX_REDIRECTS)

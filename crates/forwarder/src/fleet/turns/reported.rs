@@ -67,8 +67,13 @@ impl Reported {
 }
 
 impl Attempts {
-    /// Gives the client its turn, and waits for the report.
-    pub(super) async fn hand_over(&mut self, usage: &Usage, action: &str) -> Option<Reported> {
+    /// Gives the client its turn, and waits for the report. A control request is about the failure `tested`.
+    pub(super) async fn hand_over(
+        &mut self,
+        usage: &Usage,
+        action: &str,
+        tested: Option<&Reported>,
+    ) -> Option<Reported> {
         let (exit, visit, began_at) = (&usage.exit, &usage.visit, self.fleet.clock.elapsed());
         let name = visit.exit.name();
         let user = match exit.turns.lock().begin(visit) {
@@ -81,9 +86,13 @@ impl Attempts {
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
         let seen = exit.turns.lock().end(&self.to.domain, began_at, response);
         self.fleet.monitor.count_report(response.result?);
-        let (kind, status, answer) = match seen {
-            Some(failure) => (failure.kind, None, failure.answer),
-            None => (response.kind(), response.status, response.quote()),
+        // If a page that has worked is now redirected too, it has probably met the same refusal.
+        let is_redirected =
+            self.retries.was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
+        let (kind, status, answer) = match (seen, tested.filter(|_| is_redirected)) {
+            (Some(failure), _) => (failure.kind, None, failure.answer),
+            (None, Some(it)) => (it.attempt.kind, it.attempt.status, it.answer.clone()),
+            (None, None) => (response.kind(), response.status, response.quote()),
         };
         let (at, grant, pacer) = (
             self.fleet.clock.elapsed(),
