@@ -66,7 +66,7 @@ export class Forwarder {
   readonly user: string;
   readonly password: string;
   hasAnswered = false;
-  /** A forwarder before 0.5.0 refuses the fields `wait`, `redirect` and `idempotent`, and names no protocol. */
+  /** A forwarder before 0.5.0 refuses newer fields such as `wait`, and names no protocol. */
   #protocol = 1;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
 

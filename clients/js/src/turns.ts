@@ -147,7 +147,8 @@ export class Turns<R extends { url: string; method: string }> {
         const retry = idempotent || (refused.hadNoEffect && !sender.followsRedirects);
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         const mayBeOutage = !refused.reply && performance.now() < outageEnd;
-        turn = await this.#ask(asking, fields, { idempotent }).catch((error) => {
+        const robotsTxt = new URL(request.url).pathname === "/robots.txt";
+        turn = await this.#ask(asking, fields, { idempotent, robotsTxt }).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
           if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);
           else if (!mayBeOutage) restarts++;

@@ -27,6 +27,7 @@ pub(crate) struct Response {
     pub(crate) has_control_page: bool,
     pub(crate) is_last_attempt: bool,
     pub(crate) is_post: bool,
+    pub(crate) is_robots_txt: bool,
     pub(crate) is_of_browser: bool,
 }
 

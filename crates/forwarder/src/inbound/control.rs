@@ -15,7 +15,7 @@ use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, control, retry, idempotent, browser, redirect and wait";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, control, retry, idempotent, robotsTxt, browser, redirect and wait";
 
 pub(super) enum Command {
     Turn(TurnRequest),
@@ -149,6 +149,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "control" => response.has_control_page = flag()?,
             "retry" => response.is_last_attempt = !flag()?,
             "idempotent" => response.is_post = !flag()?,
+            "robotsTxt" => response.is_robots_txt = flag()?,
             "redirect" => request.redirect = value.split(['?', '#']).next().map(str::to_owned),
             "wait" => request.can_wait = flag()?,
             "browser" => response.is_of_browser = flag()?,

@@ -268,12 +268,17 @@ impl Host {
         self.is_open() && self.streak.time.seconds >= self.longest_wait()
     }
 
+    /// Whether this crawl has got a page itself. What the server knows may have come through a fallback pool.
+    pub(super) fn has_served(&self) -> bool {
+        self.worked_from > NEVER
+    }
+
     fn should_open(&self) -> bool {
         let streak = &self.streak;
         if streak.failures >= IN_A_ROW && streak.time.seconds >= self.patience_for_streak() {
             return true;
         }
-        if self.worked_from > NEVER {
+        if self.has_served() {
             return streak.failures >= BREAKER_FAILURES;
         }
         streak.pages >= BREAKER_PAGES
@@ -350,10 +355,10 @@ impl Host {
     /// Whether the host may refuse the whole pool, so that a fallback pool is worth its price.
     pub(super) fn seems_closed(&self) -> bool {
         let streak = &self.streak;
-        if !self.has_worked && !streak.is_busy {
+        if !self.has_served() && !streak.is_busy {
             return streak.failures > DEFAULT_RETRIES;
         }
-        streak.time.seconds >= MAX_PAUSE && !(self.has_worked && streak.is_rate_limited)
+        streak.time.seconds >= MAX_PAUSE && !(self.has_served() && streak.is_rate_limited)
     }
 
     pub(super) fn is_rescued(&self, now: f64) -> bool {
@@ -381,7 +386,7 @@ impl Host {
             return FALLBACK_ATTEMPTS;
         }
         // The host may have banned the whole pool, and some addresses of the next one.
-        if self.seems_closed() || !self.has_worked {
+        if self.seems_closed() || !self.has_served() {
             PROMISING_FALLBACK_ATTEMPTS
         } else {
             FALLBACK_ATTEMPTS

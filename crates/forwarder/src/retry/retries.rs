@@ -61,7 +61,7 @@ impl Decision {
 pub(crate) struct Retries {
     limit: u32,
     used: u32,
-    is_robots_txt: bool,
+    pub(crate) is_robots_txt: bool,
     /// Whether the request follows a redirect, which may have been the refusal of another exit.
     pub(crate) was_redirected: bool,
     /// Whether the request may get more attempts than `limit` at a host that has never worked.
@@ -262,7 +262,7 @@ impl Retries {
             return Decision::new(Owner::Host, Some(delay));
         }
         let is_new_address = attempt.is_gateway || !self.exits.contains(&attempt.exit);
-        let may_search = host.worked_from.is_infinite()
+        let may_search = !host.has_served()
             && streak.failures.saturating_mul(1 + attempt.dead_hosts) < BREAKER_FAILURES;
         if gets_more && may_search && is_new_address && attempt.kind == Kind::Forbidden {
             return Decision::new(Owner::Host, Some(0.0));

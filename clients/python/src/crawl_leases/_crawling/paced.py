@@ -96,12 +96,13 @@ class PacedRule(Generic[R]):
         if decision.pauses_exit:
             self._pause(failure)
         self._tell(use, control if control and decision.owner is Owner.PROXY else outcome, decision)
+        page.failures.append(failure)
         # In a full pool, dead hosts would keep their leases while they wait for each other's exits.
         may_be_dead = decision.owner is Owner.HOST and not (host.streak.has_responded or host.is_open)
-        if may_be_dead and page.crawl.hosts > FEW_SITES and page.wanted.session is None:
+        has_tried_enough = len({it.use.exit.name for it in page.failures}) >= IN_A_ROW
+        page.takes_any_exit = may_be_dead and has_tried_enough and page.crawl.hosts > FEW_SITES
+        if page.takes_any_exit and page.wanted.session is None:
             page.crawl.leases.release_soon(use)
-        else:
-            page.failures.append(failure)
         page.failed_at, page.waits_until = failure.at, failure.at + (decision.delay or 0)
         page.retries = self._retries.used_retries(host)
         # While all pages fail, new ones must get through, in case those that wait are bad ones.

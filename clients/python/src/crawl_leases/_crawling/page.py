@@ -143,7 +143,7 @@ class Page(PageState[R]):
         if self.fallback.pools:
             return self.fallback.tried
         record = self.site.record
-        if not (self.failures or self._avoided_exits or record.suspects):
+        if self.takes_any_exit or not (self.failures or self._avoided_exits or record.suspects):
             return None
         with self.crawl.lock:
             latest = {failure.use.exit.name: failure for failure in self.failures}

@@ -38,6 +38,8 @@ class PageState(Generic[R]):
         self.is_urgent = False
         #: Whether its next attempt goes through the same exit, because the crawl may have logged in there.
         self.may_stay = False
+        #: Whether its next attempt does not wait for an exit that it has not tried.
+        self.takes_any_exit = False
         #: The seconds for which the program wants to wait for a lease.
         self.patience = crawl.patience
         with crawl.lock:

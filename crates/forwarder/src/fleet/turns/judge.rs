@@ -84,6 +84,7 @@ impl Attempts {
     pub(super) async fn fail(&mut self, mut usage: Usage, last: &mut Reported) -> Option<Decision> {
         self.retries.was_redirected = self.was_redirected || !self.redirects.is_empty();
         self.retries.is_idempotent = !last.report.response.is_post;
+        self.retries.is_robots_txt = last.report.response.is_robots_txt;
         last.attempt.is_pausing = last.has_paused();
         let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
         if needs_connect && !control_connect(&usage).await {

@@ -28,7 +28,7 @@ use crate::retry::{self, DEFAULT_RETRIES, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
-/// Tells clients that they may send the fields `wait`, `redirect` and `idempotent`.
+/// Tells clients that they may send the fields `wait`, `redirect`, `idempotent` and `robotsTxt`.
 const PROTOCOL: u32 = 2;
 /// After so many redirects, the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;

@@ -92,6 +92,11 @@ class Host:
         self._attempts = self._dead_hosts = 0
         self._last_end = -math.inf
 
+    @property
+    def has_served(self) -> bool:
+        """Whether this crawl has got a page itself. What the server knows may have come through a fallback pool."""
+        return self.worked_from > -math.inf
+
     def exit(self, name: str) -> ExitRecord:
         return self._exits.setdefault(name, ExitRecord())
 
@@ -180,7 +185,7 @@ class Host:
         streak = self.streak
         if streak.failures >= IN_A_ROW and streak.time.seconds >= self._patience_for_streak():
             return True
-        if self.worked_from > -math.inf:
+        if self.has_served:
             return streak.failures >= BREAKER_FAILURES
         return streak.pages >= BREAKER_PAGES and (streak.failures >= BREAKER_FAILURES or not streak.has_responded)
 
@@ -232,9 +237,9 @@ class Host:
     def seems_closed(self) -> bool:
         """Whether the host may refuse the whole pool, so that a fallback pool is worth its price."""
         streak = self.streak
-        if not self.has_worked and not streak.is_busy:
+        if not self.has_served and not streak.is_busy:
             return streak.failures > DEFAULT_RETRIES
-        return streak.time.seconds >= MAX_PAUSE and not (self.has_worked and streak.is_rate_limited)
+        return streak.time.seconds >= MAX_PAUSE and not (self.has_served and streak.is_rate_limited)
 
     def is_rescued(self, now: float) -> bool:
         return self.seems_closed and now < self.rescued_at + MAX_PAUSE
@@ -255,4 +260,4 @@ class Host:
         if streak.fallback_failures or streak.is_busy or not streak.has_responded:
             return FALLBACK_ATTEMPTS
         # The host may have banned the whole pool, and some addresses of the next one.
-        return PROMISING_FALLBACK_ATTEMPTS if self.seems_closed or not self.has_worked else FALLBACK_ATTEMPTS
+        return PROMISING_FALLBACK_ATTEMPTS if self.seems_closed or not self.has_served else FALLBACK_ATTEMPTS

@@ -166,7 +166,7 @@ class Retries:
         if attempt.asks_to_wait or (host.is_open and host.has_worked) or (gets_more and streak.is_busy):
             return Decision(Owner.HOST, delay)
         is_new_address = attempt.is_gateway or attempt.exit not in self._exits
-        may_search = host.worked_from == -math.inf and streak.failures < BREAKER_FAILURES / (1 + attempt.dead_hosts)
+        may_search = not host.has_served and streak.failures < BREAKER_FAILURES / (1 + attempt.dead_hosts)
         if gets_more and may_search and is_new_address and attempt.kind is Kind.FORBIDDEN:
             return Decision(Owner.HOST, 0.0)
         time_left = max(0.0, host.start_seconds - streak.time.seconds)
