@@ -339,7 +339,7 @@ class LeaseMiddleware:
     ) -> Outcome:
         if outcome.result == Result.ERROR:
             outcome = await _without_blocking(page.check_proxy(download.use, outcome))
-        if outcome.is_proxy_at_fault:
+        if outcome.is_proxy_at_fault or (outcome.no_tunnel and download.use.member.backoff.is_failing):
             self._downloads.handlers.close_unused_connections()
         download.evidence, control = self._observe(request, download.use, page, outcome)
         if control is not None:

@@ -239,7 +239,7 @@ class Adapter(Generic[Request, Response, Transport]):
             is_safe = method in IDEMPOTENT or self._was_not_processed(url, response, outcome)
             if outcome.result == Result.ERROR:
                 outcome = await self._result(page.check_proxy(use, outcome))
-            if outcome.is_proxy_at_fault:
+            if outcome.is_proxy_at_fault or (outcome.no_tunnel and use.member.backoff.is_failing):
                 await self._close_idle_routes()
             may_repeat = self._retries > 0 and is_safe and call.can_resend
             may_retry = may_repeat and page.retries < self._retries
