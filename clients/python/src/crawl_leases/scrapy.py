@@ -172,6 +172,7 @@ class LeaseMiddleware:
             # second exit that could show a ban either, so its repeated refusal counts as one.
             evidence, unsent = self._observe(request, download.use, page, outcome)
             control = outcome if unsent is not None and page.wanted.session is not None else None
+            page.lacks_control = unsent is not None and control is None
         return self._decide(request, download, evidence, control) or self._downloads.decompress(request, response)
 
     def process_exception(self, request: Request, exception: Exception) -> Request | None:

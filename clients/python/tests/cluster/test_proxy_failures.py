@@ -1,6 +1,7 @@
 """A vendor that refuses tunnels, with each library."""
 
 import asyncio
+from collections import Counter
 from contextlib import suppress
 from urllib.parse import urlsplit
 
@@ -30,8 +31,14 @@ class Vendor:
     def __init__(self, web):
         #: Returns None, or what to send in place of a tunnel. An empty text closes the connection.
         self.answer = lambda: None
-        self.host, self.open, self.refusals = None, 0, 0
+        self.host, self.refusals = None, 0
+        #: By host, because a library of an earlier test may still have a connection.
+        self._open = Counter()
         self.urls = [self._line(web, urlsplit(web.static[0]))]
+
+    @property
+    def open(self):
+        return self._open[self.host]
 
     def _line(self, web, proxy):
         async def serve(reader, writer):
@@ -44,9 +51,10 @@ class Vendor:
                 return
             from_proxy, to_proxy = await asyncio.open_connection(proxy.hostname, proxy.port)
             to_proxy.write(head)
-            self.open += counts
+            host = self.host
+            self._open[host] += counts
             await asyncio.gather(_copy(reader, to_proxy), _copy(from_proxy, writer))
-            self.open -= counts
+            self._open[host] -= counts
 
         return f"http://me:{PASSWORD}@{proxy.hostname}:{web._listen(serve, proxy.hostname)}"
 

@@ -196,6 +196,7 @@ class Page(PageState[R]):
         `may_repeat` says that the request could be sent again if it had a retry left.
         """
         self.may_repeat, self.is_idempotent = may_repeat, method in IDEMPOTENT
+        self.lacks_control = False
         use.leases.login.has_posted |= method == "POST"
         with self.crawl.lock:
             may_be_ban = method in SAFE_METHODS and self.crawl.redirects_to_refusal(outcome)

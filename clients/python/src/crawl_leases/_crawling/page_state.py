@@ -50,6 +50,8 @@ class PageState(Generic[R]):
         self.not_before = self.waits_until = 0.0
         #: Whether a fallback pool gets the page if a rule gives it up.
         self.has_fallback = False
+        #: Whether its last attempt has needed a control request that the library cannot send.
+        self.lacks_control = False
         #: The page of the last control request.
         self.control: GoodPage[R] | None = None
 
