@@ -233,11 +233,13 @@ impl ProbeFailure {
     }
 
     pub(crate) fn answer(&self) -> Option<&Answer> {
-        match self {
-            Self::ProxyAuth(answer) => answer.as_ref(),
-            Self::TunnelRefused(answer) | Self::UnexpectedStatus(answer) => Some(answer),
-            _ => None,
-        }
+        let (Self::ProxyAuth(Some(answer))
+        | Self::TunnelRefused(answer)
+        | Self::UnexpectedStatus(answer)) = self
+        else {
+            return None;
+        };
+        Some(answer)
     }
 
     /// The status and the plain words after it, which leaves out headers and request IDs. It is empty without an answer.

@@ -23,7 +23,7 @@ pub fn quote_answer(
 ) -> String {
     let mut text = String::from_utf8_lossy(reason).into_owned();
     if text.trim().is_empty() {
-        text = status.canonical_reason().unwrap_or_default().to_owned();
+        text = status.canonical_reason().unwrap_or_default().into();
     }
     let errors: Vec<String> = headers
         .iter()

@@ -48,12 +48,12 @@ pub enum Fault {
 impl Error {
     /// The status with which an HTTP proxy has refused the tunnel.
     pub fn status(&self) -> Option<StatusCode> {
-        match self {
-            Self::Refused { status, .. } | Self::TargetRefused(TunnelRefusal::Http(status)) => {
-                Some(*status)
-            },
-            _ => None,
-        }
+        let (Self::Refused { status, .. } | Self::TargetRefused(TunnelRefusal::Http(status))) =
+            self
+        else {
+            return None;
+        };
+        Some(*status)
     }
 
     pub fn fault(&self) -> Fault {

@@ -28,7 +28,7 @@ impl ClientReports for FakeReports {
         assert_eq!(proxy.name, uid, "in these tests, name and UID are equal");
         *self.reads.lock() += 1;
         let own = self.by_uid.lock().get(uid).copied();
-        own.or(*self.last_success.lock())
+        own.or_else(|| *self.last_success.lock())
     }
 }
 

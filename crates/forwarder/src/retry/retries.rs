@@ -96,7 +96,8 @@ impl Retries {
 
     /// If that CONNECT fails too, the kind of the attempt is [`Kind::ProxyError`].
     pub(crate) fn needs_control_connect(host: &Host, attempt: &Attempt) -> bool {
-        attempt.kind == Kind::NoTunnel && (host.is_open() || !host.has_worked) && !host.is_down()
+        let may_be_host = host.streak.failures >= IN_A_ROW || !host.has_worked;
+        attempt.kind == Kind::NoTunnel && may_be_host && !host.is_down()
     }
 
     /// Whether to request a page that has worked before through the same exit, before [`Self::fail`].
@@ -157,7 +158,12 @@ impl Retries {
             },
             Kind::NoTunnel => self.host_fails(host, attempt),
             _ if is_exit_refused => self.exit_fails(host, lease, attempt, control),
-            _ => self.strike(host, attempt, is_last_strike, is_confirmed),
+            Kind::Ok
+            | Kind::NoResponse
+            | Kind::ServerError
+            | Kind::Forbidden
+            | Kind::RateLimited
+            | Kind::Busy => self.strike(host, attempt, is_last_strike, is_confirmed),
         };
         if host.is_open() {
             host.plan_probe(attempt, decision.pauses_exit);

@@ -166,14 +166,15 @@ class PacedRule(Generic[R]):
         """Tells the user and the server what has happened, and leaves the exit if that is the decision."""
         page, site, now = self._page, self._page.site, monotonic()
         verdict, reason = _VERDICTS[decision.owner]
+        reason = reason if page.may_repeat else "this request may not be repeated"
         page.has_fallback = decision.falls_back
         page.log(verdict, use, outcome, reason, gives_up=decision.delay is None)
         is_reported = False
         if decision.owner is Owner.PROXY:
             is_reported = use.member.backoff.is_failing
             if is_reported or outcome.is_proxy_at_fault:
-                message = "%s does not pass requests for %s on: %s. They take another proxy or wait, and use no retry"
-                page.crawl.warnings.warn(message, use.exit.name, page.hostname, outcome.answer)
+                message = "requests for %s fail at a proxy, such as %s: %s"
+                page.crawl.warnings.warn(message, page.hostname, use.exit.name, outcome.answer)
         elif decision.owner is not Owner.PAGE:
             self._warn_of_host(outcome)
         if decision.owner is Owner.HOST:
@@ -194,9 +195,11 @@ class PacedRule(Generic[R]):
         page, host = self._page, self._page.site.host
         if host.is_down:
             message = "%s is down or closed to all exits: %s. Each of its pages now gets one attempt"
-        elif host.is_open and not host.has_worked:
-            message = "%s has served no page through any exit: %s. Its pages wait, and one at a time tests it"
-        elif host.has_worked and host.streak.time.seconds > WARN_AFTER and host.streak.failures > 2 * IN_A_ROW:
+        elif host.streak.time.seconds < WARN_AFTER and not host.is_open:
+            return
+        elif not host.has_served:
+            message = "%s has served no page through this pool: %s. Its pages wait, and try it again"
+        elif host.streak.failures > 2 * IN_A_ROW:
             if outcome.is_rate_limit and not host.is_open:
                 return
             message = (

@@ -71,7 +71,7 @@ class Page(PageState[R]):
             if self.fallback.pools and (taking.exception() or not (taking.result() or has_given_up)):
                 self.fallback.end_wait(taking.exception())
                 _background.call(poll)
-            elif not (is_probe or self.fallback.pools) and host.holds_pages(monotonic()):
+            elif not (is_probe or self.fallback.pools or taking.exception()) and host.holds_pages(monotonic()):
                 # The circuit breaker has opened during the wait.
                 _background.call(self._abandon_result, taking)
                 _background.call(poll)
@@ -95,7 +95,7 @@ class Page(PageState[R]):
             if is_over():
                 if taken.set_running_or_notify_cancel():
                     taken.set_result(None)
-            elif delay := self._delay():
+            elif not self.crawl.leases.is_closed and (delay := self._delay()):
                 asyncio.get_running_loop().call_later(min(delay, POLL_SECONDS), poll)
             else:
                 is_probe = host.is_open

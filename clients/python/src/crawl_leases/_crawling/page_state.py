@@ -66,5 +66,7 @@ class PageState(Generic[R]):
         # The rule for failures logs its own warnings, at most once a minute.
         is_routine = verdict is Verdict.UNDECIDED or (use.pacer is not None and verdict is not Verdict.BAD_PAGE)
         level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO
-        reason += "; giving up" if gives_up else ""
-        log.log(level, "%s: %s through %s: %s: %s", verdict, self.url, use.exit.name, outcome.answer, reason)
+        if outcome.status is None or outcome.no_tunnel:
+            reason = f"{outcome.answer}; {reason}"
+        response, ending = outcome.status or "no response", "; giving up" if gives_up else ""
+        log.log(level, "%s: %s from %s through %s: %s%s", verdict, response, self.url, use.exit.name, reason, ending)

@@ -120,6 +120,10 @@ class LeaseManager:
                 self._sets.popitem()[1].close()
         await wait_for_releases(self.api, self._unsent | self._counting)
 
+    @property
+    def is_closed(self) -> bool:
+        return self not in _open
+
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
         """Why there are no more leases, if that is known."""
         leases = self._sets.get(wanted)
@@ -205,7 +209,7 @@ class LeaseManager:
     # --- Requests ------------------------------------------------------------------------------
 
     def _enqueue(self, wanted: Wanted, waiter: Waiter) -> None:
-        if self not in _open:
+        if self.is_closed:
             if waiter.claim():
                 waiter.future.set_exception(LeaseError("the leases were released"))
             return

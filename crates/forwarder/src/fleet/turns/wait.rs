@@ -144,7 +144,7 @@ impl Attempts {
             match self.client.unless_gone(turn).await? {
                 Some(Ok(usage)) if is_held() || self.backs_off(&usage) => {},
                 Some(Err(refusal)) if self.outlasts(&refusal) => {
-                    self.client.pause(LOOK_INTERVAL, json!({})).await?
+                    self.client.pause(LOOK_INTERVAL, json!({})).await?;
                 },
                 Some(taken) => return Some(taken),
                 None => {},

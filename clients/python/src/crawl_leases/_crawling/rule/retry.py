@@ -66,7 +66,8 @@ class Retries:
 
     def needs_control_connect(self, host: Host, attempt: Attempt) -> bool:
         """If that CONNECT fails too, the kind of the attempt is PROXY_ERROR."""
-        return attempt.kind is Kind.NO_TUNNEL and (host.is_open or not host.has_worked) and not host.is_down
+        may_be_host = host.streak.failures >= IN_A_ROW or not host.has_worked
+        return attempt.kind is Kind.NO_TUNNEL and may_be_host and not host.is_down
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
         """Whether to request a page that has worked before through the same exit, before `fail`."""
