@@ -97,6 +97,8 @@ pub(crate) struct Host {
     /// The status with which a page has proved forbidden.
     pub(super) forbidden_status: Option<u16>,
     pub(super) refused_share: f64,
+    /// Whether it has refused exits by cutting their connections.
+    refuses_by_cuts: bool,
     /// When a page last came through a fallback pool.
     pub(super) rescued_at: f64,
     /// The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
@@ -122,6 +124,7 @@ impl Host {
             parallel_at: NEVER,
             forbidden_status: None,
             refused_share: 0.0,
+            refuses_by_cuts: false,
             rescued_at: NEVER,
             interval: 0.0,
             slowed_at: NEVER,
@@ -226,6 +229,7 @@ impl Host {
 
     /// The page was not the cause of this failure.
     pub(crate) fn blame(&mut self, attempt: &Attempt, now: f64) {
+        self.refuses_by_cuts |= attempt.kind == Kind::NoResponse;
         let exit = self.exit_mut(&attempt.exit);
         // An exit that has worked since does not pause.
         let at = if exit.worked_from > attempt.ended {
@@ -246,6 +250,10 @@ impl Host {
     /// Whether the site has caused this failure. Cuts are a proxy's fault, unless most exits in use have them.
     pub(super) fn refuses(&self, attempt: &Attempt, now: f64) -> bool {
         if attempt.kind != Kind::NoResponse {
+            return true;
+        }
+        if attempt.has_rate && self.refuses_by_cuts {
+            // Otherwise the server would raise the rate until the host cuts everything again.
             return true;
         }
         let in_use = || {

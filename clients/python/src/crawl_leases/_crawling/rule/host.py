@@ -84,6 +84,8 @@ class Host:
         #: The status with which a page has proved forbidden.
         self.forbidden_status: int | None = None
         self.refused_share = 0.0
+        #: Whether it has refused exits by cutting their connections.
+        self._refuses_by_cuts = False
         #: When a page last came through a fallback pool.
         self.rescued_at = -math.inf
         #: The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
@@ -154,6 +156,7 @@ class Host:
 
     def blame(self, attempt: Attempt, now: float) -> None:
         """The page was not the cause of this failure."""
+        self._refuses_by_cuts |= attempt.kind is Kind.NO_RESPONSE
         exit = self.exit(attempt.exit)
         # An exit that has worked since does not pause.
         exit.blamed_at = max(exit.blamed_at, attempt.ended if exit.worked_from > attempt.ended else now)
@@ -167,6 +170,8 @@ class Host:
         """Whether the site has caused this failure. Cuts are a proxy's fault, unless most exits in use have them."""
         if attempt.kind is not Kind.NO_RESPONSE:
             return True
+        if attempt.has_rate and self._refuses_by_cuts:
+            return True  # Otherwise the server would raise the rate until the host cuts everything again.
         in_use = [it for it in self._exits.values() if it.has_worked and now < it.seen_at + MEMORY]
         return 2 * sum(now < it.cut_off_at + MEMORY for it in in_use) > len(in_use)
 
