@@ -8,7 +8,7 @@ pub(crate) fn backoff(failures: u32) -> f64 {
     doublings.map_or(0.0, |it| f64::from(1 << it.min(10)).min(MAX_BACKOFF))
 }
 
-/// The failures in a row of a lease's proxies. It outlasts an exit, because a vendor may refuse all of them.
+/// Counts a lease's proxy failures in a row. A new exit does not reset it, because a vendor may refuse them all.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseBackoff {
     pub(crate) failures: u32,

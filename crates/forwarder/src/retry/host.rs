@@ -23,7 +23,7 @@ const OVERLOAD_STATUS: [Option<u16>; 2] = [Some(502), Some(504)];
 const SHORTEST_INTERVAL: f64 = 0.125;
 const LONGEST_INTERVAL: f64 = 1.0;
 const SPEED_UP: f64 = 0.95;
-/// The refused share is a moving average over about so many attempts.
+/// The share of a host's attempts that it refuses is averaged over about this many of the latest ones.
 const SHARE_ATTEMPTS: u32 = 100;
 /// The attempts of a page in a fallback pool: usually, and if there is a reason to expect the page there.
 const FALLBACK_ATTEMPTS: u32 = 2;

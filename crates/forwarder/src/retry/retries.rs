@@ -235,7 +235,7 @@ impl Retries {
     }
 }
 
-/// The proxy and the host.
+/// Decides what follows when the proxy or the host is at fault.
 impl Retries {
     fn proxy_fails(&self, host: &Host, lease: &mut LeaseBackoff, attempt: &Attempt) -> Decision {
         let others_work = host.worked_from > lease.failed_at;
@@ -438,7 +438,7 @@ impl Retries {
         same >= STRIKES && !attempt.is_gateway
     }
 
-    /// How many of the page's refusals the banned addresses of a gateway can explain.
+    /// Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway.
     fn free_strikes(&self, host: &Host, attempt: &Attempt) -> f64 {
         if !(attempt.is_gateway && host.is_flaky(attempt.ended)) {
             return 0.0;

@@ -186,8 +186,6 @@ class Adapter(Generic[Request, Response, Transport]):
         crawl = self._crawl()
         wanted = wanted_for(self._pool, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
         page = Page(crawl, wanted, url)
-        # A free proxy takes a moment, too.
-        page.patience = max(self._wait, MIN_REPLACE_SECONDS)
         call = own = _Call(request, method, url, can_resend, is_stream)
         if chain := _claim_redirect(crawl, page, method):
             page = chain.add_hop(page, call)
@@ -274,6 +272,11 @@ class Adapter(Generic[Request, Response, Transport]):
             return outcome.was_not_sent or self._library.was_not_sent(response)
         return outcome.was_not_sent or (outcome.result in REFUSALS and not outcome.may_be_outage)
 
+    @property
+    def _patience(self) -> float:
+        """The seconds that a page may wait. Even a free proxy takes a moment to lease."""
+        return max(self._wait, MIN_REPLACE_SECONDS)
+
     def _crawl(self) -> Crawl[Request]:
         with self._lock:
             if os.getpid() not in self._crawls:
@@ -281,12 +284,12 @@ class Adapter(Generic[Request, Response, Transport]):
                 self._crawls[os.getpid()] = Crawl(
                     LeaseManager(self._client.api(), *self._limits, rotation=self._rotation),
                     retries=self._retries,
-                    patience=max(self._wait, MIN_REPLACE_SECONDS),
+                    patience=self._patience,
                 )
             return self._crawls[os.getpid()]
 
     async def _take(self, crawl: Crawl[Request], page: Page[Request]) -> Use:
-        patience = page.patience
+        patience = self._patience
         deadline = monotonic() + patience - (page.fallback.waited if page.fallback.pools else 0)
 
         def gives_up() -> bool:

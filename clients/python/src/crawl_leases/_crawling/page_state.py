@@ -40,8 +40,6 @@ class PageState(Generic[R]):
         self.may_stay = False
         #: Whether its next attempt does not wait for an exit that it has not tried.
         self.takes_any_exit = False
-        #: The seconds for which the program wants to wait for a lease.
-        self.patience = crawl.patience
         with crawl.lock:
             self.site = crawl.site(wanted, self.origin)
         self.failures: list[FailedAttempt] = []

@@ -13,7 +13,7 @@ def backoff(failures: int) -> float:
 
 @dataclass
 class LeaseBackoff:
-    """The failures in a row of a lease's proxies. It outlasts an exit, because a vendor may refuse all of them."""
+    """Counts a lease's proxy failures in a row. A new exit does not reset it, because a vendor may refuse all."""
 
     failures: int = 0
     failing_since: float = math.inf

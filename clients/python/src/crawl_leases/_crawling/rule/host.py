@@ -20,7 +20,7 @@ START_SECONDS, SHORTEST_START = 15.0, 3.0
 #: The server learns no rate for gateways. So after IN_A_ROW of these statuses, the seconds between two attempts double
 #: within these bounds, and each success shortens them by this factor.
 OVERLOAD_STATUS, SHORTEST_INTERVAL, LONGEST_INTERVAL, SPEED_UP = (502, 504), 0.125, 1.0, 0.95
-#: The refused share is a moving average over about so many attempts.
+#: The share of a host's attempts that it refuses is averaged over about this many of the latest ones.
 SHARE_ATTEMPTS = 100
 #: The attempts of a page in a fallback pool: usually, and if there is a reason to expect the page there.
 FALLBACK_ATTEMPTS, PROMISING_FALLBACK_ATTEMPTS = 2, 6

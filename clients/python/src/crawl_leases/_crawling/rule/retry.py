@@ -256,7 +256,7 @@ class Retries:
         return same >= STRIKES and not attempt.is_gateway
 
     def _free_strikes(self, host: Host, attempt: Attempt) -> int:
-        """How many of the page's refusals the banned addresses of a gateway can explain."""
+        """Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway."""
         if not (attempt.is_gateway and host.is_flaky(attempt.ended)):
             return 0
         share = min(max(host.refused_share, BAD_LUCK), MAX_REFUSED_SHARE)
