@@ -418,9 +418,9 @@ async fn a_lease_that_is_not_renewed_expires_and_is_deleted_a_minute_later() {
     let (code, refused) = server.renew(&CRAWLER, "x").await;
     assert_eq!((code, &refused["reason"]), (409, &json!("LeaseExpired")));
 
-    server.clock.advance(Duration::from_mins(1));
     server
         .until("the expired lease to go", async || {
+            server.clock.advance(Duration::from_mins(1));
             server.get("x").await.is_none().then_some(())
         })
         .await;
@@ -704,16 +704,16 @@ async fn an_expired_lease_with_finalizers_is_marked_as_deleted() {
     let mut kept = lease("x", &json!({"ttlSeconds": 60}));
     kept["metadata"]["finalizers"] = json!(["example.com/audit"]);
     server.create(&CRAWLER, &kept).await;
-    for (seconds, field) in [(60, "/status/phase"), (60, "/metadata/deletionTimestamp")] {
-        server.clock.advance(Duration::from_secs(seconds));
-        server
-            .until(field, async || {
-                let lease = server.get("x").await.unwrap();
-                let value = lease.pointer(field)?.clone();
-                (value != "Bound").then_some(())
-            })
-            .await;
-    }
+    // Its minute of retention starts only after the write that ends it, so one step of the clock may come too early.
+    let marked = server
+        .until("the lease to be marked", async || {
+            server.clock.advance(Duration::from_secs(10));
+            let lease = server.get("x").await.unwrap();
+            let is_marked = lease["metadata"]["deletionTimestamp"].is_string();
+            is_marked.then_some(lease)
+        })
+        .await;
+    assert_eq!(marked["status"]["phase"], "Expired");
     let without = json!({"metadata": {"finalizers": null}});
     assert_eq!(server.patch(&CRAWLER, "x", &without).await.0, 200);
     assert!(server.get("x").await.is_none());
