@@ -101,6 +101,8 @@ pub(crate) struct Host {
     refuses_by_cuts: bool,
     /// When a page last came through a fallback pool.
     pub(super) rescued_at: f64,
+    /// When several pages last showed that it is overloaded. Strikes through a gateway from before do not count.
+    overloaded_at: f64,
     /// The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
     interval: f64,
     slowed_at: f64,
@@ -126,6 +128,7 @@ impl Host {
             refused_share: 0.0,
             refuses_by_cuts: false,
             rescued_at: NEVER,
+            overloaded_at: NEVER,
             interval: 0.0,
             slowed_at: NEVER,
             next_start: NEVER,
@@ -220,11 +223,24 @@ impl Host {
 
     fn slow_down(&mut self, attempt: &Attempt) {
         self.streak.overloads += 1;
-        if self.has_worked && self.streak.overloads >= IN_A_ROW && attempt.started > self.slowed_at
-        {
+        if !self.has_worked || self.streak.overloads < IN_A_ROW {
+            return;
+        }
+        if self.streak.pages > 1 {
+            self.overloaded_at = attempt.ended;
+        }
+        if attempt.started > self.slowed_at {
             self.interval = (2.0 * self.interval).clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL);
             self.slowed_at = attempt.ended;
         }
+    }
+
+    /// Whether something other than its page has been found at fault since.
+    pub(super) fn forgives(&self, strike: &Attempt) -> bool {
+        if strike.is_gateway {
+            return strike.ended <= self.overloaded_at;
+        }
+        strike.ended <= self.exit(&strike.exit).blamed_at
     }
 
     /// The page was not the cause of this failure.

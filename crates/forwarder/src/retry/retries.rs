@@ -15,7 +15,7 @@ pub(crate) const RATE_LIMITED_STRIKES: u32 = 11;
 /// All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and after its first 429.
 const ROBOTS_TXT_STRIKES: u32 = 2;
 const ROBOTS_TXT_RATE_LIMITED_STRIKES: u32 = 3;
-/// At most so many strikes of a page are forgiven because their exits have refused good pages too.
+/// At most so many strikes of a page are forgiven because good pages have failed in the same way.
 const MAX_FORGIVEN: u32 = 10;
 /// Through a gateway, a strike is free while `min(refused_share, MAX_REFUSED_SHARE) ** strikes > BAD_LUCK`.
 const BAD_LUCK: f64 = 1e-4;
@@ -389,7 +389,7 @@ impl Retries {
             .filter(|it| it.ended > host.recovered_at)
             .collect();
         if count(&strikes) < self.limit + MAX_FORGIVEN {
-            strikes.retain(|it| it.is_gateway || it.ended > host.exit(&it.exit).blamed_at);
+            strikes.retain(|it| !host.forgives(it));
         }
         strikes
     }

@@ -88,6 +88,8 @@ class Host:
         self._refuses_by_cuts = False
         #: When a page last came through a fallback pool.
         self.rescued_at = -math.inf
+        #: When several pages last showed that it is overloaded. Strikes through a gateway from before do not count.
+        self.overloaded_at = -math.inf
         #: The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
         self.interval, self._slowed_at, self._next_start = 0.0, -math.inf, -math.inf
         self._exits: dict[str, ExitRecord] = {}
@@ -150,7 +152,11 @@ class Host:
 
     def _slow_down(self, attempt: Attempt) -> None:
         self.streak.overloads += 1
-        if self.has_worked and self.streak.overloads >= IN_A_ROW and attempt.started > self._slowed_at:
+        if not self.has_worked or self.streak.overloads < IN_A_ROW:
+            return
+        if self.streak.pages > 1:
+            self.overloaded_at = attempt.ended
+        if attempt.started > self._slowed_at:
             self.interval = min(max(2 * self.interval, SHORTEST_INTERVAL), LONGEST_INTERVAL)
             self._slowed_at = attempt.ended
 
@@ -162,6 +168,10 @@ class Host:
         exit.blamed_at = max(exit.blamed_at, attempt.ended if exit.worked_from > attempt.ended else now)
         if exit.has_worked or attempt.is_gateway:
             self.flaky_at = now
+
+    def forgives(self, strike: Attempt) -> bool:
+        """Whether something other than its page has been found at fault since."""
+        return strike.ended <= (self.overloaded_at if strike.is_gateway else self.exit(strike.exit).blamed_at)
 
     def is_flaky(self, now: float) -> bool:
         return now < self.flaky_at + MEMORY

@@ -15,7 +15,7 @@ SLOW_SECONDS = 5.0
 STRIKES, FORBIDDEN_STRIKES, RATE_LIMITED_STRIKES = 3, 2, 11
 #: All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and after its first 429.
 ROBOTS_TXT_STRIKES, ROBOTS_TXT_RATE_LIMITED_STRIKES = 2, 3
-#: At most so many strikes of a page are forgiven because their exits have refused good pages too.
+#: At most so many strikes of a page are forgiven because good pages have failed in the same way.
 MAX_FORGIVEN = 10
 #: Through a gateway, a strike is free while `min(refused_share, MAX_REFUSED_SHARE) ** strikes > BAD_LUCK`.
 BAD_LUCK, MAX_REFUSED_SHARE = 1e-4, 0.9
@@ -232,7 +232,7 @@ class Retries:
         strikes = [strike for strike in self._strikes[self._cleared :] if strike.ended > host.recovered_at]
         if len(strikes) >= self._limit + MAX_FORGIVEN:
             return strikes
-        return [it for it in strikes if it.is_gateway or it.ended > host.exit(it.exit).blamed_at]
+        return [strike for strike in strikes if not host.forgives(strike)]
 
     def used_retries(self, host: Host) -> int:
         return self._used + sum(not strike.asks_to_wait for strike in self._counted_strikes(host))
