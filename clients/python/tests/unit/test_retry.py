@@ -16,6 +16,7 @@ from crawl_leases._leases.backoff import LeaseBackoff
 CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
 RULE = SimpleNamespace(**{**vars(attempt), **vars(host), **vars(retry)})
 FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
+FACTS += ("isBlock", "isChallenge")
 STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "Busy": 503}
 
 

@@ -38,6 +38,9 @@ class Attempt:
     ended: float
     status: int | None = None
     retry_after: float = 0.0
+    #: Whether the response is a known block page, and whether only a browser can pass that. Its kind is FORBIDDEN.
+    is_block: bool = False
+    is_challenge: bool = False
     #: Whether each request may come from another address, so that the exit cannot pause.
     is_gateway: bool = False
     #: Whether the lease has a session, or belongs to a crawl that may have logged in.
@@ -66,6 +69,11 @@ class Attempt:
     @property
     def keeps_exit(self) -> bool:
         return self.has_session or self.has_login
+
+    @property
+    def is_for_program(self) -> bool:
+        """Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address."""
+        return self.is_challenge and self.keeps_exit
 
     @property
     def asked_pause(self) -> float:

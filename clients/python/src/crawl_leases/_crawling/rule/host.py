@@ -57,6 +57,8 @@ class Streak:
     #: Whether its last response was a 429 or a 503, and whether it was a 429.
     is_busy: bool = False
     is_rate_limited: bool = False
+    #: Whether it was a known block page, and nothing suggests that the block will pass.
+    is_blocked: bool = False
     is_open: bool = False
     #: An attempt that began before this time is no probe.
     probed_at: float = -math.inf
@@ -74,6 +76,8 @@ class Host:
         #: The server may know this from another crawl.
         self.has_worked = False
         self.worked_from = -math.inf
+        #: Whether this crawl has got more than robots.txt, which many defences let through.
+        self.has_served_page = False
         self.streak = Streak()
         #: When an outage last ended. Strikes from before it do not count.
         self.recovered_at = -math.inf
@@ -88,6 +92,8 @@ class Host:
         self._refuses_by_cuts = False
         #: When a page last came through a fallback pool.
         self.rescued_at = -math.inf
+        #: The blocked pages that have failed in the fallback pools since then, and when the next one may try them.
+        self.blocked_fallbacks, self._next_blocked_fallback = 0, -math.inf
         #: The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
         self.interval, self._slowed_at, self._next_start = 0.0, -math.inf, -math.inf
         self._exits: dict[str, ExitRecord] = {}
@@ -142,7 +148,8 @@ class Host:
         streak.time.add(attempt)
         if attempt.kind not in (Kind.NO_TUNNEL, Kind.NO_RESPONSE):
             streak.has_responded, streak.is_rate_limited = True, attempt.kind is Kind.RATE_LIMITED
-            streak.is_busy = attempt.asks_to_wait or attempt.status == 503
+            streak.is_busy = attempt.asks_to_wait or (attempt.status == 503 and not attempt.is_block)
+            streak.is_blocked = attempt.is_block and not (attempt.has_rate or self.has_served_page)
         if attempt.is_gateway and attempt.kind is Kind.SERVER_ERROR and attempt.status in OVERLOAD_STATUS:
             self._slow_down(attempt)
         if not self.is_open and self._should_open():
@@ -198,6 +205,8 @@ class Host:
         return RETRY_DEADLINE if self.streak.is_rate_limited else self.patience
 
     def _longest_wait(self) -> float:
+        if self.streak.is_blocked:
+            return START_SECONDS
         if self.has_worked or self.streak.is_busy:
             return self._patience_for_streak()
         return START_SECONDS if self.streak.has_responded else max(SHORTEST_START, self.start_seconds)
@@ -242,7 +251,7 @@ class Host:
     def seems_closed(self) -> bool:
         """Whether the host may refuse the whole pool, so that a fallback pool is worth its price."""
         streak = self.streak
-        if not self.has_served and not streak.is_busy:
+        if streak.is_blocked or (not self.has_served and not streak.is_busy):
             return streak.failures > DEFAULT_RETRIES
         return streak.time.seconds >= MAX_PAUSE and not (self.has_served and streak.is_rate_limited)
 
@@ -255,6 +264,15 @@ class Host:
         if now < self.streak.next_fallback:
             return False
         self.streak.next_fallback = now + MAX_BACKOFF
+        return True
+
+    def take_block_probe(self, now: float) -> bool:
+        """Whether a page that is blocked while other pages work may try the fallback pools."""
+        if self.blocked_fallbacks < IN_A_ROW:
+            return True
+        if now < self._next_blocked_fallback:
+            return False
+        self._next_blocked_fallback = now + MAX_BACKOFF
         return True
 
     def fallback_attempts(self, now: float) -> int:

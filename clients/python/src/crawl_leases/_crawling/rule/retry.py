@@ -63,6 +63,8 @@ class Retries:
         #: So many of the first strikes no longer count, because a control request has failed since.
         self._cleared = 0
         self._has_fallen_back = False
+        #: Whether its last failure was a known block page.
+        self._was_blocked = False
 
     def needs_control_connect(self, host: Host, attempt: Attempt) -> bool:
         """If that CONNECT fails too, the kind of the attempt is PROXY_ERROR."""
@@ -71,7 +73,7 @@ class Retries:
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
         """Whether to request a page that has worked before through the same exit, before `fail`."""
-        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or self._is_robots_txt:
+        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or self._is_robots_txt or attempt.is_for_program:
             return False
         if not attempt.has_control_page or host.is_down or self._blames_exit_at_once(host, attempt):
             return False
@@ -85,6 +87,7 @@ class Retries:
     def succeed(self, host: Host, lease: LeaseBackoff, attempt: Attempt) -> list[Attempt]:
         """The page has come. Returns its strikes that are now reported against their exits."""
         host.record(attempt)
+        host.has_served_page |= not self._is_robots_txt
         lease.reset()
         now, blamed = attempt.ended, []
         for strike in self._strikes:
@@ -96,6 +99,10 @@ class Retries:
 
     def fail(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None = None) -> Decision:
         """Decides about a failed attempt. If that is the proxy's, it also starts the backoff of the lease."""
+        if attempt.is_for_program:
+            # The host does not count it, or its circuit breaker would hold back the program's answer.
+            lease.reset()
+            return Decision(Owner.UNKNOWN, None)
         is_exit_refused = self._is_exit_refused(host, attempt, control)
         is_confirmed = self._is_confirmed(host, attempt) or control is not None
         is_last_strike = self._is_last_strike(host, attempt)
@@ -122,6 +129,7 @@ class Retries:
     def end_fallback(self, host: Host, now: float, *, has_come: bool) -> None:
         """The page has had its attempts in the fallback pools."""
         self._has_fallen_back = True
+        host.blocked_fallbacks = 0 if has_come else host.blocked_fallbacks + self._was_blocked
         if has_come:
             host.rescued_at = now
         elif host.streak.failures:
@@ -130,6 +138,7 @@ class Retries:
 
     def _record(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None) -> None:
         self._failures += 1
+        self._was_blocked = attempt.is_block
         self._time.add(attempt)
         if attempt.kind is not Kind.PROXY_ERROR:
             host.record(attempt, is_new_page=not self._tries)
@@ -294,7 +303,7 @@ class Retries:
             is_due = decision.owner in (Owner.HOST, Owner.EXIT) and host.seems_closed and not self._has_fallen_back
             return is_due and host.take_fallback_probe(now)
         if decision.owner is not Owner.HOST:
-            return not attempt.has_session
+            return not attempt.has_session and (not attempt.is_block or host.take_block_probe(now))
         if self._has_fallen_back and not (host.has_worked or host.is_rescued(now)):
             return False
         return host.streak.fallback_failures < IN_A_ROW or host.take_fallback_probe(now)
