@@ -1,0 +1,91 @@
+"""The warning about a block that the table does not know. tests/cluster has the tests that paste its rule."""
+
+import pickle
+import random
+
+import pytest
+
+from crawl_leases._crawling.unknown_blocks import UnknownBlocks, look_of
+
+WORDS = ["green", "tiny", "iron", "royal", "plain", "sturdy", "round", "smooth", "shiny", "lively"]
+BLOCKED = {0, 3, 6}
+
+
+def html(title, text=""):
+    return 200, {}, f"<html><title>{title}</title><p>Welcome to our shop.</p><p>{text}</p></html>".encode()
+
+
+def product(rng, path):
+    return html(" ".join(rng.choices(WORDS, k=4)))
+
+
+GOOD_PAGES = {
+    "different": product,
+    "alike": lambda rng, path: html("Teapot", f"Item {rng.random()}"),
+    "large": lambda rng, path: (200, {}, None),
+}
+BLOCK_PAGES = {
+    "b'Access denied' in body": lambda rng, path: html("Access denied", f"No {path} for ID {rng.getrandbits(64):x}"),
+    "== '/blocked'": lambda rng, path: (302, {"location": f"/blocked?from={path}"}, b""),
+    "== 202 and not response.content": lambda rng, path: (202, {}, b""),
+}
+
+
+def crawl(site, seed, pages=600, exits=10):
+    """Returns the warnings and the watcher. `site` gets a random generator, the exit and the path."""
+    rng, watcher, warnings = random.Random(seed), UnknownBlocks(), []
+    for number in range(pages):
+        exit, path = rng.randrange(exits), f"/{rng.choice(WORDS)}/{number}"
+        while path:
+            status, headers, body = html("Sorry") if path.startswith("/blocked") else site(rng, exit, path)
+            url = f"https://shop.example{path}"
+            if suspicion := watcher.add(str(exit), url, look_of(url, status, headers, body)):
+                warnings.append(suspicion.warning(str(exit), "shop.example", "banned_status", "requests"))
+            path = headers.get("location")
+    return warnings, watcher
+
+
+@pytest.mark.parametrize("good", GOOD_PAGES)
+@pytest.mark.parametrize("rule", BLOCK_PAGES)
+def test_a_block_of_some_exits_causes_one_warning(good, rule):
+    def site(rng, exit, path):
+        return (BLOCK_PAGES[rule] if exit in BLOCKED else GOOD_PAGES[good])(rng, path)
+
+    for seed in range(5):
+        (warning,) = crawl(site, seed, pages=200)[0]
+        assert int(warning.split()[0]) in BLOCKED and rule in warning
+
+
+@pytest.mark.parametrize("good", GOOD_PAGES)
+@pytest.mark.parametrize("rule", BLOCK_PAGES)
+@pytest.mark.parametrize("pages", ["all", "a third", "a section"])
+def test_an_answer_that_every_exit_gets_causes_no_warning(good, rule, pages):
+    def site(rng, exit, path):
+        in_section = 100 < int(path.split("/")[2]) < 200
+        is_odd = {"all": True, "a third": rng.random() < 0.3, "a section": in_section}[pages]
+        return (BLOCK_PAGES[rule] if is_odd else GOOD_PAGES[good])(rng, path)
+
+    assert crawl(site, seed=1, pages=300)[0] == []
+
+
+def test_a_page_that_is_polled_is_no_block():
+    watcher, rng = UnknownBlocks(), random.Random(1)
+    for number in range(50):
+        for exit, url, page in [
+            ("a", "http://a/status", html("Running")),
+            ("b", f"http://a/{number}", product(rng, "")),
+        ]:
+            assert watcher.add(exit, url, look_of(url, *page)) is None
+
+
+@pytest.mark.parametrize("location", ["https://me:secret@shop.example/", "/" + "x" * 300, "http://[", ""])
+def test_a_location_that_must_not_be_quoted_causes_no_warning(location):
+    assert look_of("https://shop.example/page", 302, {"location": location}, None).location == ""
+
+
+def test_the_memory_does_not_grow_with_pages_or_exits():
+    def site(rng, exit, path):
+        return (301, {"location": f"{path}/"}, b"") if rng.random() < 0.2 else product(rng, path)
+
+    small, large = (len(pickle.dumps(crawl(site, 1, pages, exits=10**6)[1])) for pages in (1500, 4500))
+    assert large < 1.1 * small

@@ -1,0 +1,82 @@
+//! The signs of known blocks. The first sign that matches names the block.
+//!
+//! `make manifests` generates this file from config/known-blocks.json.
+
+/// What gets a crawl past a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Helps {
+    /// Another exit does.
+    Exit,
+    /// A browser does, and another exit alone rarely does.
+    Browser,
+    /// Another exit or a browser may.
+    Either,
+    /// Neither another exit nor a browser does.
+    Neither,
+}
+
+/// A kind of block page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Block {
+    /// Its name in logs and reports.
+    pub name: &'static str,
+    /// The words that complete "the site answers with".
+    pub title: &'static str,
+    /// What gets a crawl past it.
+    pub helps: Helps,
+}
+
+impl Block {
+    /// Returns the block with this name, if this version knows it.
+    pub fn named(name: &str) -> Option<Self> {
+        let mut blocks = SIGNS.iter().map(|sign| sign.block);
+        blocks.find(|block| block.name == name)
+    }
+}
+
+pub(crate) struct Sign {
+    pub(crate) block: Block,
+    pub(crate) statuses: &'static [u16],
+    pub(crate) header: &'static str,
+    pub(crate) value: &'static str,
+    pub(crate) tag: &'static str,
+    pub(crate) attribute: &'static str,
+    pub(crate) texts: &'static [&'static str],
+}
+
+pub(crate) const MAX_BODY_BYTES: usize = 32_768;
+pub(crate) const SEARCHED_BYTES: usize = 8_192;
+
+#[rustfmt::skip]
+pub(crate) const SIGNS: &[Sign] = &[
+    Sign { block: Block { name: "cloudflare-challenge", title: "Cloudflare's challenge", helps: Helps::Browser }, statuses: &[200, 403, 429, 503], header: "cf-mitigated", value: "challenge", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "cloudflare-block", title: "Cloudflare's block page", helps: Helps::Exit }, statuses: &[403], header: "", value: "", tag: "div", attribute: "id=\"cf-error-details\"", texts: &[] },
+    Sign { block: Block { name: "cloudflare-pay-per-crawl", title: "Cloudflare's demand for payment (pay per crawl)", helps: Helps::Neither }, statuses: &[402], header: "crawler-price", value: "", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "aws-waf", title: "the challenge of AWS WAF", helps: Helps::Browser }, statuses: &[202], header: "x-amzn-waf-action", value: "challenge", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "aws-waf-captcha", title: "the captcha of AWS WAF", helps: Helps::Browser }, statuses: &[405], header: "x-amzn-waf-action", value: "captcha", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "vercel", title: "Vercel's challenge", helps: Helps::Browser }, statuses: &[403, 429], header: "x-vercel-mitigated", value: "challenge", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "datadome-block", title: "DataDome's block page", helps: Helps::Exit }, statuses: &[401, 403], header: "", value: "", tag: "script", attribute: ".captcha-delivery.com/", texts: &["'t':'bv'"] },
+    Sign { block: Block { name: "datadome", title: "DataDome's challenge", helps: Helps::Browser }, statuses: &[401, 403], header: "x-dd-b", value: "", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "datadome", title: "DataDome's challenge", helps: Helps::Browser }, statuses: &[401, 403], header: "", value: "", tag: "script", attribute: ".captcha-delivery.com/", texts: &[] },
+    Sign { block: Block { name: "akamai-block", title: "Akamai's block page", helps: Helps::Either }, statuses: &[403], header: "", value: "", tag: "", attribute: "", texts: &["errors&#46;edgesuite&#46;net"] },
+    Sign { block: Block { name: "akamai-block", title: "Akamai's block page", helps: Helps::Either }, statuses: &[403], header: "", value: "", tag: "", attribute: "", texts: &["https://errors.edgesuite.net/"] },
+    Sign { block: Block { name: "akamai-challenge", title: "Akamai's challenge", helps: Helps::Browser }, statuses: &[200, 428], header: "", value: "", tag: "div", attribute: "id=\"sec-if-cpt-container\"", texts: &[] },
+    Sign { block: Block { name: "akamai-challenge", title: "Akamai's challenge", helps: Helps::Browser }, statuses: &[200], header: "", value: "", tag: "meta", attribute: "bm-verify=", texts: &["; URL='", "http-equiv=\"refresh\""] },
+    Sign { block: Block { name: "akamai-challenge", title: "Akamai's challenge", helps: Helps::Browser }, statuses: &[428], header: "", value: "", tag: "", attribute: "", texts: &["\"sec-cp-challenge\""] },
+    Sign { block: Block { name: "imperva", title: "Imperva's block page", helps: Helps::Either }, statuses: &[200, 403], header: "", value: "", tag: "iframe", attribute: "src=\"/_Incapsula_Resource?", texts: &[] },
+    Sign { block: Block { name: "imperva", title: "Imperva's block page", helps: Helps::Either }, statuses: &[200], header: "", value: "", tag: "script", attribute: "src=\"/_Incapsula_Resource?", texts: &["</script>\r\n<body>\r\n</body></html>"] },
+    Sign { block: Block { name: "perimeterx", title: "the challenge of HUMAN (PerimeterX)", helps: Helps::Browser }, statuses: &[307, 403], header: "", value: "", tag: "meta", attribute: "content=\"px-captcha\"", texts: &[] },
+    Sign { block: Block { name: "perimeterx", title: "the challenge of HUMAN (PerimeterX)", helps: Helps::Browser }, statuses: &[403], header: "", value: "", tag: "div", attribute: "id=\"px-captcha\"", texts: &[] },
+    Sign { block: Block { name: "kasada", title: "Kasada's challenge", helps: Helps::Browser }, statuses: &[429], header: "x-kpsdk-ct", value: "", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "fastly", title: "Fastly's challenge", helps: Helps::Browser }, statuses: &[200], header: "", value: "", tag: "", attribute: "", texts: &["<title>Client Challenge</title>", "/_fs-ch-"] },
+    Sign { block: Block { name: "anubis", title: "the challenge of Anubis", helps: Helps::Browser }, statuses: &[200, 401, 403], header: "", value: "", tag: "script", attribute: "id=\"anubis_challenge\"", texts: &[] },
+    Sign { block: Block { name: "siteground", title: "SiteGround's challenge", helps: Helps::Either }, statuses: &[202], header: "sg-captcha", value: "challenge", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "sucuri-block", title: "Sucuri's block page", helps: Helps::Exit }, statuses: &[403], header: "x-sucuri-block", value: "", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "sucuri-challenge", title: "Sucuri's challenge", helps: Helps::Browser }, statuses: &[200, 307, 403], header: "", value: "", tag: "", attribute: "", texts: &["sucuri_cloudproxy_js", "<title>You are being redirected...</title>"] },
+    Sign { block: Block { name: "amazon", title: "Amazon's captcha", helps: Helps::Exit }, statuses: &[200, 503], header: "", value: "", tag: "form", attribute: "action=\"/errors/validateCaptcha", texts: &[] },
+    Sign { block: Block { name: "amazon", title: "Amazon's captcha", helps: Helps::Exit }, statuses: &[200, 503], header: "", value: "", tag: "form", attribute: "action=\"/errors_page/validateCaptcha", texts: &[] },
+    Sign { block: Block { name: "google", title: "Google's captcha", helps: Helps::Exit }, statuses: &[302], header: "location", value: "/sorry/index?continue=", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "google", title: "Google's captcha", helps: Helps::Exit }, statuses: &[302], header: "location", value: "//www.google.com/sorry/", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "linkedin", title: "status 999, with which LinkedIn blocks", helps: Helps::Exit }, statuses: &[999], header: "", value: "", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "shopify", title: "status 430, with which Shopify blocks", helps: Helps::Exit }, statuses: &[430], header: "", value: "", tag: "", attribute: "", texts: &[] },
+];

@@ -1,0 +1,183 @@
+#!/usr/bin/env python3
+"""Checks config/known-blocks.json, and writes its copies for Python, TypeScript and Rust. `make manifests` runs it."""
+
+import argparse
+import json
+import re
+import sys
+from pathlib import Path
+from typing import Any
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+SOURCE = "config/known-blocks.json"
+ORIGIN = f"`make manifests` generates this file from {SOURCE}."
+HELPS = ("exit", "browser", "either", "neither")
+BLOCK_FIELDS = {"name", "title", "helps", "sources", "signs", "blockPages", "goodPages"}
+#: The fields of a sign, with the values that they have if they are left out.
+EMPTY_SIGN = {"statuses": [], "header": "", "value": "", "tag": "", "attribute": "", "texts": []}
+
+Json = dict[str, Any]
+
+PYTHON = '''"""The signs of known blocks. The first sign that matches names the block.
+
+{origin}
+"""
+
+# fmt: off
+# ruff: noqa: E501
+
+MAX_BODY_BYTES = {maxBodyBytes:_}
+SEARCHED_BYTES = {searchedBytes:_}
+
+#: Each row has the block's name, title and what helps, and then the statuses, header, value, tag, attribute and texts.
+ROWS: list[tuple[str, str, str, list[int], str, str, str, str, list[str]]] = [
+{rows}]
+'''
+
+TYPESCRIPT = """// The signs of known blocks. The first sign that matches names the block.
+// {origin}
+
+export interface Block {{
+  name: string;
+  title: string;
+  helps: "exit" | "browser" | "either" | "neither";
+}}
+
+export interface Sign {{
+  block: Block;
+  statuses: number[];
+  header: string;
+  value: string;
+  tag: string;
+  attribute: string;
+  texts: string[];
+}}
+
+export const MAX_BODY_BYTES = {maxBodyBytes:_};
+export const SEARCHED_BYTES = {searchedBytes:_};
+
+// biome-ignore format: Each sign has one line.
+export const SIGNS: Sign[] = [
+{rows}];
+"""
+
+RUST = """//! The signs of known blocks. The first sign that matches names the block.
+//!
+//! {origin}
+
+/// What gets a crawl past a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Helps {{
+    /// Another exit does.
+    Exit,
+    /// A browser does, and another exit alone rarely does.
+    Browser,
+    /// Another exit or a browser may.
+    Either,
+    /// Neither another exit nor a browser does.
+    Neither,
+}}
+
+/// A kind of block page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Block {{
+    /// Its name in logs and reports.
+    pub name: &'static str,
+    /// The words that complete "the site answers with".
+    pub title: &'static str,
+    /// What gets a crawl past it.
+    pub helps: Helps,
+}}
+
+impl Block {{
+    /// Returns the block with this name, if this version knows it.
+    pub fn named(name: &str) -> Option<Self> {{
+        let mut blocks = SIGNS.iter().map(|sign| sign.block);
+        blocks.find(|block| block.name == name)
+    }}
+}}
+
+pub(crate) struct Sign {{
+    pub(crate) block: Block,
+    pub(crate) statuses: &'static [u16],
+    pub(crate) header: &'static str,
+    pub(crate) value: &'static str,
+    pub(crate) tag: &'static str,
+    pub(crate) attribute: &'static str,
+    pub(crate) texts: &'static [&'static str],
+}}
+
+pub(crate) const MAX_BODY_BYTES: usize = {maxBodyBytes:_};
+pub(crate) const SEARCHED_BYTES: usize = {searchedBytes:_};
+
+#[rustfmt::skip]
+pub(crate) const SIGNS: &[Sign] = &[
+{rows}];
+"""
+
+
+def python_row(block: Json, sign: Json) -> str:
+    values = [block["name"], block["title"], block["helps"], *sign.values()]
+    return f"    ({json.dumps(values)[1:-1]}),\n"
+
+
+def typescript_row(block: Json, sign: Json) -> str:
+    return f"  {json.dumps({'block': {key: block[key] for key in ('name', 'title', 'helps')}, **sign})},\n"
+
+
+def rust_row(block: Json, sign: Json) -> str:
+    head = f'name: "{block["name"]}", title: {json.dumps(block["title"])}, helps: Helps::{block["helps"].title()}'
+    fields = [f"{key}: {'&' if isinstance(value, list) else ''}{json.dumps(value)}" for key, value in sign.items()]
+    return f"    Sign {{ block: Block {{ {head} }}, {', '.join(fields)} }},\n"
+
+
+COPIES = [
+    ("clients/python/src/crawl_leases/_crawling/block_table.py", PYTHON, python_row),
+    ("clients/js/src/block-table.ts", TYPESCRIPT, typescript_row),
+    ("crates/forwarder/src/block_table.rs", RUST, rust_row),
+]
+
+
+def find_mistake(block: Json) -> str | None:
+    if set(block) != BLOCK_FIELDS or not all(block.values()):
+        return f"give it exactly the fields {', '.join(sorted(BLOCK_FIELDS))}, and leave none of them empty"
+    if not re.fullmatch("[a-z0-9][a-z0-9-]{0,39}", block["name"]):
+        return "name must have at most 40 lower-case letters, digits and hyphens"
+    if block["helps"] not in HELPS:
+        return f"helps must be one of {', '.join(HELPS)}"
+    if re.search(r"(?<!\\)\\[ubf]", json.dumps([block["title"], block["signs"]])):
+        return "title and signs must be printable ASCII"
+    for given in block["signs"]:
+        sign: Json = EMPTY_SIGN | given
+        if any(type(value) is not type(EMPTY_SIGN.get(key)) for key, value in given.items()) or not sign["statuses"]:
+            return f"a sign needs statuses, and can have only these fields and types: {json.dumps(EMPTY_SIGN)}"
+        if (sign["value"] and not sign["header"]) or bool(sign["tag"]) != bool(sign["attribute"]):
+            return "value needs header, and tag and attribute need each other"
+        if any(sign[key] != sign[key].lower() for key in ("header", "value")):
+            return "write header and value in lower case"
+        if min(sign["statuses"]) < 400 and not (sign["header"] or sign["tag"] or "<" in "".join(sign["texts"])):
+            return "a sign for a status below 400 needs a header, a tag or a text with <, or articles would match it"
+    return None
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--check", action="store_true", help="fail if a copy is stale, and write nothing")
+    only_checks = parser.parse_args().check
+    table = json.loads((REPOSITORY / SOURCE).read_text())
+    names = [block.get("name") for block in table["blocks"]]
+    for name, block in zip(names, table["blocks"], strict=True):
+        if mistake := "another entry has this name" if names.count(name) > 1 else find_mistake(block):
+            sys.exit(f"{SOURCE}: {name}: {mistake}")
+    for path, template, row in COPIES:
+        rows = "".join(row(block, EMPTY_SIGN | sign) for block in table["blocks"] for sign in block["signs"])
+        text, copy = template.format(origin=ORIGIN, rows=rows, **table), REPOSITORY / path
+        if copy.exists() and copy.read_text() == text:
+            continue
+        if only_checks:
+            sys.exit(f"{path} is stale: run `make manifests`")
+        copy.write_text(text)
+
+
+if __name__ == "__main__":
+    main()
