@@ -5,7 +5,8 @@ import { check, type LeaseOptions, type SiteResponse } from "./options.js";
 import type { Place } from "./places.js";
 import { proxyCheck } from "./proxy-probe.js";
 import { type HttpRequest, MAX_REDIRECTS, redirected } from "./redirects.js";
-import { type Reply, Turns } from "./turns.js";
+import { toResponse } from "./response.js";
+import { type Reply, resultOf, Turns } from "./turns.js";
 
 type Request3 = HttpRequest & { signal?: AbortSignal; followRedirect?: unknown; responseType?: string };
 type Response3 = { statusCode: number; headers: Reply<unknown>["headers"]; stream: Readable; body: Buffer | string };
@@ -26,6 +27,12 @@ export interface LeasedClient {
 /** Crawlee cancels the download of a file that it cannot parse, so such a file is not read before the report. */
 function isDownload({ status, headers }: Reply<unknown>): boolean {
   return status < 300 && !/text|xml|json/i.test(`${headers["content-type"] ?? "text"}`);
+}
+
+/** The user has told Crawlee that they want the responses with these statuses, so the table of blocks is not asked. */
+export function exceptStatuses(rule: LeaseOptions["rule"], statuses: number[] = []): LeaseOptions["rule"] {
+  if (!statuses.length) return rule;
+  return (response) => rule?.(response) || (statuses.includes(response.status) && resultOf(response.status));
 }
 
 export function wrapClient3(
@@ -50,7 +57,8 @@ export function wrapClient3(
       const sent = { timeout: { request: timeoutMs }, ...request, ...fixed, responseType, isStream, signal };
       const value = await (isStream ? client.stream(sent) : client.sendRequest(sent));
       const reply = { url: request.url, status: value.statusCode, headers: value.headers, value };
-      if (isStream && isDownload(reply)) return { ...reply, discard: () => value.stream.destroy() };
+      if (isStream && isDownload(reply) && !turns.findBlock(reply))
+        return { ...reply, discard: () => value.stream.destroy() };
       return { ...reply, body: isStream ? await buffer(value.stream) : value.body };
     };
     const method = given.method?.toUpperCase() ?? "GET";
@@ -116,16 +124,14 @@ export function wrapClient4(
         const fixed = { proxyUrl: turns.forwarder.proxyUrl(user), timeoutMillis: given.timeoutMillis ?? timeoutMillis };
         const value = await client.sendRequest(request.clone(), { ...given, ...fixed, signal });
         const reply = { url: value.url, status: value.status, headers: Object.fromEntries(value.headers), value };
-        if (isDownload(reply)) return { ...reply, discard: () => value.body?.cancel() };
+        if (isDownload(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
         return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
       };
       const page = { url: request.url, method: request.method, request, given };
       // Only navigations have a signal, unless a handler passes its own.
       const place = signal && newPlace();
-      const { value, body, url } = await turns.load(page, { send, signal, place, followsRedirects: true });
-      return body
-        ? Object.defineProperty(new Response(body.length ? body : null, value), "url", { value: url })
-        : value;
+      const reply = await turns.load(page, { send, signal, place, followsRedirects: true });
+      return reply.body ? toResponse(reply, reply.value.redirected) : reply.value;
     },
   };
 }

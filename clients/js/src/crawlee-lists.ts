@@ -1,4 +1,5 @@
 import { lookup } from "node:dns/promises";
+import { BLOCK_HEADER } from "./blocks.js";
 import type { SiteResponse } from "./options.js";
 
 /** Crawlee takes the link to a spreadsheet for the link to its CSV file. */
@@ -21,8 +22,9 @@ export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteR
         continue;
       }
       const { requestsFromUrl, regex, ...shared } = source;
-      const { status, text } = await get(requestsFromUrl.replace(GOOGLE_SHEET, "$1/gviz/tq?tqx=out:csv"));
-      if (status >= 300) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${status}`);
+      const { status, headers, text } = await get(requestsFromUrl.replace(GOOGLE_SHEET, "$1/gviz/tq?tqx=out:csv"));
+      const answer = headers[BLOCK_HEADER] ? `with the block ${headers[BLOCK_HEADER]}` : status >= 300 && status;
+      if (answer) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${answer}`);
       const { extractUrls } = await import("@crawlee/utils");
       const urls = extractUrls({ string: text, urlRegExp: regex });
       if (!urls.length) process.emitWarning(`the list ${requestsFromUrl} contains no URL.`, "LeaseWarning");

@@ -1,5 +1,6 @@
 // Crawlee itself would fetch robots.txt without a proxy, and take a refusal for an empty file. This follows RFC 9309.
 import { setTimeout as sleep } from "node:timers/promises";
+import { BLOCK_HEADER } from "./blocks.js";
 import { LeaseError } from "./forwarder.js";
 import type { LeaseOptions, SiteResponse } from "./options.js";
 import { isRefusal } from "./turns.js";
@@ -136,7 +137,7 @@ export class RobotsFiles {
     const response = await this.get(url).catch((error) => {
       if (!(error instanceof LeaseError && error.reason === "PageRefused")) throw error;
     });
-    if (!response || response.status === 403) return undefined;
+    if (!response || response.status === 403 || response.headers[BLOCK_HEADER]) return undefined;
     if (isRefusal(response.status)) throw new Error(`the site answers ${response.status}`);
     return response.status < 400 || (this.rule?.(response) || "OK") === "OK" ? response : undefined;
   }

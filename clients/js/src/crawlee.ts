@@ -1,6 +1,15 @@
 import type { EventEmitter } from "node:events";
+import { BLOCK_HEADER } from "./blocks.js";
 import { type BrowserPage, isNetworkError, type Navigation, takeTurns } from "./browser.js";
-import { type Client3, type Client4, type LeasedClient, wrapClient3, wrapClient4 } from "./crawlee-http.js";
+import { BrowserCache } from "./browser-cache.js";
+import {
+  type Client3,
+  type Client4,
+  exceptStatuses,
+  type LeasedClient,
+  wrapClient3,
+  wrapClient4,
+} from "./crawlee-http.js";
 import { leaseLists } from "./crawlee-lists.js";
 import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { FATAL_REASONS, LeaseError } from "./forwarder.js";
@@ -22,7 +31,7 @@ const leasedPools = new WeakSet<BrowserPool>();
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
 interface Context {
   request: { id: string; url: string; method: string; noRetry: boolean; retryCount: number; skipNavigation: boolean };
-  response?: { statusCode?: number; status?: number | (() => number) };
+  response?: { statusCode?: number; status?: number | (() => number); headers?: object; block?: string };
   gotoOptions?: { timeout?: unknown };
   extendTimeout?(seconds: number): void;
 }
@@ -32,6 +41,7 @@ interface Options {
   postNavigationHooks?: Hook[];
   errorHandler?(context: Context, error: Error): unknown;
   browserPool?: unknown;
+  ignoreHttpErrorStatusCodes?: number[];
   ignoreTlsErrors?: boolean;
   launchContext?: { useIncognitoPages?: boolean };
   navigationTimeoutSecs?: number;
@@ -85,7 +95,8 @@ export function leaseCrawler<O, C>(
   const crawler = new type({ ...given, ...launch, ...hooks(given, isBrowser, timeoutMs, robots) } as O) as C & Crawler;
   const client = crawler.httpClient;
   check(client, `this ${type.name} has no httpClient, so it is not supported. ${USE_ANOTHER}`);
-  const httpOptions = robots ? { ...options, rule: exceptRobotsTxt(options.rule) } : options;
+  const rule = exceptStatuses(robots ? exceptRobotsTxt(options.rule) : options.rule, given.ignoreHttpErrorStatusCodes);
+  const httpOptions = { ...options, rule };
   const newPlace = crawleePlaces(crawler);
   const leased: LeasedClient =
     "stream" in client
@@ -120,10 +131,13 @@ function hooks(given: Options, isBrowser: boolean, timeoutMs: number, robots?: R
   const arrived: Hook = ({ request, response }) => {
     const status =
       typeof response?.status === "function" ? response.status() : (response?.status ?? response?.statusCode);
-    if (isRefusal(status ?? 0)) request.noRetry = true;
+    const headers = response?.headers instanceof Headers ? Object.fromEntries(response.headers) : response?.headers;
+    const isBlock = response?.block || (headers && BLOCK_HEADER in headers);
+    // Crawlee itself fails a page with a status such as 401 or 999, and would queue it again.
+    if (isRefusal(status ?? 0) || (isBlock && (status ?? 0) >= 400)) request.noRetry = true;
     navigating.delete(request);
     hasHadResponse = true;
-    return robots?.afterResponse(request, status ?? 0);
+    return isBlock ? undefined : robots?.afterResponse(request, status ?? 0);
   };
   return {
     preNavigationHooks: [first, ...(given.preNavigationHooks ?? []), ({ request }) => void navigating.add(request)],
@@ -161,6 +175,7 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () =>
   check(!leasedPools.has(pool), "another crawler already uses this browserPool. Give each crawler its own");
   leasedPools.add(pool);
   const relays = new Map<string, Relay>();
+  const cache = new BrowserCache();
   // The lists may come from options that another crawler uses too.
   pool.prePageCreateHooks = [...pool.prePageCreateHooks];
   pool.postPageCreateHooks = [...pool.postPageCreateHooks];
@@ -176,7 +191,7 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () =>
     relays.delete(pool.getPageId(page));
     // The report waits for the end of the page, so that the request handler can go on using the exit.
     const reports: (() => unknown)[] = [];
-    takeTurns(page, turns, { prepare: relay.use, defer: (report) => reports.push(report), place: newPlace() });
+    takeTurns(page, turns, { prepare: relay.use, cache, defer: (report) => reports.push(report), place: newPlace() });
     const goto = page.goto;
     page.goto = async (url, options) => {
       await reports.pop()?.();

@@ -4,6 +4,7 @@ import { LeaseError } from "./forwarder.js";
 import { check, type LeaseOptions } from "./options.js";
 import { hostPlaces } from "./places.js";
 import { type HttpRequest, redirected } from "./redirects.js";
+import { toResponse } from "./response.js";
 import { type Reply, Turns } from "./turns.js";
 
 const IDLE_MS = 5000;
@@ -77,7 +78,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
         throw error?.cause instanceof LeaseError ? error.cause : error;
       });
     const reply = { url, status: value.status, headers: Object.fromEntries(value.headers), value };
-    if (init.stream && value.ok) return { ...reply, discard: () => value.body?.cancel() };
+    if (init.stream && value.ok && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
     return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
   }
 
@@ -105,12 +106,4 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const reply = await turns.load(request, sender).finally(sender.place.leave);
     return toResponse(reply, reply.chain.length > 1);
   };
-}
-
-function toResponse({ value, body }: Reply<undici.Response>, redirected: boolean): Response {
-  const { status, statusText, headers, url } = value;
-  // Some sites answer 999, which the constructor rejects.
-  const init = { status: Math.min(status, 599), statusText, headers: [...headers] };
-  const properties = { status: { value: status }, url: { value: url }, redirected: { value: redirected } };
-  return Object.defineProperties(new Response(value.body && (body ?? value.body), init), properties);
 }

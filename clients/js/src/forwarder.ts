@@ -17,6 +17,8 @@ export const FATAL_REASONS = ["NoForwarder", "ForwarderTooOld", "WrongPassword",
 /** Says why a request got no exit, or why its page did not come. */
 export class LeaseError extends Error {
   override name = "LeaseError";
+  /** With `PageRefused`, this is the name of the block, such as `aws-waf`, if it is a known one. */
+  declare block?: string;
 
   constructor(
     /** An error of the forwarder, such as `NoProxyAvailable`, or `NoForwarder`, `ForwarderTooOld` or `PageRefused`. */
@@ -46,6 +48,8 @@ export interface Turn {
   action: "Fetch" | "Retry" | "Follow" | "Control" | "Wait" | "Stop";
   id: string;
   user: string;
+  exit: string;
+  exitIP: string | null;
   /** The exit is one of a fallback pool, so its page is no good for control requests. */
   fallback?: boolean;
   /** How long to wait. With 0, the wait is over. */
@@ -65,6 +69,7 @@ export class Forwarder {
   readonly origin: string;
   readonly user: string;
   readonly password: string;
+  readonly hasSession: boolean;
   hasAnswered = false;
   /** A forwarder before 0.5.0 refuses newer fields such as `wait`, and names no protocol. */
   #protocol = 1;
@@ -80,7 +85,12 @@ export class Forwarder {
     }
     this.origin = url.origin;
     this.user = parts.join(",") || "-";
+    this.hasSession = parts.some((part) => part.startsWith("session="));
     this.password = decodeURIComponent(url.password) || "x";
+  }
+
+  get knowsNewFields(): boolean {
+    return this.#protocol >= 2;
   }
 
   proxyUrl(user: string): string {
@@ -93,7 +103,7 @@ export class Forwarder {
 
   /** `newFields` are left out until the forwarder has shown that it knows them. */
   async turn(oldFields: object, signal?: AbortSignal, newFields: object = {}): Promise<Turn> {
-    const fields = this.#protocol >= 2 ? { ...oldFields, ...newFields } : oldFields;
+    const fields = this.knowsNewFields ? { ...oldFields, ...newFields } : oldFields;
     const headers = { ...this.authorization(this.user), host: "px.invalid", "content-type": "application/json" };
     const [response] = await this.#send("response", { ...TURN, headers, signal }, JSON.stringify(fields));
     const body = await text(response).catch(() => "");
@@ -108,6 +118,14 @@ export class Forwarder {
     const turn = JSON.parse(body);
     this.#protocol = turn.protocol ?? 1;
     return turn;
+  }
+
+  /** Asks for another exit for the session. If there is none, the next turn says why. */
+  async rotate(target: string, signal?: AbortSignal): Promise<void> {
+    const headers = { ...this.authorization(this.user), host: "px.invalid" };
+    const path = `http://px.invalid/rotate?${new URLSearchParams({ target })}`;
+    const [response] = await this.#send("response", { method: "POST", path, headers, signal });
+    response.resume();
   }
 
   async tunnel(user: string, address: string): Promise<Socket> {

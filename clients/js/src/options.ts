@@ -18,6 +18,10 @@ export interface LeaseOptions {
   site?: string;
   /** Recognises a ban, such as a captcha. If it returns nothing, the status code decides. */
   rule?: (response: SiteResponse) => Result | false | null | undefined;
+  /** Whether the block pages of known defences count as bans without a rule. The default is true. */
+  knownBlocks?: boolean;
+  /** Whether a block page that is given up throws `PageRefused`. By default, you get it with the header `Px-Block`. */
+  raiseRefused?: boolean;
   /** For how many seconds a request asks again if the forwarder has no exit. By default there is no limit. */
   wait?: number;
   /** The forwarder's URL. The default is `HTTPS_PROXY` if that is on loopback, or else `http://127.0.0.1:3128`. */
@@ -29,12 +33,15 @@ export function check(isValid: unknown, problem: string): asserts isValid {
 }
 
 export function checkOptions(options: LeaseOptions): void {
-  const { pool, session, site, rule, wait = 0, forwarder: _, ...others } = options;
+  const { pool, session, site, rule, knownBlocks, raiseRefused, wait = 0, forwarder: _, ...others } = options;
   const [unknown] = Object.keys(others);
   check(unknown !== "0", 'the options must be an object, such as { pool: "eu" }');
   check(!unknown, `there is no option ${unknown}. The options are listed in docs/nodejs.md`);
   for (const [name, value = "-"] of Object.entries({ pool, session, site })) {
     check(typeof value === "string" && /^[^,:]+$/.test(value), `${name} must be a name without a comma or colon`);
+  }
+  for (const [name, value = false] of Object.entries({ knownBlocks, raiseRefused })) {
+    check(typeof value === "boolean", `${name} must be true or false`);
   }
   check(!rule || typeof rule === "function", "rule must be a function");
   check(typeof wait === "number" && wait >= 0, "wait must be a number of seconds, 0 or more");

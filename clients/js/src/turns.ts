@@ -1,8 +1,13 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Block } from "./block-table.js";
+import { BlockStreaks, warnOfBlock } from "./block-warnings.js";
+import { BLOCK_HEADER, findBlock, type Head, isChallenge, needsBody } from "./blocks.js";
 import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
 import type { Place } from "./places.js";
+import { Recent } from "./recent.js";
+import { UnknownBlocks } from "./unknown-blocks.js";
 
 const SAFE_METHODS = ["GET", "HEAD"];
 const IDEMPOTENT_METHODS = [...SAFE_METHODS, "OPTIONS", "PUT", "DELETE"];
@@ -22,19 +27,29 @@ const MAX_WAITING_PAGES = 1000;
 /** The forwarder only compares redirects, and reads no more than 8 KiB. */
 const MAX_PATH_LENGTH = 500;
 const CONTROL_PAGES = 3;
-const CONTROL_HOSTS = 500;
+/** We remember the control pages and the answers of so many hosts. */
+const MAX_HOSTS = 500;
 
 export interface Reply<T> extends Omit<SiteResponse, "text"> {
   /** It is missing for a download that is still running. */
   body?: Buffer | string;
+  /** What a browser shows. The rule gets this in place of the body. */
+  rendered?: string;
+  /** A browser has followed redirects to `url`, which may be that of a block page. */
+  wasRedirected?: boolean;
+  /** A browser has not passed this challenge, so it counts like any other block. */
+  hasFailedChallenge?: boolean;
   /** The library's own response. */
   value: T;
   /** Ends a running download that nobody will read. */
   discard?(): unknown;
 }
 
+/** A page or its last refusal, with the requests that have led to it, and the name of its block. */
+export type Loaded<R, T> = Reply<T> & { chain: R[]; block?: string };
+
 export interface Sender<R, T> {
-  send(request: R, user: string): Promise<Reply<T>>;
+  send(request: R, user: string, exit: string): Promise<Reply<T>>;
   signal?: AbortSignal;
   browser?: boolean;
   place?: Place;
@@ -52,6 +67,7 @@ interface Attempt<T> {
   reply?: Reply<T>;
   error?: unknown;
   isGood?: boolean;
+  block?: Block;
   /** Whether the site cannot have carried out the request. */
   hadNoEffect: boolean;
   report: { result?: Result; httpStatus?: number; retryAfterSeconds?: number };
@@ -64,8 +80,20 @@ interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
   fallbackDeadline: number;
 }
 
+export function resultOf(status: number): Result {
+  if (status >= 500 && status < 600) return "Error";
+  return status === 403 ? "Banned" : status === 429 ? "RateLimited" : "OK";
+}
+
 export function isRefusal(status: number): boolean {
-  return status === 403 || status === 429 || (status >= 500 && status < 600);
+  return resultOf(status) !== "OK";
+}
+
+/** Only we may set the mark. The site may have sent one, or a forwarder that does not know the user's options. */
+function marked<R, T>(reply: Reply<T>, chain: R[], block?: Block): Loaded<R, T> {
+  if (block) reply.headers[BLOCK_HEADER] = block.name;
+  else delete reply.headers[BLOCK_HEADER];
+  return { ...reply, chain, block: block?.name };
 }
 
 function parseRetryAfter(header: string): number | undefined {
@@ -79,14 +107,20 @@ function hostOf(url: string): string {
   return hostname;
 }
 
+function isRobotsTxt({ url }: { url: string }): boolean {
+  return new URL(url).pathname === "/robots.txt";
+}
+
 function pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
   return sleep(milliseconds, undefined, { signal }).catch(() => signal?.throwIfAborted());
 }
 
 export class Turns<R extends { url: string; method: string }> {
   readonly forwarder: Forwarder;
-  /** Recent good requests for each host. The host that was used least recently comes first. */
-  readonly #controls = new Map<string, R[]>();
+  /** Recent good requests for each host. */
+  readonly #controls = new Recent<string, R[]>(MAX_HOSTS);
+  readonly #unknownBlocks = new Recent<string, UnknownBlocks>(MAX_HOSTS);
+  readonly #streaks = new BlockStreaks();
   #warnedAt = -Infinity;
   #waitingPages = 0;
 
@@ -98,8 +132,28 @@ export class Turns<R extends { url: string; method: string }> {
     this.forwarder = new Forwarder(options);
   }
 
-  /** Returns the page or its last refusal, and the requests that have led to it. */
-  async load<T>(first: R, sender: Sender<R, T>): Promise<Reply<T> & { chain: R[] }> {
+  /** Whether the user's rule or the table of blocks wants to see the body of this response. */
+  needsBody(head: Head): boolean {
+    return Boolean(this.options.rule) || (this.options.knownBlocks !== false && needsBody(head));
+  }
+
+  findBlock(response: Head & Pick<Reply<unknown>, "body">): Block | undefined {
+    return this.options.knownBlocks === false ? undefined : findBlock(response);
+  }
+
+  /** Asks the user's rule, then the table of blocks, and then the status. */
+  judge(reply: Omit<Reply<unknown>, "value">, behind?: Block): { isGood: boolean; result?: Result; block?: Block } {
+    const { url, status, headers, body = "", rendered } = reply;
+    const result = this.options.rule?.({ url, status, headers, text: rendered ?? body.toString() }) || undefined;
+    check(!result || RESULTS.includes(result), `rule must return ${RESULTS.join(", ")} or nothing, not ${result}`);
+    if (result) return { isGood: result === "OK", result };
+    const redirect = reply.wasRedirected ? this.findBlock({ status: 302, headers: { location: url } }) : undefined;
+    const block = behind ?? this.findBlock(reply) ?? redirect;
+    return block ? { isGood: false, result: "Banned", block } : { isGood: !isRefusal(status) };
+  }
+
+  /** `behind` is a block that has redirected to the first request and was given up, so the page gets one attempt. */
+  async load<T>(first: R, sender: Sender<R, T>, behind?: { chain: R[]; block: Block }): Promise<Loaded<R, T>> {
     const { signal, browser, place } = sender;
     const asking: Asking = { target: hostOf(first.url), signal, place, fallbackDeadline: Infinity };
     await place?.enter(asking.target);
@@ -109,9 +163,11 @@ export class Turns<R extends { url: string; method: string }> {
     const outageEnd = performance.now() + OUTAGE_MS;
     let restarts = 0;
     // A retry sends the last request of `start` again, and so follows the later redirects anew.
-    let start = [first];
+    let start = [...(behind?.chain ?? []), first];
     let next = start;
     let refused: (Attempt<T> & { chain: R[] }) | undefined;
+    let failures = 0;
+    let earlierBlock: Block | undefined;
     try {
       do {
         if (turn.action === "Fetch") start = next;
@@ -119,15 +175,18 @@ export class Turns<R extends { url: string; method: string }> {
         const request = chain.at(-1) as R;
         const host = hostOf(request.url);
         const control = turn.action === "Control" ? this.#nextControl(host) : undefined;
-        const attempt = await this.#attempt(control ?? request, turn, sender);
-        const { reply, report } = attempt;
+        const attempt = await this.#attempt(control ?? request, turn, sender, behind?.block);
+        const { reply, report, block } = attempt;
+        if (attempt.isGood) this.#streaks.end(host);
         if (!control && attempt.isGood && reply) {
           if (request.method === "GET" && reply.status === 200 && reply.body !== undefined && !turn.fallback)
             this.#remember(host, request);
+          if (!turn.fallback) this.#compare(request, turn, reply, browser);
           const hop = await sender.follow?.(chain, reply);
           if (!hop) {
+            if (earlierBlock && !this.forwarder.hasSession) warnOfBlock(host, earlierBlock, "someExits");
             await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
-            return { ...reply, chain };
+            return marked(reply, chain);
           }
           next = [...chain, hop];
           asking.target = hostOf(hop.url);
@@ -140,15 +199,25 @@ export class Turns<R extends { url: string; method: string }> {
         }
         await reply?.discard?.();
         if (!refused || !control) refused = { ...attempt, chain };
+        if (!control) failures++;
+        earlierBlock = block ?? earlierBlock;
+        const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
+        const isForProgram = challenge && this.forwarder.hasSession;
+        if (block && !isForProgram) this.#streaks.add(host, block);
+        if (isForProgram && !control && !this.forwarder.knowsNewFields) {
+          // An older forwarder would retry the challenge and might move the session, so it gets the turn back unused.
+          await finish();
+          break;
+        }
         next = start;
         asking.target = hostOf((start.at(-1) as R).url);
         await place?.enter(asking.target);
         const idempotent = IDEMPOTENT_METHODS.includes(request.method);
-        const retry = idempotent || (refused.hadNoEffect && !sender.followsRedirects);
+        const retry = !behind && (idempotent || (refused.hadNoEffect && !sender.followsRedirects));
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         const mayBeOutage = !refused.reply && performance.now() < outageEnd;
-        const robotsTxt = new URL(request.url).pathname === "/robots.txt";
-        turn = await this.#ask(asking, fields, { idempotent, robotsTxt }).catch((error) => {
+        const newFields = { idempotent, robotsTxt: isRobotsTxt(request), block: block?.name, challenge };
+        turn = await this.#ask(asking, fields, newFields).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
           if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);
           else if (!mayBeOutage) restarts++;
@@ -161,8 +230,9 @@ export class Turns<R extends { url: string; method: string }> {
       throw signal?.aborted ? signal.reason : error;
     }
     if (!refused) throw new LeaseError("NoResponse", turn.message ?? `this page of ${asking.target} was given up`);
-    const { reply, error, report, chain } = refused;
-    if (reply && reply.status >= 400) return { ...reply, chain };
+    const { reply, error, report, chain, block } = refused;
+    if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, failures > 1, sender);
+    if (reply && (reply.status >= 400 || this.options.raiseRefused === false)) return marked(reply, chain);
     if (reply) {
       const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
       throw new LeaseError("PageRefused", text);
@@ -172,10 +242,34 @@ export class Turns<R extends { url: string; method: string }> {
     throw error;
   }
 
-  async #attempt<T>(request: R, turn: Turn, sender: Sender<R, T>): Promise<Attempt<T>> {
+  /** The program may answer the challenge itself, so it gets the page that it would get without the table. */
+  async #giveUpBlock<T>(page: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>) {
+    const { chain, status } = page;
+    const request = chain.at(-1) as R;
+    const host = hostOf(request.url);
+    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? "everyExit" : "page");
+    if (this.options.raiseRefused) {
+      const text = `${host} answers this page with ${block.title} (${block.name}), whose status is ${status}`;
+      throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
+    }
+    const hop = await sender.follow?.(chain, page);
+    return hop ? this.load(hop, sender, { chain, block }) : page;
+  }
+
+  /** Looks for a block that is not known. */
+  #compare(request: R, turn: Turn, reply: Reply<unknown>, isBrowser?: boolean): void {
+    const host = hostOf(request.url);
+    const site = this.#unknownBlocks.get(host) ?? new UnknownBlocks();
+    this.#unknownBlocks.set(host, site);
+    // A browser leaves the body empty unless we need it, and many sites answer every POST alike.
+    const isComparable = request.method === "GET" && (reply.body || !isBrowser);
+    site.add(turn.exitIP ?? turn.exit, request.url, reply, isComparable ? reply.body : undefined);
+  }
+
+  async #attempt<T>(request: R, turn: Turn, sender: Sender<R, T>, behind?: Block): Promise<Attempt<T>> {
     let reply: Reply<T>;
     try {
-      reply = await sender.send(request, turn.user);
+      reply = await sender.send(request, turn.user, turn.exitIP ?? turn.user);
       // The forwarder answers in a site's place only for plain HTTP. A site that imitates it must not end the crawl.
       const error = reply.url.startsWith("http:") && forwarderError(reply.headers);
       if (error && !FATAL_REASONS.includes(error.reason)) throw error;
@@ -184,15 +278,12 @@ export class Turns<R extends { url: string; method: string }> {
       const hadNoEffect = error instanceof LeaseError && error.reason !== "NoResponse";
       return { error, hadNoEffect, report: { result: "Error" } };
     }
-    const { url, status, headers, body = "" } = reply;
-    const result = this.options.rule?.({ url, status, headers, text: body.toString() }) || undefined;
-    check(!result || RESULTS.includes(result), `rule must return ${RESULTS.join(", ")} or nothing, not ${result}`);
-    return {
-      reply,
-      isGood: result ? result === "OK" : !isRefusal(status),
-      hadNoEffect: result ? result !== "Error" : status < 500,
-      report: { result, httpStatus: status, retryAfterSeconds: parseRetryAfter(`${headers["retry-after"]}`) },
-    };
+    const { status, headers } = reply;
+    const { isGood, result, block } = this.judge(reply, behind);
+    const retryAfterSeconds = block ? undefined : parseRetryAfter(`${headers["retry-after"]}`);
+    // A block page with a status such as 200 does not show that the site has left a POST undone.
+    const hadNoEffect = block ? status === 403 || status === 429 : (result ?? resultOf(status)) !== "Error";
+    return { reply, isGood, block, hadNoEffect, report: { result, httpStatus: status, retryAfterSeconds } };
   }
 
   /** Asks for a turn until there is an exit. `error` is the forwarder's answer if a report has asked already. */
@@ -267,11 +358,7 @@ export class Turns<R extends { url: string; method: string }> {
   }
 
   #remember(host: string, request: R): void {
-    const requests = [request, ...(this.#controls.get(host) ?? [])].slice(0, CONTROL_PAGES);
-    this.#controls.delete(host);
-    this.#controls.set(host, requests);
-    const [oldest = ""] = this.#controls.keys();
-    if (this.#controls.size > CONTROL_HOSTS) this.#controls.delete(oldest);
+    this.#controls.set(host, [request, ...(this.#controls.get(host) ?? [])].slice(0, CONTROL_PAGES));
   }
 
   /** The pages take turns, because one of them may have become forbidden. */

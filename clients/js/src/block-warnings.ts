@@ -1,0 +1,47 @@
+// Tells the user about known blocks, in the words of the forwarder's log. It works with every version of the forwarder.
+import type { Block } from "./block-table.js";
+import { Recent } from "./recent.js";
+
+const MAX_HOSTS = 4096;
+/** Every exit counts as blocked after so many block pages in a row, and this long. They often come before the good pages. */
+const IN_A_ROW = 3;
+const BLOCKED_MS = 10_000;
+/** How far a block is known to reach, from the least to the most. With `page`, a block page was not retried. */
+const EXTENTS = ["someExits", "page", "everyExit"] as const;
+const ADVICE = {
+  exit: "Exits with other addresses may help.",
+  browser: "Only a browser can help, and other exits will not.",
+  either: "Other exits or a browser may help.",
+  neither: "Neither other exits nor a browser will help.",
+};
+
+/** All crawlers and browser contexts of the process share this, so that the user gets one warning. */
+const warned = new Recent<string, number>(MAX_HOSTS);
+
+/** Warns once for each host and block, and again only if the block turns out to reach further. */
+export function warnOfBlock(host: string, { name, title, helps }: Block, extent: (typeof EXTENTS)[number]): void {
+  const key = `${host} ${name}`;
+  if ((warned.get(key) ?? -1) >= EXTENTS.indexOf(extent)) return;
+  warned.set(key, EXTENTS.indexOf(extent));
+  const texts = {
+    someExits: `answers some exits with ${title} (${name}). Their pages come through other exits.`,
+    page: `answers with ${title} (${name}), and your program gets this page. ${ADVICE[helps]}`,
+    everyExit: `answers with ${title} (${name}) through every exit that was tried. ${ADVICE[helps]}`,
+  };
+  process.emitWarning(`${host} ${texts[extent]}`, "LeaseWarning");
+}
+
+/** The block pages that each host has sent since its last good response. */
+export class BlockStreaks {
+  readonly #streaks = new Recent<string, { since: number; length: number }>(MAX_HOSTS);
+
+  add(host: string, block: Block): void {
+    const { since = performance.now(), length = 0 } = this.#streaks.get(host) ?? {};
+    this.#streaks.set(host, { since, length: length + 1 });
+    if (length + 1 >= IN_A_ROW && performance.now() >= since + BLOCKED_MS) warnOfBlock(host, block, "everyExit");
+  }
+
+  end(host: string): void {
+    this.#streaks.delete(host);
+  }
+}

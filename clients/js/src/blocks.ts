@@ -1,0 +1,47 @@
+// Recognises the block pages of known defences, as docs/blocks.md describes.
+import { type Block, MAX_BODY_BYTES, SEARCHED_BYTES, SIGNS, type Sign } from "./block-table.js";
+import type { SiteResponse } from "./options.js";
+
+/** This header names the block in a response that the program gets. */
+export const BLOCK_HEADER = "px-block";
+
+export type Head = Pick<SiteResponse, "status" | "headers">;
+
+export function isChallenge(block: Block | undefined): boolean {
+  return block?.helps === "browser";
+}
+
+function mayBeBlockPage({ status, headers }: Head): boolean {
+  return status >= 400 || /^text\/html/i.test(`${headers["content-type"] ?? "text/html"}`);
+}
+
+/** Whether the body of this response could show a block. */
+export function needsBody(head: Head): boolean {
+  const readsBody = ({ statuses, attribute, texts }: Sign) =>
+    statuses.includes(head.status) && (attribute || texts.length);
+  return !(Number(head.headers["content-length"]) > MAX_BODY_BYTES) && mayBeBlockPage(head) && SIGNS.some(readsBody);
+}
+
+/** Returns the bytes of a body that is small enough for a block page. */
+export function smallBody(body: Buffer | string | undefined): Buffer | undefined {
+  if (body === undefined || Buffer.byteLength(body) > MAX_BODY_BYTES) return undefined;
+  return Buffer.isBuffer(body) ? body : Buffer.from(body);
+}
+
+/** `body` is whole and decompressed. Without it, only the status and the headers can match. */
+export function findBlock(response: Head & { body?: Buffer | string }): Block | undefined {
+  const { status, headers, body } = response;
+  const start = (mayBeBlockPage(response) && smallBody(body)?.toString("latin1", 0, SEARCHED_BYTES)) || "";
+  const matches = ({ statuses, header, value, tag, attribute, texts }: Sign) =>
+    statuses.includes(status) &&
+    (!header || headers[header]?.toString().toLowerCase().includes(value)) &&
+    texts.every((text) => start.includes(text)) &&
+    (!attribute || (start.includes(attribute) && hasTag(start, tag, attribute)));
+  return SIGNS.find(matches)?.block;
+}
+
+/** An article that quotes the tag does not match, because it has to write `<` as `&lt;`. */
+function hasTag(html: string, tag: string, attribute: string): boolean {
+  const pieces = html.split("<").slice(1);
+  return pieces.some((piece) => piece.startsWith(`${tag} `) && piece.split(">")[0]?.includes(attribute));
+}

@@ -1,0 +1,174 @@
+// Notices a block that neither the table nor the user's rule knows: some exits keep getting the same status, redirect or
+// body, while other exits get pages. It is a port of `_crawling/unknown_blocks.py` of the Python client.
+import { createHash } from "node:crypto";
+import { MAX_BODY_BYTES } from "./block-table.js";
+import { type Head, smallBody } from "./blocks.js";
+import { Recent } from "./recent.js";
+
+/** So often in a row an exit must get the same answer, while other exits get as many pages. */
+const IN_A_ROW = 5;
+/** For each site, we remember so many exits, kinds of answers, targets of redirects, and bodies. */
+const [MAX_EXITS, MAX_KINDS, MAX_TARGETS, MAX_SAMPLES] = [1000, 64, 64, 4];
+/** Bodies are the same if so many characters at their start are, apart from the path of the URL and from numbers and IDs. */
+const COMPARED_LENGTH = 2048;
+const MAX_LOCATION_LENGTH = 200;
+const [MIN_MARKER_LENGTH, MAX_MARKER_LENGTH] = [4, 60];
+
+/** What a response looks like, as far as we compare it with others. Those with the same key look the same. */
+interface Look {
+  key: string;
+  /** It is 0 if the response cannot be compared. */
+  status: number;
+  /** The URL that a redirect names, without its query, and the host and path to which it leads. */
+  location?: string;
+  target?: string;
+  /** Whether the library has followed the redirect itself, so that a rule sees only the last URL. */
+  isFollowed?: boolean;
+  body?: Buffer;
+}
+
+/** The answers that look the same. */
+interface Kind {
+  key: string;
+  /** How many of the site's pages were of this kind. */
+  pages: number;
+  /** How often an exit has got this answer, and then another one. Such an answer is probably about the page. */
+  ended: number;
+}
+
+/** The answers of one kind that an exit has got in a row. */
+interface Run {
+  kind: Kind;
+  /** How many pages of other kinds the site had served when it began. */
+  otherPages: number;
+  length: number;
+  urls: string[];
+}
+
+function hostAndPath(url: string, base?: string): string {
+  const { hostname, pathname } = new URL(url, base);
+  return hostname + pathname;
+}
+
+function lookOfRedirect(url: string, status: number, to: string): Look {
+  const [location = ""] = to.split("?");
+  const target = URL.canParse(location, url) ? hostAndPath(location, url) : undefined;
+  // The warning quotes the location, so it must be short and have no password.
+  const isUsable = target && target !== hostAndPath(url) && location.length <= MAX_LOCATION_LENGTH;
+  return { key: `${status} ${location}`, status, ...(isUsable && !location.includes("@") && { location, target }) };
+}
+
+function lookOf(url: string, { status, headers }: Head, whole?: Buffer | string): Look {
+  if (status >= 400) return { key: `${status}`, status };
+  if (status >= 300) return lookOfRedirect(url, status, `${headers.location ?? ""}`);
+  const body = smallBody(whole);
+  if (!body) return { key: "", status: 0 };
+  const { pathname } = new URL(url);
+  const start = body.toString("latin1", 0, 2 * COMPARED_LENGTH);
+  const steady = (pathname === "/" ? start : start.replaceAll(pathname, "")).replace(/[\da-f]+/gi, "");
+  const hash = createHash("sha256").update(steady.slice(0, COMPARED_LENGTH), "latin1").digest("base64");
+  return { key: `${status} ${hash}`, status, body };
+}
+
+/** Writes a text of the site as a string of JavaScript that is safe to print. */
+function quote(text: string): string {
+  return JSON.stringify(text).replace(/[^ -~]/g, (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`);
+}
+
+/** Returns what an exit keeps getting, and a rule that matches it. */
+function describe({ status, location, isFollowed, body }: Look, marker: string): [string, string] {
+  if (location) {
+    const [field, value] = isFollowed ? ["url", "url"] : ["headers", "String(headers.location)"];
+    const rule = `({ ${field} }) => ${value}.split("?")[0] === ${quote(location)}`;
+    return [`a redirect to ${quote(location)} for different URLs`, rule];
+  }
+  if (!body) return [`status ${status}`, `({ status }) => status === ${status}`];
+  // Larger pages were not compared, so they may have the marker too.
+  const test = marker ? `text.length <= ${MAX_BODY_BYTES} && text.includes(${quote(marker)})` : "!text";
+  return ["the same body for different URLs", `({ status, text }) => status === ${status} && ${test}`];
+}
+
+/** Those of one site. */
+export class UnknownBlocks {
+  readonly #runs = new Recent<string, Run>(MAX_EXITS);
+  readonly #kinds = new Recent<string, Kind>(MAX_KINDS);
+  /** How many redirects have led to each host and path. */
+  readonly #targets = new Recent<string, number>(MAX_TARGETS);
+  /** The latest bodies of different kinds. We keep none until an exit gets a body twice. */
+  readonly #samples = new Recent<string, Buffer>(MAX_SAMPLES);
+  readonly #told = new Set<string>();
+  #pages = 0;
+
+  /** Takes a response that counts as good. Warns once for each status, once for a redirect and once for a body. */
+  add(exit: string, url: string, response: Head & { url: string }, body?: Buffer | string): void {
+    const lastUrl = URL.canParse(response.url) ? response.url : url;
+    if (lastUrl !== url) this.#add(exit, url, { ...lookOfRedirect(url, 302, lastUrl), isFollowed: true });
+    this.#add(exit, lastUrl, lookOf(lastUrl, response, body));
+  }
+
+  #add(exit: string, url: string, look: Look): void {
+    const { key, status, target, body } = look;
+    const redirects = this.#targets.size ? this.#targets.get(hostAndPath(url)) : undefined;
+    if (target) this.#targets.set(target, (this.#targets.get(target) ?? 0) + 1);
+    else if (redirects || (status >= 300 && status < 400)) {
+      // If many redirects lead to this URL, it may be the block page.
+      if (status === 304 || (redirects === 1 && status < 300)) this.#pages++;
+      return;
+    }
+    const { kind, length, otherPages } = this.#continueRun(exit, url, look);
+    const earlier = this.#samples.get(key);
+    if (body && (this.#samples.size || length > 1)) this.#samples.set(key, body);
+    const topic = body ? "body" : target ? "redirect" : `${status}`;
+    if (!status || this.#told.has(topic) || length < IN_A_ROW * (1 + kind.ended)) return;
+    if (this.#pages - kind.pages - otherPages < IN_A_ROW || (body && this.#isUsual(kind))) return;
+    const marker = body?.length ? this.#findMarker(body, key, earlier) : "";
+    if (marker === undefined) {
+      // No rule could tell this body from the others, so a much longer run must come before we search again.
+      kind.ended++;
+      return;
+    }
+    this.#told.add(topic);
+    const [what, rule] = describe(look, marker);
+    const start = `exit ${exit} keeps getting ${what} from ${new URL(url).hostname}, but other exits do not.`;
+    process.emitWarning(`${start} If that is a ban, set this option:\nrule: ${rule} && "Banned"`, "LeaseWarning");
+  }
+
+  #continueRun(exit: string, url: string, { key, status }: Look): Run {
+    let run = this.#runs.get(exit);
+    if (run?.kind.key !== key) {
+      if (run) run.kind.ended++;
+      const kind = this.#kinds.get(key) ?? { key, pages: 0, ended: 0 };
+      run = { kind, otherPages: this.#pages - kind.pages, length: 0, urls: [] };
+    }
+    this.#runs.set(exit, run);
+    this.#kinds.set(key, run.kind);
+    if (status < 300) {
+      this.#pages++;
+      run.kind.pages++;
+    }
+    if (status >= 400 || !run.urls.includes(url)) {
+      run.urls = [url, ...run.urls].slice(0, IN_A_ROW);
+      run.length++;
+    }
+    return run;
+  }
+
+  /** If the other exits keep getting one body too, the body that fewer exits get is taken for the block. */
+  #isUsual(kind: Kind): boolean {
+    const others = [...this.#runs.values()].map((run) => run.kind).filter((other) => other !== kind);
+    const isSteady = ({ key, pages, ended }: Kind) => this.#samples.has(key) && pages >= IN_A_ROW && !ended;
+    return others.some(isSteady) && 2 * others.length <= this.#runs.size;
+  }
+
+  /** Prefers the title, then other text, and then markup. Words with digits are left out, as they may be IDs. */
+  #findMarker(body: Buffer, key: string, earlier = body): string | undefined {
+    const others = [...this.#samples].filter(([other]) => other !== key);
+    const start = body.toString("utf8", 0, 2 * COMPARED_LENGTH);
+    const texts = [...start.matchAll(/<(?:title|h1|h2|p)\b[^<>]*>([^<]+)/gi)].map(([, text = ""]) => text);
+    return [...texts, ...start.split(/[<>]/)]
+      .flatMap((text) => text.split(/[\r\n]|(?<!\S)\S*[\d/]\S*/))
+      .map((piece) => piece.trim().slice(0, MAX_MARKER_LENGTH))
+      .filter((marker) => marker.length >= MIN_MARKER_LENGTH && earlier.includes(marker))
+      .find((marker) => !others.some(([, sample]) => sample.includes(marker)));
+  }
+}
