@@ -160,6 +160,8 @@ class _Files:
             return None
         except impit.TooManyRedirects:
             return ""
+        if getattr(response, "lease_block", None):
+            return None
         if response.status_code == 429 or 500 <= response.status_code < 600:
             raise OSError(f"the site answers {response.status_code}")
         # The client marks a request that it has given up. So the user's own rule and status codes count too.

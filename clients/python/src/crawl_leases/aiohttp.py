@@ -4,6 +4,7 @@ async with lease_session(LeaseMiddleware("eu")) as session, session.get("https:/
     page = await response.text()
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from copy import copy
@@ -21,6 +22,7 @@ from multidict import CIMultiDictProxy
 from yarl import URL
 
 from ._crawling.adapter import Adapter, Library, Options
+from ._crawling.blocks import MAX_BODY_BYTES
 from ._crawling.meter import Meter, content_length
 from ._crawling.outcome import REDIRECTS
 from ._leases.exit import Exit
@@ -29,12 +31,15 @@ from .errors import ConfigurationError
 
 #: A total timeout would include the wait for a proxy. Only `connect` ends a CONNECT that hangs.
 TIMEOUT = aiohttp.ClientTimeout(total=None, connect=180, sock_connect=30, sock_read=180)
+#: A body that has not ended so many seconds after its headers counts as a stream, and not as a possible block page.
+BODY_SECONDS = 2.0
 
 _Request = tuple[ClientRequest, ClientHandlerType]
 _Transport = tuple[URL, Exit, WeakSet[Any]]
 
 
 class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
+    dialect = "aiohttp"
     network_errors = (aiohttp.ClientConnectionError, aiohttp.ClientResponseError, aiohttp.ClientPayloadError)
 
     def __init__(self, options: Options) -> None:
@@ -72,6 +77,19 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     def head(self, response: ClientResponse) -> tuple[int, Mapping[str, str]]:
         return response.status, response.headers
+
+    async def body(self, response: ClientResponse) -> bytes | None:
+        """Any response of aiohttp may be streamed. So this only looks into the buffer, and leaves it to the program."""
+        if self._reads_body:
+            return await response.read()
+        content = response.content
+        with suppress(TimeoutError):
+            async with asyncio.timeout(BODY_SECONDS):
+                while not (content.is_eof() or content.exception()):
+                    if content.total_bytes > min(MAX_BODY_BYTES, content.get_read_buffer_limits()[1]):
+                        return None
+                    await content._wait("body")
+        return b"".join(getattr(content, "_buffer", ())) if content.is_eof() else None
 
     async def discard(self, response: ClientResponse) -> None:
         response.close()

@@ -52,6 +52,7 @@ class _Request(NamedTuple):
 
 
 class _Crawlee(Library[_Request, HttpResponse, _Transport]):
+    dialect = "crawlee"
     network_errors = (ProxyError, TimeoutError, impit.HTTPError)
 
     def __init__(self, arguments: dict[str, Any]) -> None:
@@ -75,6 +76,7 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
     async def send(self, transport: _Transport, request: _Request, meter: Meter) -> HttpResponse:
         response = await request.send(*transport)
         status, headers = self.head(response)
+        response._asked_url = request.url  # type: ignore[attr-defined]
         # impit hides its connections, so each exit is assumed to keep one.
         meter.connection(request.url, None if headers.get("connection") == "close" else transport[0])
         meter.add(BROWSER_HEADER_BYTES + len(request.url) + len(request.payload or b""))
@@ -87,6 +89,13 @@ class _Crawlee(Library[_Request, HttpResponse, _Transport]):
 
     def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
+
+    async def body(self, response: HttpResponse) -> bytes | None:
+        return None if self.is_streaming(response) else await response.read()
+
+    def final_url(self, response: Any) -> str | None:
+        url = str(response._response.url)
+        return url if url != response._asked_url and self.was_redirected(response, response._asked_url) else None
 
     async def discard(self, response: HttpResponse) -> None:
         """It has been read, or `stream` closes it."""

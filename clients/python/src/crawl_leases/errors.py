@@ -57,9 +57,12 @@ class NoProxyAvailable(ApiError):
 
 
 class PageRefused(LeaseError):
-    """The last attempt got a ban page whose status code is not an error, such as a captcha with status 200."""
+    """The last attempt got a known block page, or a ban page whose status code is not an error, such as a captcha."""
 
-    def __init__(self, url: str, status: int) -> None:
-        super().__init__(f"{url} was refused with status {status}, and no retry is left")
+    def __init__(self, url: str, status: int, block: str | None = None) -> None:
+        named = f" ({block})" if block else ""
+        super().__init__(f"{url} was refused with status {status}{named}, and no retry is left")
         self.url = url
         self.status = status
+        #: The name of the block, such as `aws-waf`. It is None if the user's rule or status codes have decided.
+        self.block = block

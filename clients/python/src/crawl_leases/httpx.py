@@ -4,6 +4,7 @@ with httpx.Client(transport=LeaseTransport("eu")) as client:
     response = client.get("https://shop.example.com/")
 """
 
+import inspect
 import ssl
 from collections.abc import AsyncIterator, Iterator, Mapping
 from datetime import timedelta
@@ -58,7 +59,16 @@ def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> 
     response.request, response.stream = request, _MeteredStream(response.stream, meter)
 
 
+def _is_streamed() -> bool:
+    """httpx does not tell its transport whether the program wants a stream. Only the client's `send` knows that."""
+    frame = inspect.currentframe()
+    while frame and (frame.f_code.co_name, frame.f_globals.get("__name__")) != ("send", "httpx._client"):
+        frame = frame.f_back
+    return frame is None or bool(frame.f_locals.get("stream", True))
+
+
 class _Httpx(Library[httpx.Request, httpx.Response, T]):
+    dialect = "httpx"
     network_errors = (httpx.NetworkError, httpx.TimeoutException, httpx.ProxyError, httpx.RemoteProtocolError)
 
     def __init__(self, verify: ssl.SSLContext | bool, http2: bool, options: Options) -> None:
@@ -97,8 +107,15 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
         _measure(request, response, meter)
         if self._reads_body:
             response.read()
-            response.elapsed = timedelta(seconds=monotonic() - started)
+        response.elapsed = timedelta(seconds=monotonic() - started)
         return response
+
+    async def body(self, response: httpx.Response) -> bytes | None:
+        if not response.is_closed and _is_streamed():
+            return None
+        started, body = monotonic(), response.read()
+        response.elapsed += timedelta(seconds=monotonic() - started)
+        return body
 
     async def discard(self, response: httpx.Response) -> None:
         response.close()
@@ -117,8 +134,15 @@ class _Async(_Httpx[httpx.AsyncHTTPTransport]):
         _measure(request, response, meter)
         if self._reads_body:
             await response.aread()
-            response.elapsed = timedelta(seconds=monotonic() - started)
+        response.elapsed = timedelta(seconds=monotonic() - started)
         return response
+
+    async def body(self, response: httpx.Response) -> bytes | None:
+        if not response.is_closed and _is_streamed():
+            return None
+        started, body = monotonic(), await response.aread()
+        response.elapsed += timedelta(seconds=monotonic() - started)
+        return body
 
     async def discard(self, response: httpx.Response) -> None:
         await response.aclose()

@@ -103,6 +103,9 @@ class _Requests(Library[_Request, Response, _Transport]):
     def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
 
+    async def body(self, response: Response) -> bytes | None:
+        return response.content if response._content_consumed else None  # type: ignore[attr-defined]
+
     async def discard(self, response: Response) -> None:
         response.close()
 

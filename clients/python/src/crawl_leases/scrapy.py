@@ -60,6 +60,8 @@ T = TypeVar("T")
 
 #: Keys in `meta`: the number of retries, and the ID of the earlier attempts.
 RETRIES, ATTEMPTS = "lease_retries", "lease_attempts"
+#: Key in `meta`: the name of the known block that the response shows.
+BLOCK = "lease_block"
 #: A request that has waited so many seconds for a proxy goes back to the scheduler, so that other sites get their turn.
 PATIENCE = 10.0
 #: The same while the spider closes.
@@ -93,7 +95,13 @@ class LeaseMiddleware:
         self._client = Client()
         self._crawl: Crawl[Request] | None = None
         self._pace = pace = _switch(crawler, "CRAWL_LEASES_PACE")
-        self._downloads = Downloads(crawler, lambda use, size: self._leases.count_soon(use, bytes=size), pace=pace)
+        has_setting = settings.get("CRAWL_LEASES_KNOWN_BLOCKS") is not None
+        self._downloads = Downloads(
+            crawler,
+            lambda use, size: self._leases.count_soon(use, bytes=size),
+            pace=pace,
+            known_blocks=_switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS") if has_setting else None,
+        )
         self._advice = Advice(crawler)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
         self._rotation = self._rotation_policy()
@@ -122,6 +130,8 @@ class LeaseMiddleware:
 
     async def process_request(self, request: Request) -> Request | None:
         self._put_back_lost_leases()
+        # The spider may have copied it from a block page.
+        request.meta.pop(BLOCK, None)
         if (earlier := self._downloads.active.get(request)) and earlier.page is None:
             return None  # A control request has its lease.
         if not self._needs_lease(request):
@@ -165,6 +175,8 @@ class LeaseMiddleware:
             )
         if outcome.result in REFUSALS:
             self._count(outcome.result)
+        if outcome.block:
+            self._count(f"block/{outcome.block}")
         page.remember(request.method, outcome, lambda: _control_request(request))
         evidence, control = download.evidence, download.control
         if evidence is None or evidence.outcome != outcome:
@@ -234,6 +246,8 @@ class LeaseMiddleware:
                 lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
                 "CRAWL_LEASES_BANNED_STATUS",
                 retries=self._retry_times,
+                raise_option=None if self._refused_pages.raises_for_blocks else SETTING,
+                dialect="scrapy",
             )
         attempts = request.meta.pop(ATTEMPTS, None)
         if page := self._scheduled.pop(attempts, None):
@@ -359,7 +373,10 @@ class LeaseMiddleware:
 
     def _check_cached(self, request: Request, response: Response, page: Page[Request], use: Use) -> Request | None:
         """The response says nothing about the exit. Returns a retry for a ban page from an earlier crawl."""
-        if "cached" not in response.flags or self._is_offline or request.meta.get(REFRESH):
+        if "cached" not in response.flags or request.meta.get(REFRESH):
+            return None
+        if self._is_offline:
+            self._mark_block(request, page, self._downloads.read(request, response, use.exit))
             return None
         outcome = self._downloads.read(request, response, use.exit)
         if outcome.result == Result.OK:
@@ -373,11 +390,22 @@ class LeaseMiddleware:
         request.meta[REFRESH] = True
         return self._reschedule(request, page)
 
+    def _mark_block(self, request: Request, page: Page[Request], outcome: Outcome) -> None:
+        """If the last response to this request is a known block page, marks it or raises PageRefused."""
+        if outcome.block:
+            request.meta[BLOCK] = outcome.block
+            # Many pages are redirected to the same block page, and the spider must hear of each one.
+            request.dont_filter |= outcome.redirect is not None
+            if self._refused_pages.raises_for_block(request, outcome):
+                raise _IgnoredPage(page.url, outcome.status or 0, outcome.block)
+
     def _may_retry(self, request: Request, page: Page[Request], outcome: Outcome) -> bool:
         return page.retries < self._retry_times and self._may_repeat(request, outcome)
 
     def _may_repeat(self, request: Request, outcome: Outcome) -> bool:
         if self._retry_times == 0 or request.meta.get("dont_retry") or self._may_have_effect(request, outcome):
+            return False
+        if outcome.is_block_url:
             return False
         return self._retries_errors or outcome.result != Result.ERROR or (outcome.was_not_sent and bool(outcome.status))
 
@@ -385,7 +413,7 @@ class LeaseMiddleware:
         """If so, RetryMiddleware decides whether the site may get a POST again."""
         if not self._pace or request.method in IDEMPOTENT or outcome.was_not_sent:
             return False
-        return outcome.result == Result.ERROR or outcome.may_be_outage
+        return outcome.result != Result.OK and not outcome.was_turned_away
 
     async def _send_control(self, request: Request, refused: Download) -> Outcome | None:
         """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
@@ -419,16 +447,20 @@ class LeaseMiddleware:
             retry.priority = priority + (1 if page.is_urgent else max(1, page.retries) * self._retry_priority)
             return retry
         request.meta.pop(REFRESH, None)
+        may_restart = not (page.is_for_program or outcome.is_block_url)
         if outcome.result == Result.OK and outcome.redirect:
             exit_works = control is not None and control.result == Result.OK and not control.redirect
             may_retry = self._may_retry(request, page, outcome) and (self._pace or not exit_works)
             self._redirects.follow(request, page, download.use, outcome.redirect, may_retry=may_retry)
-        elif origin := self._redirects.end(request, outcome):
+        elif origin := self._redirects.end(request, outcome, may_retry=may_restart):
             return origin
         if outcome.result == Result.OK:
             return None
         self._count("gave_up")
+        self._mark_block(request, page, outcome)
         if outcome.looks_like_success:
+            if outcome.block:
+                return None
             if self._refused_pages.raises_for(request):
                 raise _IgnoredPage(page.url, outcome.status or 0)
             log.warning("the spider gets the refused page %s. To call the errback instead, set %s", page.url, SETTING)

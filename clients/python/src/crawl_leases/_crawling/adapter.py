@@ -26,9 +26,10 @@ from .._leases.login import LoginSign
 from .._leases.rotation import Policy
 from .._leases.wanted import session_name, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
+from .blocks import needs_body
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, at_least, wanted_for
 from .meter import Meter
-from .outcome import REFUSALS, Outcome, Result, StatusCodes
+from .outcome import Outcome, Result, StatusCodes
 from .page import Page
 from .redirects import RedirectChain
 from .tunnel import IDLE_SECONDS, NetworkError
@@ -56,6 +57,8 @@ class Options(TypedDict, total=False):
     rule: Callable[[Any], Any] | None
     banned_status: Collection[int]
     rate_limited_status: Collection[int]
+    known_blocks: bool | None
+    raise_refused: bool | None
     retries: int
     max_leases: int
     requests_per_proxy: int | None
@@ -73,6 +76,8 @@ class Library(ABC, Generic[Request, Response, Transport]):
     blocks: ClassVar[bool] = False
     #: No response came.
     network_errors: ClassVar[tuple[type[Exception], ...]]
+    #: The library for which the warning about an unknown block prints a rule.
+    dialect: ClassVar[str] = "requests"
 
     @abstractmethod
     def open(self, use: Use) -> Transport: ...
@@ -97,6 +102,18 @@ class Library(ABC, Generic[Request, Response, Transport]):
     @abstractmethod
     def was_not_sent(self, error: Exception) -> bool:
         """Whether the site cannot have got the request."""
+
+    async def body(self, response: Response) -> bytes | None:
+        """Returns the whole decompressed body, which may be a block page, unless the program streams it."""
+        return None
+
+    def mark(self, response: Response, block: str | None) -> None:
+        """The program gets this response, and `block` is the name of the known block that it shows."""
+        response.lease_block = block  # type: ignore[attr-defined]
+
+    def final_url(self, response: Response) -> str | None:
+        """Returns where the redirects have ended, if `send` has followed any."""
+        return None
 
     def was_redirected(self, response: Response | Exception, url: str) -> bool:
         """Whether `send` has followed a redirect from this URL."""
@@ -135,8 +152,10 @@ class Adapter(Generic[Request, Response, Transport]):
         *,
         session: str | int | None = None,
         rule: Callable[[Response], Any] | None = None,
-        banned_status: Collection[int] = (403,),
-        rate_limited_status: Collection[int] = (429,),
+        banned_status: Collection[int] | None = None,
+        rate_limited_status: Collection[int] | None = None,
+        known_blocks: bool | None = None,
+        raise_refused: bool | None = None,
         retries: int = 5,
         max_leases: int | None = None,
         requests_per_proxy: int | None = None,
@@ -150,11 +169,13 @@ class Adapter(Generic[Request, Response, Transport]):
         self._pool = pool
         self._session = session_name(session)
         self._rule = rule
-        self._codes = StatusCodes(
-            {at_least(100, "each banned_status", code) for code in banned_status},
-            {at_least(100, "each rate_limited_status", code) for code in rate_limited_status},
-            switch("pace", pace),
+        self.codes = StatusCodes.of(
+            _status_codes("banned_status", banned_status),
+            _status_codes("rate_limited_status", rate_limited_status),
+            paces=switch("pace", pace),
+            known_blocks=None if known_blocks is None else switch("known_blocks", known_blocks),
         )
+        self._raises = None if raise_refused is None else switch("raise_refused", raise_refused)
         self._retries = at_least(0, "retries", retries)
         if requests_per_proxy is not None:
             at_least(1, "requests_per_proxy", requests_per_proxy)
@@ -206,19 +227,28 @@ class Adapter(Generic[Request, Response, Transport]):
                     break
                 page, call = chain.next
             await self._discard(response)
-        if outcome.result != Result.OK:
+        raises = self._raises_for(outcome)
+        # A program that answers a challenge with a status such as 200 may then ask its library for a retry.
+        if raises or (outcome.result != Result.OK and not (outcome.block and outcome.looks_like_success)):
             on_give_up()
         if isinstance(response, Exception):
             raise response
-        if outcome.result != Result.OK and outcome.looks_like_success:
+        if raises:
             await self._discard(response)
-            raise PageRefused(page.url, outcome.status or 0)
+            raise PageRefused(page.url, outcome.status or 0, outcome.block)
+        self._library.mark(response, outcome.block)
         if chain and not outcome.redirect:
             chain.end(outcome)
         if chain and call is not own:
             chain.forget(own)
             self._library.replace_request(request, call.request, response)
         return response
+
+    def _raises_for(self, outcome: Outcome) -> bool:
+        """Programs from before `raise_refused` expect PageRefused only for the pages that they call bans themselves."""
+        if outcome.block:
+            return bool(self._raises)
+        return outcome.result != Result.OK and outcome.looks_like_success and self._raises is not False
 
     def _location(self, call: _Call, response: Any) -> str:
         return urljoin(call.url, self._library.head(response)[1]["location"])
@@ -239,7 +269,7 @@ class Adapter(Generic[Request, Response, Transport]):
                 outcome = await self._result(page.check_proxy(use, outcome))
             if outcome.is_proxy_at_fault or (outcome.no_tunnel and use.member.backoff.is_failing):
                 await self._close_idle_routes()
-            may_repeat = self._retries > 0 and is_safe and call.can_resend
+            may_repeat = self._retries > 0 and is_safe and call.can_resend and not outcome.is_block_url
             may_retry = may_repeat and page.retries < self._retries
             evidence, control_request = page.observe(use, method, outcome, may_retry=may_retry, may_repeat=may_repeat)
             control = None
@@ -270,7 +300,7 @@ class Adapter(Generic[Request, Response, Transport]):
             return False
         if isinstance(response, Exception):
             return outcome.was_not_sent or self._library.was_not_sent(response)
-        return outcome.was_not_sent or (outcome.result in REFUSALS and not outcome.may_be_outage)
+        return outcome.was_not_sent or outcome.was_turned_away
 
     @property
     def _patience(self) -> float:
@@ -285,6 +315,8 @@ class Adapter(Generic[Request, Response, Transport]):
                     LeaseManager(self._client.api(), *self._limits, rotation=self._rotation),
                     retries=self._retries,
                     patience=self._patience,
+                    raise_option=None if self._raises else "raise_refused=True",
+                    dialect=self._library.dialect,
                 )
             return self._crawls[os.getpid()]
 
@@ -327,6 +359,7 @@ class Adapter(Generic[Request, Response, Transport]):
             response = await self._library.send(route.transport, request, meter)
             with self._lock:
                 route.responses.add(response)
+            body = await self._body(response) if has_body else None
         except self._library.network_errors as error:
             response = error
         except Exception as error:
@@ -336,14 +369,25 @@ class Adapter(Generic[Request, Response, Transport]):
             with self._lock:
                 route.requests -= 1
         if isinstance(response, Exception):
-            return response, self._codes.read_error(NetworkError(response), use.exit)
+            return response, self.codes.read_error(NetworkError(response), use.exit)
         try:
             ruling = self._rule(response) if self._rule and has_body else None
             if inspect.isawaitable(ruling) and not self._library.blocks:
                 ruling = await ruling
-            outcome = self._codes.read_response(url, *self._library.head(response), ruling, use.exit)
+            status, headers = self._library.head(response)
+            final_url = self._library.final_url(response)
+            outcome = self.codes.read_response(url, status, headers, ruling, use.exit, body=body, final_url=final_url)
             route.last_used = route.last_used if outcome.no_tunnel else monotonic()
             return response, outcome
+        except BaseException:
+            await self._discard(response)
+            raise
+
+    async def _body(self, response: Response) -> bytes | None:
+        if not (self.codes.known_blocks and needs_body(*self._library.head(response))):
+            return None
+        try:
+            return await self._library.body(response)
         except BaseException:
             await self._discard(response)
             raise
@@ -382,6 +426,10 @@ class Adapter(Generic[Request, Response, Transport]):
     async def _discard(self, response: Response | Exception | None) -> None:
         if response is not None and not isinstance(response, Exception):
             await self._library.discard(response)
+
+
+def _status_codes(option: str, codes: Collection[int] | None) -> set[int] | None:
+    return None if codes is None else {at_least(100, f"each {option}", code) for code in codes}
 
 
 def _claim_redirect(crawl: object, page: Page[Any], method: str) -> RedirectChain[_Call] | None:

@@ -18,11 +18,12 @@ from .._leases.lease_manager import LeaseManager
 from .._leases.lease_set import Use
 from .._leases.wanted import Wanted
 from ..errors import ConfigurationError
-from .odd_status import OddStatuses
+from .block_news import BlockNews
 from .outcome import Evidence, Outcome, Result, Verdict
 from .rule.attempt import DEFAULT_RETRIES, RETRY_DEADLINE
 from .rule.host import Host
 from .site_record import SiteRecord, Streak
+from .unknown_blocks import UnknownBlocks
 
 log = logging.getLogger("crawl_leases")
 
@@ -89,9 +90,10 @@ class Site(Warnings):
     host: Host
     #: When the server was last told that the host fails.
     reported_at: float = -math.inf
+    blocks: BlockNews = field(default_factory=BlockNews)
     #: Only for a crawl without pacing.
     record: SiteRecord = field(default_factory=SiteRecord)
-    statuses: OddStatuses = field(default_factory=OddStatuses)
+    unknown_blocks: UnknownBlocks = field(default_factory=UnknownBlocks)
     #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
     left: FailedAttempt | None = None
     #: By pool: when a page last came through an ordinary lease, and when a fallback first worked after it fell silent.
@@ -115,6 +117,8 @@ class Crawl(Generic[R]):
         *,
         retries: int = DEFAULT_RETRIES,
         patience: float = math.inf,
+        raise_option: str | None = None,
+        dialect: str = "requests",
     ) -> None:
         """`patience` is the time for which the program wants to wait for an exit that the site accepts."""
         self.retries, self.patience = retries, patience
@@ -125,6 +129,10 @@ class Crawl(Generic[R]):
         self.on_verdict = on_verdict
         #: The name by which the user sets the status codes of bans.
         self.banned_status_option = banned_status_option
+        #: The setting that would raise PageRefused for block pages. It is None if the user has turned that on.
+        self.raise_option = raise_option
+        #: The library for which the warning about an unknown block prints a rule.
+        self.dialect = dialect
         self.lock = _background.lock()
         self._sites: OrderedDict[object, Site] = OrderedDict()
         self._good: OrderedDict[object, deque[GoodPage[R]]] = OrderedDict()

@@ -6,15 +6,20 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
+from http import HTTPStatus
 from urllib.parse import urljoin, urlsplit
 
 from .._leases.exit import Exit
 from .._leases.pace import MAX_PAUSE
 from ..errors import ConfigurationError
+from .blocks import Helps, find_block
 from .tunnel import PROXY_FAULTS, NetworkError, build_head, names_proxy, quote_answer
+from .unknown_blocks import Look, look_of
 
 MAX_RETRY_AFTER = 86_400
 REDIRECTS = (301, 302, 303, 307, 308)
+#: The status codes of a ban and of a rate limit, unless the user sets others.
+BANNED_STATUS, RATE_LIMITED_STATUS = 403, 429
 
 
 class Result(StrEnum):
@@ -55,12 +60,27 @@ class Outcome:
     no_tunnel: bool = False
     #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
     is_proxy_at_fault: bool = False
+    #: The name of the known block that the response shows. The result is then BANNED.
+    block: str | None = None
+    #: Whether only a browser can pass that block.
+    is_challenge: bool = False
+    #: Whether the request has followed the redirect of that block, so that no retry can get another response.
+    is_block_url: bool = False
     #: What happened, for messages. It is short, escaped and without the password.
     answer: str = field(default="", compare=False)
+    #: What a response whose result is OK looks like, in case it is an unknown block.
+    look: Look | None = field(default=None, compare=False, repr=False)
 
     @property
     def is_rate_limit(self) -> bool:
         return self.result == Result.RATE_LIMITED and not self.may_be_outage
+
+    @property
+    def was_turned_away(self) -> bool:
+        """Whether a POST may be sent again. A wrong match must not make the site carry one out twice."""
+        if self.block:
+            return self.status in (BANNED_STATUS, RATE_LIMITED_STATUS)
+        return self.result in REFUSALS and not self.may_be_outage
 
     @property
     def is_overload(self) -> bool:
@@ -103,6 +123,29 @@ class StatusCodes:
     rate_limited: Collection[int]
     #: Whether a 5xx over HTTPS may be a refusal. Only pauses can show that.
     paces: bool = False
+    #: Whether to recognise known blocks, and the status codes whose meaning the user has set, so that none is one.
+    known_blocks: bool = False
+    explicit: Collection[int] = ()
+
+    @classmethod
+    def of(
+        cls,
+        banned: Collection[int] | None,
+        rate_limited: Collection[int] | None,
+        *,
+        paces: bool,
+        known_blocks: bool | None,
+    ) -> "StatusCodes":
+        """None stands for a setting that the user has left out."""
+        if known_blocks and not paces:
+            raise ConfigurationError(
+                "known blocks are recognised only with pacing: leave out either known_blocks=True or pace=False (in "
+                "Scrapy, CRAWL_LEASES_KNOWN_BLOCKS or CRAWL_LEASES_PACE)"
+            )
+        lists = {BANNED_STATUS: banned, RATE_LIMITED_STATUS: rate_limited}
+        explicit = {code for usual, codes in lists.items() if codes is not None for code in (usual, *codes)}
+        banned, rate_limited = ({usual} if codes is None else codes for usual, codes in lists.items())
+        return cls(banned, rate_limited, paces, paces and known_blocks is not False, explicit)
 
     def read(
         self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
@@ -135,11 +178,38 @@ class StatusCodes:
         is_from_site = result == Result.ERROR and has_tls and status != 407 and not ruling
         return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site, answer=f"status {status}")
 
-    def read_response(self, url: str, status: int, headers: Mapping[str, str], ruling: object, exit: Exit) -> Outcome:
-        """Also tells a proxy's own page from one of the site. The names of `headers` are in lower case or ignore it."""
+    def read_response(
+        self,
+        url: str,
+        status: int,
+        headers: Mapping[str, str],
+        ruling: object,
+        exit: Exit,
+        *,
+        body: bytes | None = None,
+        final_url: str | None = None,
+    ) -> Outcome:
+        """Also recognises known blocks and a proxy's own page. The names of `headers` are in lower case or ignore it.
+
+        `body` is whole and decompressed. `final_url` is set if the library has already followed a redirect.
+        """
         outcome = self.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
+        if self._may_be_block(url, status, headers, ruling):
+            block, target = find_block(status, headers, body), final_url or (url if status >= 400 else None)
+            redirect = find_block(HTTPStatus.FOUND, {"location": target}) if target else None
+            if found := block or redirect:
+                return Outcome(
+                    Result.BANNED,
+                    status,
+                    redirect=outcome.redirect,
+                    block=found.name,
+                    is_challenge=found.helps is Helps.BROWSER,
+                    is_block_url=redirect is not None and final_url is None,
+                    answer=f"status {status}, {found.name}",
+                )
         if not self._is_from_proxy(url, status, headers, ruling):
-            return outcome
+            is_ok = outcome.result == Result.OK
+            return replace(outcome, look=look_of(url, status, headers, body)) if is_ok else outcome
         answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
         if not self.paces:
             return replace(outcome, answer=answer)
@@ -151,6 +221,11 @@ class StatusCodes:
         if not self.paces or (error.head is None and not error.is_unreachable):
             return outcome
         return replace(outcome, no_tunnel=True, is_proxy_at_fault=error.is_unreachable or error.status in PROXY_FAULTS)
+
+    def _may_be_block(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
+        if not self.known_blocks or ruling or status in self.explicit or status == 407:
+            return False
+        return not (status >= 400 and url.startswith("http:") and names_proxy(headers))
 
     def _is_from_proxy(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
         if status < 400 or not url.startswith("http:"):

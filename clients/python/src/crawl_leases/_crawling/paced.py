@@ -12,6 +12,7 @@ from typing import Generic
 from .._leases.lease_manager import FEW_SITES
 from .._leases.lease_set import Use
 from .._leases.pace import Refusal
+from .block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES
 from .crawl import WARN_AFTER, FailedAttempt, R
 from .outcome import Evidence, Outcome, Result, Verdict
 from .page_state import PageState
@@ -23,6 +24,8 @@ from .rule.retry import Decision, Owner, Retries
 REPORTED_FAILURES, REPORT_SECONDS = 16, 10.0
 #: A retry that waits for up to so many seconds still comes before new pages.
 URGENT_SECONDS = 3.0
+#: Every exit counts as blocked after so many seconds without a page. Block pages come sooner than good ones.
+BLOCKED_SECONDS = 10.0
 
 _KINDS = {Result.OK: Kind.OK, Result.BANNED: Kind.FORBIDDEN, Result.RATE_LIMITED: Kind.RATE_LIMITED}
 _VERDICTS = {
@@ -92,7 +95,9 @@ class PacedRule(Generic[R]):
         self._failures[attempt] = failure
         decision = self._retries.fail(host, use.member.backoff, attempt, tested)
         use.leases.is_failing = host.streak.failures >= IN_A_ROW
-        decision = self._keep_login(use, outcome, decision)
+        page.is_for_program = attempt.is_for_program
+        if not page.is_for_program:
+            decision = self._await_answer(use, outcome, self._keep_login(use, outcome, decision))
         if decision.pauses_exit:
             self._pause(failure)
         self._tell(use, control if control and decision.owner is Owner.PROXY else outcome, decision)
@@ -124,6 +129,8 @@ class PacedRule(Generic[R]):
             max(self._ended, use.started),
             outcome.status,
             outcome.retry_after or 0,
+            is_block=outcome.block is not None,
+            is_challenge=outcome.is_challenge,
             is_gateway=not use.exit.is_fixed,
             has_session=page.wanted.session is not None,
             has_login=use.has_login,
@@ -148,6 +155,14 @@ class PacedRule(Generic[R]):
         page.may_stay = False
         return replace(decision, delay=0.0, falls_back=False)
 
+    def _await_answer(self, use: Use, outcome: Outcome, decision: Decision) -> Decision:
+        """If the program gets a challenge as its last response, its next requests use that exit."""
+        gets_response = self._page.crawl.raise_option and decision.delay is None and not decision.falls_back
+        if not (outcome.is_challenge and gets_response) or self._page.is_robots_txt or use.leases.kept is not None:
+            return decision
+        use.leases.login.await_answer(use.member, use.exit)
+        return replace(decision, leaves_exit=False)
+
     def _pause(self, failure: FailedAttempt) -> None:
         page, outcome = self._page, failure.evidence.outcome
         refusal = Refusal(
@@ -159,6 +174,7 @@ class PacedRule(Generic[R]):
             worked_from=page.site.host.worked_from,
             on_cooldown=partial(page.crawl.on_verdict, Verdict.BANNED_EXIT),
             may_move=not failure.use.has_login,
+            block=outcome.block,
         )
         page.crawl.leases.pause_soon(failure.use, refusal)
 
@@ -167,29 +183,50 @@ class PacedRule(Generic[R]):
         page, site, now = self._page, self._page.site, monotonic()
         verdict, reason = _VERDICTS[decision.owner]
         reason = reason if page.may_repeat else "this request may not be repeated"
+        reason = "the crawl keeps this exit" if page.is_for_program else reason
         page.has_fallback = decision.falls_back
         page.log(verdict, use, outcome, reason, gives_up=decision.delay is None)
-        is_reported = False
+        is_reported = is_blocked = False
         if decision.owner is Owner.PROXY:
             is_reported = use.member.backoff.is_failing
             if is_reported or outcome.is_proxy_at_fault:
                 message = "requests for %s fail at a proxy, such as %s: %s"
                 page.crawl.warnings.warn(message, page.hostname, use.exit.name, outcome.answer)
+        elif outcome.block:
+            is_blocked = self._warn_of_block(outcome.block, decision)
         elif decision.owner is not Owner.PAGE:
             self._warn_of_host(outcome)
-        if decision.owner is Owner.HOST:
-            if decision.delay is None and not site.host.has_worked:
-                page.crawl.count_dead_host(site)
-            is_due = site.host.is_open and now >= site.reported_at + REPORT_SECONDS
-            if is_reported := is_due and site.host.streak.failures >= REPORTED_FAILURES:
-                site.reported_at = now
+        if decision.owner is Owner.HOST and decision.delay is None and not site.host.has_worked:
+            page.crawl.count_dead_host(site)
+        has_failed_often = site.host.is_open and site.host.streak.failures >= REPORTED_FAILURES
+        fails = is_blocked if outcome.block else decision.owner is Owner.HOST and has_failed_often
+        if fails and now >= site.reported_at + REPORT_SECONDS:
+            is_reported, site.reported_at = True, now
         failure = {"owner": decision.owner, "host": page.hostname, "answer": outcome.answer}
+        if is_blocked:
+            failure |= {"owner": Owner.HOST, "block": outcome.block}
         report = {"result": "OK"} | ({"failure": failure} if is_reported and use.exit.has_full_counts else {})
         if decision.leaves_exit:
             # This starts no cooldown.
             page.crawl.leases.replace_soon(use, report)
         elif "failure" in report:
             page.crawl.leases.report_soon(use, report)
+
+    def _warn_of_block(self, name: str, decision: Decision) -> bool:
+        """Returns whether every exit is blocked."""
+        page, host = self._page, self._page.site.host
+        is_lost = decision.owner is Owner.HOST and decision.delay is None
+        has_lasted = host.streak.failures >= IN_A_ROW and host.streak.time.seconds >= BLOCKED_SECONDS
+        if page.is_for_program:
+            situation = KEPT_EXIT
+        elif decision.owner is Owner.PAGE and not page.is_robots_txt:
+            situation = SOME_PAGES
+        elif is_lost or has_lasted:
+            situation = EVERY_EXIT_AFTER_PAGES if host.has_served_page else EVERY_EXIT
+        else:
+            return False
+        page.site.blocks.warn(page.hostname, name, situation, page.crawl.raise_option)
+        return situation not in (KEPT_EXIT, SOME_PAGES)
 
     def _warn_of_host(self, outcome: Outcome) -> None:
         page, host = self._page, self._page.site.host

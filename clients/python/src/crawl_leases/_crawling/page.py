@@ -218,6 +218,8 @@ class Page(PageState[R]):
         """A rate limit or an error says nothing about a page, unless requests are redirected there."""
         if use.pacer is None:
             return outcome.result != Result.ERROR
+        if outcome.is_challenge:
+            return False  # The answer to a challenge is redirected back to its page.
         if self.was_redirected:
             return outcome.status is not None and not outcome.no_tunnel
         return outcome.result in (Result.OK, Result.BANNED)
@@ -227,6 +229,7 @@ class Page(PageState[R]):
         if self.fallback.pools:
             return self._decide_in_fallback(use, evidence)
         with self.crawl.lock:
+            self._report_block(use, evidence.outcome)
             if is_ban_by_redirect(evidence, control):
                 self.site.warn(
                     'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '
@@ -238,7 +241,7 @@ class Page(PageState[R]):
             elif control is not None and use.pacer is not None and control.redirect == self.host_and_path:
                 # A page that worked before now leads here, too.
                 control = evidence.outcome
-            _update_login(use, control or evidence.outcome, sign)
+            _update_login(use, control or evidence.outcome, sign, has_page=self.site.host.has_served_page)
             requests = [outcome.counted_as for outcome in (evidence.outcome, control) if outcome]
             # These come first, so that they go with the reports that they cause.
             if refusals := requests.count("refusals"):
@@ -267,6 +270,7 @@ class Page(PageState[R]):
         if counted is None:
             self.crawl.leases.count_soon(use, **{outcome.counted_as: 1})
         with self.crawl.lock:
+            self._report_block(use, outcome)
             if outcome.result != Result.OK:
                 tries_again = self.fallback.fail(use, outcome, may_repeat=self.may_repeat)
             elif outcome.is_served and not evidence.redirects_to_refusal:
@@ -275,6 +279,11 @@ class Page(PageState[R]):
             _update_history(use, evidence, None)
         self.crawl.leases.put_back_soon(use, counted, ends_retries=not tries_again)
         return tries_again
+
+    def _report_block(self, use: Use, outcome: Outcome) -> None:
+        """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""
+        if outcome.block and use.exit.has_full_counts and self.site.blocks.take_report(use.exit.name, outcome.block):
+            self.crawl.leases.report_soon(use, {"result": "OK", "block": outcome.block})
 
     def _fail(self, use: Use, evidence: Evidence, control: Outcome | None) -> tuple[str | None, bool]:
         """Returns what the attempt counts as for its proxy, and whether to try again."""
@@ -310,15 +319,12 @@ class Page(PageState[R]):
 
     def _succeed(self, use: Use, evidence: Evidence) -> bool:
         """Returns whether this clears an exit that was suspected of a ban."""
-        outcome = evidence.outcome
+        outcome, crawl, exit = evidence.outcome, self.crawl, use.exit.name
+        if suspicion := self.site.unknown_blocks.add(exit, self.url, outcome.look):
+            target = self.wanted.target or ""
+            log.warning("%s", suspicion.warning(exit, target, crawl.banned_status_option, crawl.dialect))
         if evidence.redirects_to_refusal and use.pacer is not None:
             return False  # Only the end of the redirect shows whether the host works.
-        site, exit, status = self.site, use.exit.name, outcome.status or 0
-        if site.statuses.add(exit, status):
-            log.warning(
-                "%s keeps getting status %d from %s, but other exits do not. If that is a ban, add %d to %s",
-                *(exit, status, self.wanted.target, status, self.crawl.banned_status_option),
-            )
         if outcome.is_served:
             self.fallback.note_success(use)
         self._paced.succeed(use, outcome)
@@ -330,11 +336,15 @@ def _clears_exit(failure: FailedAttempt) -> bool:
     return failure.control == Result.OK and is_judged and failure.evidence.page_was_refused
 
 
-def _update_login(use: Use, last: Outcome, sign: LoginSign) -> None:
+def _update_login(use: Use, last: Outcome, sign: LoginSign, *, has_page: bool) -> None:
+    """`has_page` says that the host has served more than robots.txt, which may set a cookie for a blocked exit."""
     if last.result == Result.OK:
         use.leases.login.succeed(use.member, use.exit, sign)
-    elif use.has_login:
+    elif use.has_login and not last.is_challenge:
         use.leases.login.fail(use.started, is_overload=last.is_overload)
+    elif use.has_login and not (use.history.has_worked and has_page):
+        # This exit has never had a pass, so the crawl loses nothing if it tries others.
+        use.leases.login.forget_exit()
 
 
 def _update_history(use: Use, evidence: Evidence, control: Outcome | None) -> None:

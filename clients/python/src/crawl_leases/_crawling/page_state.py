@@ -50,6 +50,8 @@ class PageState(Generic[R]):
         self.has_fallback = False
         #: Whether its last attempt has needed a control request that the library cannot send.
         self.lacks_control = False
+        #: Whether the program gets its challenge without a retry, because the crawl keeps the exit.
+        self.is_for_program = False
         #: The page of the last control request.
         self.control: GoodPage[R] | None = None
 
@@ -64,7 +66,9 @@ class PageState(Generic[R]):
         # The rule for failures logs its own warnings, at most once a minute.
         is_routine = verdict is Verdict.UNDECIDED or (use.pacer is not None and verdict is not Verdict.BAD_PAGE)
         level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO
-        if outcome.status is None or outcome.no_tunnel:
+        if gives_up and outcome.block and (verdict is Verdict.FAILING_HOST or self.is_for_program):
+            level = logging.INFO  # One warning names the block for all pages.
+        if outcome.status is None or outcome.no_tunnel or outcome.block:
             reason = f"{outcome.answer}; {reason}"
         response, ending = outcome.status or "no response", "; giving up" if gives_up else ""
         log.log(level, "%s: %s from %s through %s: %s%s", verdict, response, self.url, use.exit.name, reason, ending)

@@ -7,6 +7,7 @@ import logging
 import math
 from collections.abc import Mapping
 from enum import Enum, auto
+from time import monotonic
 from typing import Any
 
 from .exit import Exit
@@ -18,6 +19,8 @@ log = logging.getLogger("crawl_leases")
 #: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if the site is only
 #: overloaded. The longer time is that after which the server moves a session.
 PATIENCE, OVERLOAD_PATIENCE = 5.0, MAX_PAUSE
+#: A program that has got a challenge has so many seconds to answer it through the same exit.
+ANSWER_SECONDS = 120.0
 
 
 class LoginSign(Enum):
@@ -46,11 +49,12 @@ class Login:
         self.has_posted = False
         self._own: tuple[Member, Exit] | None = None
         self._failing_since = math.inf
+        self._answers_until = -math.inf
 
     @property
     def member(self) -> Member | None:
         """The lease that has the exit of the login."""
-        if self.sign is LoginSign.NONE or (own := self._own) is None:
+        if (own := self._own) is None or (self.sign is LoginSign.NONE and monotonic() > self._answers_until):
             return None
         member, exit = own
         return member if member.holding.has_exit(exit) else None
@@ -61,6 +65,10 @@ class Login:
         if self.sign is not LoginSign.SENT:
             self._was_ignored |= self.sign is LoginSign.POSSIBLE
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
+
+    def await_answer(self, member: Member, exit: Exit) -> None:
+        """The program gets the challenge of this exit. A pass works like a login, but has no cookie yet."""
+        self._own, self._failing_since, self._answers_until = (member, exit), math.inf, monotonic() + ANSWER_SECONDS
 
     def fail(self, started: float, *, is_overload: bool) -> None:
         """A request through the exit of the login has failed."""
@@ -75,4 +83,7 @@ class Login:
             log.warning(
                 "this crawl leaves %s, which keeps failing. If it has logged in, it may have to log in again", name
             )
-        self._own = None
+        self.forget_exit()
+
+    def forget_exit(self) -> None:
+        self._own, self._answers_until = None, -math.inf

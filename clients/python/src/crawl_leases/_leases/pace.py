@@ -44,6 +44,8 @@ class Refusal:
     on_cooldown: Callable[[], None] = lambda: None
     #: Whether the server may give the lease another exit during the pause.
     may_move: bool = True
+    #: The name of the known block that the site has answered with.
+    block: str | None = None
 
     @property
     def asked(self) -> int:
@@ -283,6 +285,7 @@ class Timekeeper:
         # A program that holds one lease keeps its exit for one pause.
         counts["mayMove"] = refusal.may_move and (refusal.is_unexplained is not None or self.refusals_in_a_row > 1)
         fields = {"result": "RateLimited", "httpStatus": refusal.status, "retryAfterSeconds": refusal.retry_after}
+        fields["block"] = refusal.block
         return {name: value for name, value in fields.items() if value is not None} | {"pace": counts}
 
     def report_failed(self, now: float) -> None:

@@ -16,6 +16,8 @@ from scrapy.downloadermiddlewares.httpcompression import HttpCompressionMiddlewa
 from scrapy.http import Response
 from scrapy.utils.misc import load_object
 
+from .._browser.documents import may_pass
+from .._crawling.blocks import decompress, needs_body
 from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
 from .._crawling.outcome import Evidence, Outcome, Result, StatusCodes
 from .._crawling.page import Page
@@ -23,7 +25,7 @@ from .._crawling.tunnel import NetworkError
 from .._leases.exit import Exit
 from .._leases.lease_set import Use
 from .browser import BrowserContexts
-from .handlers import Handlers
+from .handlers import Handlers, curl_bytes, curl_meta
 from .slots import SLOT, Place, Slots
 
 #: Key in `meta`. It also marks requests whose proxy is ours: Scrapy copies `meta` when it retries and redirects.
@@ -69,18 +71,20 @@ class Download:
 
 
 class Downloads:
-    def __init__(self, crawler: Crawler, count_bytes: Callable[[Use, int], None], *, pace: bool) -> None:
+    def __init__(
+        self, crawler: Crawler, count_bytes: Callable[[Use, int], None], *, pace: bool, known_blocks: bool | None
+    ) -> None:
         self._count_bytes = count_bytes
         settings = crawler.settings
         self.handlers = Handlers(crawler)
-        self.contexts = BrowserContexts(settings)
+        self.contexts = BrowserContexts(settings, self._may_pass)
         self.slots = Slots(crawler)
         self.active: dict[Request, Download] = {}
-        self._codes = StatusCodes(
-            set(map(int, settings.getlist("CRAWL_LEASES_BANNED_STATUS", [403]))),
-            set(map(int, settings.getlist("CRAWL_LEASES_RATE_LIMITED_STATUS", [429]))),
-            pace,
+        banned, rate_limited = (
+            set(map(int, settings.getlist(name))) if name in settings else None
+            for name in ("CRAWL_LEASES_BANNED_STATUS", "CRAWL_LEASES_RATE_LIMITED_STATUS")
         )
+        self._codes = StatusCodes.of(banned, rate_limited, paces=pace, known_blocks=known_blocks)
         rule = settings.get("CRAWL_LEASES_RULE")
         self._rule: Callable[[Response], object] | None = load_object(rule) if rule else None
         decompresses = rule and settings.getbool("COMPRESSION_ENABLED")
@@ -121,9 +125,15 @@ class Downloads:
         ruling = None
         if self._rule is not None and response.status not in (304, 407):
             ruling = self._rule(_decompress(self._decompression_for_rule, request, response.replace(request=request)))
-        names = response.headers if ruling or response.status >= 300 else ()
-        headers = {name.decode("latin-1").lower(): (response.headers[name] or b"").decode("latin-1") for name in names}
-        return self._codes.read_response(request.url, response.status, headers, ruling, exit)
+        fields = dict.items(response.headers)
+        headers = {name.decode("latin-1").lower(): values[-1].decode("latin-1") for name, values in fields if values}
+        body = None
+        if self._codes.known_blocks and needs_body(response.status, headers):
+            # Scrapy's own middleware decompresses it only later.
+            body = decompress(response.body, headers.get("content-encoding"))
+        # A browser follows redirects itself.
+        end = response.url if "playwright" in response.flags and response.url != request.url else None
+        return self._codes.read_response(request.url, response.status, headers, ruling, exit, body=body, final_url=end)
 
     def read_error(self, download: Download, error: Exception) -> Outcome:
         return self._codes.read_error(NetworkError(error), download.use.exit)
@@ -138,6 +148,12 @@ class Downloads:
     def decompress(self, request: Request, response: Response) -> Response:
         """With a rule, the following middlewares get the body that the rule has read."""
         return _decompress(self._decompression, request, response)
+
+    def _may_pass(self, request: Request, response: Response) -> bool:
+        # If the rule raises an exception, it does so again when the response is judged.
+        with suppress(Exception):
+            return may_pass(self.read(request, response, self.active[request].use.exit))
+        return False
 
     def _add_login(self, request: Request) -> None:
         if (download := self.active.get(request)) is None:
@@ -157,7 +173,9 @@ class Downloads:
             # A browser would send the header to the site.
             download.override(request, self.contexts.enter(download.browser, request, download.use))
             return
-        if authorization := self._authorization(exit):
+        if self.handlers.uses_curl(request):
+            download.override(request, curl_meta(request, exit))
+        elif authorization := self._authorization(exit):
             request.headers["Proxy-Authorization"] = authorization
         if exit.proxy_uid in self._without_keep_alive:
             request.headers["Connection"] = "close"
@@ -172,7 +190,8 @@ class Downloads:
             headers = [*dict.items(request.headers), *dict.items(response.headers)]
             size = header_bytes((name, value) for name, values in headers for value in values)
             size += FRAMING_BYTES + len(request.url) + len(request.body)
-            self._count_bytes(download.use, size + (0 if download.has_counted_body else len(response.body)))
+            size += 0 if download.has_counted_body else len(response.body)
+            self._count_bytes(download.use, curl_bytes(request, response) or size)
             self._record_outcome(download, request, response)
 
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:

@@ -67,13 +67,13 @@ class Redirects:
         origin = self._origin(request)
         return self._retry(origin, _urls(request), outcome) if origin and origin.chain.may_restart(outcome) else None
 
-    def end(self, request: Request, outcome: Outcome) -> Request | None:
+    def end(self, request: Request, outcome: Outcome, *, may_retry: bool = True) -> Request | None:
         """This is the last response to the request. Returns the retry that takes its place, if there is one."""
         is_refused, origin = outcome.result in REFUSALS, self._origin(request)
         if not is_refused and not self._dead_ends and ORIGIN not in request.meta:
             return None
         key, urls = request.meta.pop(ORIGIN, ""), _urls(request)
-        retry = self._retry(origin, urls, outcome) if origin and origin.may_retry and is_refused else None
+        retry = self._retry(origin, urls, outcome) if origin and origin.may_retry and may_retry and is_refused else None
         if origin and not retry:
             del self._origins[key]
             if origin.chain.end(outcome):

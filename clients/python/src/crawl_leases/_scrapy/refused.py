@@ -1,4 +1,4 @@
-"""Decides who gets a ban page with a status below 400 when no retry is left: the callback or the errback.
+"""Decides who gets a known block page, or a ban page with a status below 400, in the end: callback or errback.
 
 Spiders for version 0.1.0 expect the page in the callback, and those for 0.2.0 expect PageRefused in the errback.
 """
@@ -11,6 +11,7 @@ from scrapy import Request
 from scrapy.crawler import Crawler
 from scrapy.http.request import NO_CALLBACK
 
+from .._crawling.outcome import Outcome
 from ..errors import PageRefused
 
 log = logging.getLogger("crawl_leases")
@@ -23,6 +24,16 @@ class RefusedPages:
         self._crawler = crawler
         self._setting = None if crawler.settings.get(SETTING) is None else crawler.settings.getbool(SETTING)
         self._has_warned = False
+
+    @property
+    def raises_for_blocks(self) -> bool:
+        return bool(self._setting)
+
+    def raises_for_block(self, request: Request, outcome: Outcome) -> bool:
+        """A spider from before the table of known blocks may answer challenges, so only the setting keeps them away."""
+        if outcome.looks_like_success and request.callback is NO_CALLBACK:
+            return self.raises_for(request)
+        return self.raises_for_blocks
 
     def raises_for(self, request: Request) -> bool:
         """Whether the request fails with PageRefused. Without the setting, it does if the spider uses that class."""

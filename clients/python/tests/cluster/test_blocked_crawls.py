@@ -1,0 +1,285 @@
+"""Crawls of sites that answer with the block pages of config/known-blocks.json. No crawler here has a rule."""
+
+import asyncio
+import gzip
+import json
+import logging
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, contextmanager
+
+import httpx
+import pytest
+from conftest import REPOSITORY
+from crawling.proxy_sites import site_status, wait_for_refusal
+from crawling.run import crawl, pages
+from crawling.system import cooldowns, kubectl, wait_for
+from crawling.usage import usage
+from crawling.web import EXITS
+from test_adapters import each_library
+from test_fallback import CHEAP, paid_paths, two_pools
+
+from crawl_leases import PageRefused
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.crawlee import LeaseHttpClient
+from crawl_leases.curl_cffi import AsyncLeaseSession
+from crawl_leases.curl_cffi import LeaseSession as CurlSession
+from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+TABLE = {block["name"]: block for block in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
+#: The settings of a spider that was written before the table.
+UNCHANGED = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": None}
+
+
+def block_page(name, *, packed=False):
+    page = TABLE[name]["blockPages"][0]
+    headers, body = {key.title(): value for key, value in page["headers"].items()}, page["body"].encode()
+    if packed:
+        headers, body = headers | {"Content-Encoding": "gzip", "Transfer-Encoding": "chunked"}, gzip.compress(body)
+    return page["status"], headers, body
+
+
+def block_first(shop, name, count=2, **options):
+    """The target of a redirect answers 429 to everybody, as Google's does."""
+    page = block_page(name, **options)
+    shop.policy = lambda visit: (
+        (429, {}, "Sorry") if "/sorry/" in visit.path else page if visit.address in shop.addresses()[:count] else None
+    )
+
+
+@contextmanager
+def client(library, pool="six", **options):
+    """Yields a function that sends a request, and returns the mark and the body of its response."""
+    with asyncio.Runner() as runner:
+        stack = AsyncExitStack()
+        match library:
+            case "requests":
+                session = LeaseSession(pool, **options)
+            case "httpx":
+                session = httpx.Client(transport=LeaseTransport(pool, verify=False, **options))
+            case "async httpx":
+                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, **options))
+            case "aiohttp":
+                session = lease_session(LeaseMiddleware(pool, **options))
+            case "crawlee":
+                session = LeaseHttpClient(pool, impit={"verify": False}, **options)
+            case "curl_cffi" | "async curl_cffi":
+                kind = CurlSession if library == "curl_cffi" else AsyncLeaseSession
+                session = kind(pool, verify=False, **{"raise_refused": False} | options)
+        blocks = library in ("requests", "httpx", "curl_cffi")
+        session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
+
+        async def fetch(url, method="GET", headers=None, *, stream=False):
+            match library:
+                case "requests":
+                    response = session.request(method, url, headers=headers, verify=False, stream=stream)
+                    return response.lease_block, response.raw.read() if stream else response.content
+                case "httpx" | "async httpx":
+                    request = session.build_request(method, url, headers=headers)
+                    sent = session.send(request, stream=stream, follow_redirects=True)
+                    response = sent if blocks else await sent
+                    assert response.is_stream_consumed != stream
+                    return response.lease_block, response.read() if blocks else await response.aread()
+                case "aiohttp":
+                    response = await session.request(method, url, headers=headers, ssl=False)
+                    return response.lease_block, await (response.content if stream else response).read()
+                case "curl_cffi":
+                    response = session.request(method, url, headers=headers, stream=stream)
+                    return response.lease_block, b"".join(response.iter_content()) if stream else response.content
+                case "async curl_cffi":
+                    response = await session.request(method, url, headers=headers, stream=stream)
+                    return response.lease_block, await response.acontent() if stream else response.content
+                case "crawlee" if stream:
+                    async with session.stream(url) as response:
+                        return response.lease_block, b"".join([chunk async for chunk in response.read_stream()])
+                case "crawlee":
+                    response = await session.send_request(url, method=method, headers=headers)
+                    return response.lease_block, await response.read()
+
+        try:
+            yield lambda *arguments, **options: runner.run(fetch(*arguments, **options))
+        finally:
+            runner.run(stack.aclose())
+
+
+def is_good(result):
+    return result[0] is None and result[1].startswith(b"Hello")
+
+
+def warnings(caplog):
+    return [it.getMessage() for it in caplog.records if it.name == "crawl_leases" and it.levelno >= logging.WARNING]
+
+
+@each_library
+@pytest.mark.parametrize(("name", "packed"), [("imperva", True), ("aws-waf", False), ("google", False)])
+def test_no_page_is_lost_to_blocked_exits(library, name, packed, shop, caplog):
+    block_first(shop, name, packed=packed)
+    with client(library) as fetch:
+        assert all(is_good(fetch(url)) for url in pages(shop.https, 5))
+    assert warnings(caplog) == []
+
+
+def test_the_server_learns_the_name_and_counts_refusals_but_no_rate(shop):
+    block_first(shop, "vercel")
+    shop.delay = 0.05
+    with LeaseSession("six") as session, ThreadPoolExecutor(6) as threads:
+        assert all(response.ok for response in threads.map(session.get, pages(shop.http, 60)))
+    wait_for_refusal(shop)
+    assert "vercel" in kubectl("px", "why", "--pool", "six", "--site", shop.host)
+    assert "learned" not in str(site_status(shop)).lower()
+    refused = sum(visit.was_refused for visit in shop.visits)
+    wait_for(
+        "the usage", lambda: (usage(shop)["refusals"], usage(shop)["pages"]) == (refused, len(shop.visits) - refused)
+    )
+
+
+@pytest.mark.parametrize(("name", "packed"), [("imperva", True), ("google", False), ("vercel", False)])
+def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, shop, tmp_path):
+    block_first(shop, name, packed=packed)
+    urls = pages(shop.https, 30)
+    for is_offline in (False, True):
+        run = crawl(tmp_path, urls, **UNCHANGED, HTTPCACHE_ENABLED=True, HTTPCACHE_IGNORE_MISSING=is_offline)
+        assert run.parsed == set(run.results) == set(urls)
+        assert all("Hello" in it["text"] and "lease_block" not in it["meta"] for it in run.results.values())
+        assert (f"'crawl_leases/block/{name}'" in run.log) != is_offline
+
+
+def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(shop, tmp_path):
+    shop.page, [url] = block_page("imperva", packed=True), pages(shop.https, 1)
+    settings = UNCHANGED | {"HTTPCACHE_ENABLED": True}
+    assert "lease_block" not in crawl(tmp_path, [url], **settings, CRAWL_LEASES_KNOWN_BLOCKS=False).results[url]["meta"]
+    shop.page = None
+    offline = crawl(tmp_path, [url], **settings, HTTPCACHE_IGNORE_MISSING=True)
+    assert offline.results[url]["meta"]["lease_block"] == "imperva"
+    assert "Hello" in crawl(tmp_path, [url], **settings).results[url]["text"]
+
+
+@pytest.mark.parametrize(("name", "raises"), [("anubis", None), ("vercel", True), ("google", None)])
+def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, raises, shop, tmp_path):
+    block_first(shop, name, len(EXITS))
+    blocked = shop.policy
+    shop.policy = lambda visit: (200, {}, "User-agent: *") if visit.path == "/robots.txt" else blocked(visit)
+    settings = UNCHANGED | {"CRAWL_LEASES_RAISE_PAGE_REFUSED": raises, "ROBOTSTXT_OBEY": True}
+    run = crawl(tmp_path, pages(shop.https, 200), **settings)
+    assert {result["meta"]["lease_block"] for result in run.results.values()} == {name}
+    assert len((tmp_path / "results.jsonl").read_text().splitlines()) == 200
+    assert all(("_IgnoredPage" in it.get("error", "")) == bool(raises) for it in run.results.values())
+    lines = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
+    assert len(lines) == 1 and f"({name}) through every exit" in lines[0], "\n".join(lines)
+    assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400 and cooldowns(shop) == set()
+    assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
+
+
+@each_library
+def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(library, shop):
+    shop.page = block_page("amazon")
+    with client(library, retries=1) as fetch:
+        assert fetch(shop.https) == ("amazon", shop.page[2])
+    with client(library, retries=1, raise_refused=True) as fetch, pytest.raises(PageRefused, match="amazon") as raised:
+        fetch(shop.https)
+    assert (raised.value.block, raised.value.status, len(shop.visits)) == ("amazon", 200, 4)
+    for options in ({"known_blocks": False}, {"pace": False}, {"rule": lambda _: "OK"}):
+        with client(library, raise_refused=True, **options) as fetch:
+            assert fetch(shop.https) == (None, shop.page[2])
+    assert cooldowns(shop) == set()
+
+
+@each_library
+def test_a_stream_stays_unread(library, shop):
+    """aiohttp has the end of this body in its buffer, so it can tell without reading it."""
+    shop.page = block_page("amazon")
+    with client(library, retries=0) as fetch:
+        assert fetch(shop.https, stream=True) == ("amazon" if library == "aiohttp" else None, shop.page[2])
+        shop.page = 200, {"Transfer-Encoding": "chunked"}, shop.page[2] + b" " * 1_000_000
+        assert fetch(shop.https, stream=True) == fetch(shop.https) == (None, shop.page[2])
+
+
+def require_pass(shop, name):
+    """The site gives a pass to the address that asks for /answer."""
+    passes = set()
+
+    def policy(visit):
+        if visit.path == "/answer":
+            passes.add(visit.address)
+        return None if visit.address in passes else block_page(name)
+
+    shop.policy = policy
+    return passes
+
+
+@each_library
+@pytest.mark.parametrize("name", ["aws-waf", "cloudflare-challenge"])
+def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, shop, caplog):
+    require_pass(shop, name)
+    with client(library, session=f"account-{shop.host}") as fetch:
+        assert [fetch(url)[0] for url in pages(shop.https, 4)] == [name] * 4
+        assert is_good(fetch(f"{shop.https}/answer", "POST")) and is_good(fetch(shop.https))
+    assert (len(shop.visits), len(shop.addresses())) == (6, 1)
+    [warning] = warnings(caplog)
+    assert name in warning and "keeps" in warning
+
+
+def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_there(shop):
+    passes, cookie = require_pass(shop, "aws-waf"), {"Cookie": "pass=1"}
+    with client("requests", retries=2) as fetch:
+        assert fetch(shop.https)[0] == "aws-waf"
+        assert len(shop.addresses()) == len(shop.visits) == 3
+        for _ in range(2):
+            assert is_good(fetch(f"{shop.https}/answer")) and is_good(fetch(shop.https, headers=cookie))
+            passes.clear()
+            assert fetch(shop.https, headers=cookie)[0] == "aws-waf"
+    assert [visit.address for visit in shop.visits[2:]] == [shop.addresses()[2]] * 7
+
+
+def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
+    block_first(shop, "aws-waf", 1)
+    with client("requests") as fetch:
+        assert fetch(shop.https, "POST")[0] == "aws-waf"
+        assert all(is_good(fetch(url)) for url in pages(shop.https, 5))
+
+
+@pytest.mark.parametrize("robots", [None, (200, {"Set-Cookie": "visitor=1"}, "")], ids=["challenged", "cookie"])
+def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_path):
+    block_first(shop, "aws-waf")
+    blocked = shop.policy
+    shop.policy = lambda visit: (visit.path == "/robots.txt" and robots) or blocked(visit)
+    [url] = pages(shop.https, 1)
+    run = crawl(tmp_path, [url], **UNCHANGED, ROBOTSTXT_OBEY=True)
+    assert "Hello" in run.results[url]["text"] and "through every exit" not in run.log
+
+
+def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, tmp_path):
+    shop.policy = lambda visit: (302, {"Location": "/new"}, "") if visit.path == "/old" else block_page("anubis")
+    run = crawl(tmp_path, [(f"{shop.https}/old", {"lease_account": f"account-{shop.host}"})], **UNCHANGED)
+    assert run.parsed == {f"{shop.https}/new"} and run.results[f"{shop.https}/new"]["meta"]["lease_block"] == "anubis"
+    assert [visit.path for visit in shop.visits] == ["/old", "/new"]
+
+
+@pytest.mark.parametrize(("name", "sent"), [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2)])
+@pytest.mark.parametrize("in_scrapy", [False, True], ids=["requests", "scrapy"])
+def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, tmp_path):
+    block_first(shop, name, 1)
+    if in_scrapy:
+        [result] = crawl(tmp_path, [(shop.https, {"method": "POST"})], **UNCHANGED).results.values()
+        mark = result["meta"].get("lease_block")
+    else:
+        with client("requests") as fetch:
+            mark = fetch(shop.https, "POST")[0]
+    assert (mark, len(shop.visits)) == (name if sent == 1 else None, sent)
+
+
+@pytest.mark.parametrize("section", ["/", "/page"])
+@pytest.mark.parametrize("helps", [False, True])
+def test_only_probes_go_to_a_fallback_pool_unless_it_gets_the_page(web, shop, section, helps):
+    def policy(visit):
+        is_blocked = visit.path.startswith(section) and (visit.address in CHEAP or not helps)
+        return block_page("cloudflare-challenge") if is_blocked else None
+
+    shop.policy = policy
+    with two_pools(web) as pool, LeaseSession(pool.cheap) as session, ThreadPoolExecutor(4) as threads:
+        assert section == "/" or session.get(f"{shop.http}/home").ok
+        marks = [response.lease_block for response in threads.map(session.get, pages(shop.http, 40))]
+    assert marks == [None if helps else "cloudflare-challenge"] * 40
+    assert helps or len(set(paid_paths(shop))) <= 10
+    assert cooldowns(shop) == set()

@@ -1,0 +1,101 @@
+"""What a known block page means for a crawl: whose settings win, and long crawls in simulated time."""
+
+import logging
+from collections import defaultdict
+
+import pytest
+from test_verdicts import SITE, pages, simulate  # noqa: F401
+
+from crawl_leases import ConfigurationError
+from crawl_leases._crawling.outcome import StatusCodes
+from crawl_leases._leases.exit import Exit
+
+AWS = 202, {"x-amzn-waf-action": "challenge"}
+CLOUDFLARE = 403, {"cf-mitigated": "challenge"}
+VERCEL = 429, {"x-vercel-mitigated": "challenge", "retry-after": "60"}
+each_block = pytest.mark.parametrize("block", [AWS, CLOUDFLARE, VERCEL], ids=["202", "403", "429"])
+
+
+def read(response, *, url=SITE, ruling=None, banned=None, limited=None, pace=True, known_blocks=None):
+    codes = StatusCodes.of(banned, limited, paces=pace, known_blocks=known_blocks)
+    return codes.read_response(url, *response, ruling, Exit("http://proxy:1", None, "", 0))
+
+
+@pytest.mark.parametrize(
+    ("response", "settings", "result", "name"),
+    [
+        (AWS, {}, "Banned", "aws-waf"),
+        (VERCEL, {}, "Banned", "vercel"),
+        ((429, {"server": "cloudflare"}), {}, "RateLimited", None),
+        (AWS, {"ruling": "OK"}, "OK", None),
+        (VERCEL, {"ruling": "RateLimited"}, "RateLimited", None),
+        (AWS, {"banned": [403, 418], "limited": [429]}, "Banned", "aws-waf"),
+        (AWS, {"limited": [202]}, "RateLimited", None),
+        (VERCEL, {"limited": [429]}, "RateLimited", None),
+        (CLOUDFLARE, {"banned": []}, "OK", None),
+        (AWS, {"known_blocks": False}, "OK", None),
+        (AWS, {"pace": False}, "OK", None),
+        (VERCEL, {"pace": False}, "RateLimited", None),
+        ((402, {"crawler-price": "USD 1"}), {"url": "http://shop.example.com/"}, "Banned", "cloudflare-pay-per-crawl"),
+        (
+            (403, CLOUDFLARE[1] | {"x-squid-error": "ERR_ACCESS_DENIED 0"}),
+            {"url": "http://shop.example/"},
+            "Error",
+            None,
+        ),
+        ((429, {}), {"url": f"{SITE}/sorry/index?continue=/search"}, "Banned", "google"),
+        ((200, {}), {"url": f"{SITE}/sorry/index?continue=/search"}, "OK", None),
+    ],
+)
+def test_the_table_decides_unless_the_user_has(response, settings, result, name):
+    outcome = read(response, **settings)
+    assert (outcome.result, outcome.block) == (result, name)
+
+
+def test_the_table_cannot_be_turned_on_without_pacing():
+    with pytest.raises(ConfigurationError, match="known_blocks=True or pace=False"):
+        read(AWS, pace=False, known_blocks=True)
+
+
+def warnings(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+@each_block
+@pytest.mark.parametrize("workers", [1, 16])
+def test_three_blocked_exits_cost_no_page(simulate, caplog, block, workers):  # noqa: F811
+    crawl = simulate(lambda _, exit, path: read(block) if exit < 3 else 200).run(pages(200), workers)
+    assert (crawl.lost, warnings(caplog)) == (set(), [])
+    assert crawl.reported_paths
+
+
+@each_block
+@pytest.mark.parametrize("workers", [1, 16])
+@pytest.mark.parametrize("first", [[], ["/robots.txt"]], ids=["", "robots"])
+def test_a_site_that_challenges_every_exit_ends_the_crawl_soon(simulate, caplog, block, workers, first):  # noqa: F811
+    def site(crawl, _, path):
+        assert crawl.now < 30 or warnings(caplog)
+        return 200 if path in first else read(block)
+
+    crawl = simulate(site).run(first + pages(200), workers)
+    assert (len(crawl.lost), crawl.reported_paths) == (200, [])
+    assert crawl.now < 60 and crawl.requests.total() <= 400
+    [warning] = warnings(caplog)
+    assert f"({read(block).block}) through every exit" in warning and "Only a browser" in warning
+
+
+@pytest.mark.parametrize(("block", "workers"), [(AWS, 16), (VERCEL, 1)])
+def test_pages_wait_for_a_challenge_that_passes_after_a_minute(simulate, caplog, block, workers):  # noqa: F811
+    recent, blocked_until = defaultdict(list), defaultdict(float)
+
+    def site(crawl, exit, _):
+        if crawl.now < blocked_until[exit]:
+            return read(block)
+        recent[exit].append(crawl.now)
+        if len(recent[exit]) == 10:
+            recent[exit], blocked_until[exit] = [], crawl.now + 60
+        return 200
+
+    crawl = simulate(site).run(pages(300), workers)
+    assert (crawl.lost, crawl.resting) == (set(), set())
+    assert len(warnings(caplog)) <= 1
