@@ -101,6 +101,15 @@ from crawl_leases import lease
 with lease("eu") as proxy:
     print(proxy.exit_ip)' | grep '^127\.'
 
+step "The wheel fetches a page with its extra for curl_cffi"
+wheel=$(echo target/dist/*.whl)
+"$outside/venv/bin/pip" install --quiet --disable-pip-version-check "${wheel}[curl_cffi]"
+env --chdir="$outside" venv/bin/python -c '
+import sys
+from crawl_leases.curl_cffi import LeaseSession
+with LeaseSession("eu", wait=60) as session:
+    print(session.get(f"http://{sys.argv[1]}/v2/").status_code)' "$registry" | grep -x 200
+
 step "The npm package fetches a page through the forwarder of the archive"
 mkdir "$outside/project"
 echo '{}' >"$outside/project/package.json"

@@ -9,7 +9,9 @@ from .errors import ConfigurationError
 NEEDED = {
     "aiohttp": {"aiohttp": "3.12"},
     "crawlee": {"crawlee": "1.11"},
+    "curl_cffi": {"curl_cffi": "0.18"},
     "httpx": {"httpx": "0.28"},
+    "playwright": {"playwright": "1.50"},
     "requests": {"requests": "2.32"},
     "scrapy": {"scrapy": "2.14", "tldextract": "3.1"},
 }

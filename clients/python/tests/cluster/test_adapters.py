@@ -1,4 +1,4 @@
-"""The same cases for requests, httpx, aiohttp and Crawlee."""
+"""The same cases for requests, httpx, aiohttp, Crawlee and curl_cffi."""
 
 import asyncio
 import logging
@@ -23,11 +23,14 @@ from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
+from crawl_leases.curl_cffi import AsyncLeaseSession
+from crawl_leases.curl_cffi import LeaseSession as CurlSession
 from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
-each_library = pytest.mark.parametrize("library", ["requests", "httpx", "async httpx", "aiohttp", "crawlee"])
+LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
+each_library = pytest.mark.parametrize("library", LIBRARIES)
 TOO_MANY = (429, {"Retry-After": "1"}, "Slow down")
 
 
@@ -55,12 +58,18 @@ def client(library, pool, **options):
                 session = lease_session(LeaseMiddleware(pool, rule=async_captcha, **options))
             case "crawlee":
                 session = LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha, **options)
-        blocks = library in ("requests", "httpx")
+            case "curl_cffi":
+                session = CurlSession(pool, verify=False, rule=captcha, **options)
+            case "async curl_cffi":
+                session = AsyncLeaseSession(pool, verify=False, rule=captcha, **options)
+        blocks = library in ("requests", "httpx", "curl_cffi")
         session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
 
         async def fetch(method, url, body):
             match library:
-                case "requests":
+                case "async curl_cffi":
+                    return (await session.request(method, url, data=body)).status_code
+                case "requests" | "curl_cffi":
                     return session.request(method, url, data=body, verify=False).status_code
                 case "httpx":
                     return session.request(method, url, content=body, follow_redirects=True).status_code

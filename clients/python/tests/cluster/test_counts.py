@@ -15,6 +15,8 @@ from test_adapters import TOO_MANY, each_library
 from crawl_leases import lease
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient
+from crawl_leases.curl_cffi import AsyncLeaseSession
+from crawl_leases.curl_cffi import LeaseSession as CurlSession
 from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
 from crawl_leases.requests import LeaseSession
 
@@ -75,7 +77,24 @@ async def client(library):
         async with session.stream(url, method="PUT" if body else "GET", payload=body) as response:
             return [chunk async for chunk in response.read_stream()]
 
+    async def with_curl_cffi(url, body, streams):
+        content = iter([body]) if body and streams else body
+        response = session.request("PUT" if body else "GET", url, content=content, stream=streams)
+        return list(response.iter_content()) if streams else None
+
+    async def with_async_curl_cffi(url, body, streams):
+        content = parts(body) if body and streams else body
+        response = await session.request("PUT" if body else "GET", url, content=content, stream=streams)
+        return await response.acontent() if streams else None
+
     match library:
+        # Without a browser's large keys, the resumed handshakes of curl are much smaller than our estimate.
+        case "curl_cffi":
+            with CurlSession("six", verify=False, impersonate="chrome") as session:
+                yield with_curl_cffi
+        case "async curl_cffi":
+            async with AsyncLeaseSession("six", verify=False, impersonate="chrome") as session:
+                yield with_async_curl_cffi
         case "requests":
             with LeaseSession("six") as session:
                 yield with_requests

@@ -90,7 +90,8 @@ def test_the_exception_quotes_the_vendor(library, vendor, shop):
     vendor.refuse(USED_UP)
     with client(library, "vendor", retries=0) as fetch, pytest.raises(Exception, match="answered 407") as raised:
         fetch(shop.https)
-    assert "Proxy" in type(raised.value).__name__ and not shows_password(raised.value)
+    assert ("ConnectionError" if "curl_cffi" in library else "Proxy") in type(raised.value).__name__
+    assert not shows_password(raised.value)
 
 
 @each_library

@@ -10,6 +10,7 @@ from crawling.system import cooldowns
 from test_adapters import client, each_library
 
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.curl_cffi import LeaseSession as CurlSession
 from crawl_leases.httpx import LeaseTransport
 from crawl_leases.requests import LeaseSession
 
@@ -155,6 +156,11 @@ def with_requests(url):
         return session.get(url).url
 
 
+def with_curl_cffi(url):
+    with CurlSession("six") as session:
+        return session.get(url).url
+
+
 def with_httpx(url):
     with httpx.Client(transport=LeaseTransport("six"), follow_redirects=True) as session:
         return str(session.get(url).url)
@@ -168,7 +174,7 @@ def with_aiohttp(url):
     return asyncio.run(fetch())
 
 
-@pytest.mark.parametrize("fetch", [with_requests, with_httpx, with_aiohttp])
+@pytest.mark.parametrize("fetch", [with_requests, with_httpx, with_aiohttp, with_curl_cffi])
 @pytest.mark.parametrize("path", ["/page/old", "/page/new"])
 def test_the_caller_sees_the_url_of_the_page_after_a_block_page_on_another_host(web, shop, fetch, path):
     block_page = f"{web.site().http}/limited"

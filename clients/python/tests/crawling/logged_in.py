@@ -14,7 +14,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-LIBRARIES = ("requests", "httpx", "aiohttp", "crawlee", "scrapy")
+LIBRARIES = ("requests", "httpx", "aiohttp", "crawlee", "curl_cffi", "scrapy")
 
 
 class Worker:
@@ -69,6 +69,15 @@ def _with_requests(url, pool, headers, options):
         page = f"{url}/login"
         while page:
             page = _next_url(url, session.get(page, headers=headers, verify=False).text)
+
+
+def _with_curl_cffi(url, pool, headers, options):
+    from crawl_leases.curl_cffi import LeaseSession
+
+    with LeaseSession(pool, headers=headers, verify=False, **options) as session:
+        page = f"{url}/login"
+        while page:
+            page = _next_url(url, session.get(page).text)
 
 
 def _with_httpx(url, pool, headers, options):

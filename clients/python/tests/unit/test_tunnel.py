@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from urllib.parse import quote
 
 import aiohttp
+import curl_cffi
 import httpx
 import pytest
 import requests
@@ -18,6 +19,8 @@ import requests
 from crawl_leases._crawling.meter import Meter
 from crawl_leases._crawling.outcome import StatusCodes
 from crawl_leases._crawling.tunnel import NetworkError, control_connect
+from crawl_leases._curl import library as curl
+from crawl_leases._curl.request import Request
 from crawl_leases._leases.exit import Exit
 from crawl_leases.aiohttp import _Aiohttp
 from crawl_leases.crawlee import _Crawlee, _request_of
@@ -26,7 +29,8 @@ from crawl_leases.requests import _Requests
 
 PASSWORD = "s3cr\\et p@ss'wörd"
 HANG = object()
-each_library = pytest.mark.parametrize("library", ["requests", "httpx", "async httpx", "aiohttp", "crawlee"])
+LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
+each_library = pytest.mark.parametrize("library", LIBRARIES)
 
 
 @contextmanager
@@ -64,12 +68,16 @@ async def send(library, exit, url, seconds):
             case "crawlee":
                 inner, timeout = _Crawlee({}), timedelta(seconds=seconds)
                 request = _request_of(lambda it, info: it.send_request(url, proxy_info=info, timeout=timeout), url, {})
+            case "curl_cffi" | "async curl_cffi":
+                inner = curl.Blocking(None) if library == "curl_cffi" else curl.Async()
+                request = Request.of(curl_cffi.Session(), "GET", url, {"timeout": seconds})
             case "aiohttp":
                 inner = _Aiohttp({})
                 session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=seconds))
                 await stack.enter_async_context(session)
                 await session.get(url, middlewares=[lambda *request: inner.send(inner.open(use), request, meter)])
-        await inner.send(inner.open(use), request, meter)
+        stack.push_async_callback(inner.close, transport := inner.open(use))
+        await inner.send(transport, request, meter)
 
 
 def fail(library, answer, scheme="https"):

@@ -23,6 +23,7 @@ def test_the_extras_ask_for_the_versions_that_are_checked():
     [
         ("scrapy", {"scrapy": "2.9.0", "tldextract": "2.2.3"}, "2.9.0 is .*install 'scrapy>=2.14' 'tldextract>=3.1'"),
         ("crawlee", {"crawlee": "0.6.12"}, "crawlee 1.11 or later, but 0.6.12"),
+        ("curl_cffi", {"curl_cffi": "0.13.0"}, "curl_cffi 0.18 or later, but 0.13.0"),
         ("requests", {"requests": "2.31.0"}, "requests 2.32 or later, but 2.31.0"),
         ("aiohttp", {"aiohttp": "4.0.0a2.dev0"}, "before version 4, but 4.0.0a2.dev0 .* 'aiohttp>=3.12,<4'"),
         ("httpx", {"httpx": "1.0.dev6"}, "before version 1, but 1.0.dev6 .* 'httpx>=0.28,<1'"),

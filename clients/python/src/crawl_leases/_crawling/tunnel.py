@@ -37,6 +37,8 @@ TUNNELLING = {"_tunnel", "_create_proxy_connection"}
 UNREACHABLE = re.compile(r'"(tcp connect|dns) error"|ERR_PROXY_CONNECTION_|UNKNOWN_PROXY_HOST')
 NO_TUNNEL = re.compile(r"Proxy rejected|\bTunnel[A-Z]|ERR_TUNNEL_|ERR_PROXY_|ERROR_PROXY_")
 NO_LOGIN = re.compile(r"Proxy authentication required|ERROR_PROXY_AUTHENTICATION_")
+#: curl has the same error code for a refused CONNECT and an unreachable proxy, and these for a broken answer.
+CURL_REFUSAL, CURL_BAD_ANSWERS = re.compile(r"CONNECT tunnel failed, response (\d+)"), (8, 56)
 
 #: To load the CAs takes long.
 _tls = cache(ssl.create_default_context)
@@ -77,6 +79,14 @@ class NetworkError:
             self.is_unreachable, self.head = cause.head is None, (cause.head or b"").decode(errors="replace")
         elif type(cause).__name__ == "ClientHttpProxyError":
             self.head = build_head(cause.status, cause.message, cause.headers.items())
+        elif type(cause).__module__.startswith("curl_cffi.requests") and is_unsent_by_curl(cause):
+            response = cause.response
+            self.is_unreachable = response.primary_port <= 0
+            if refusal := CURL_REFUSAL.search(str(cause)):
+                self.head = build_head(refusal[1], response.reason, _decode(response.headers.raw))
+            # The headers of a CONNECT have a size, too. If they were good, only TLS can have failed afterwards.
+            elif not self.is_unreachable and (not response.header_size or cause.code in CURL_BAD_ANSWERS):
+                self.head = ""
         elif type(cause).__module__.partition(".")[0] in ("impit", "playwright"):
             # Playwright goes on with the URL, which may have any text.
             message = str(cause).partition(" at ")[0].partition("\nCall log")[0]
@@ -113,6 +123,11 @@ class NetworkError:
         return answer
 
 
+def is_unsent_by_curl(error: Any) -> bool:
+    """Whether curl_cffi has failed before it sent a byte of the request. A CONNECT does not count."""
+    return getattr(error.response, "request_size", None) == 0
+
+
 def _head_in_frame(frame: FrameType) -> str | None:
     if frame.f_code.co_name in TUNNELLING:
         # Our adapter for requests keeps the head, which http.client does not read.
@@ -125,8 +140,12 @@ def _head_in_frame(frame: FrameType) -> str | None:
         return None
     if (response := names.get("connect_response")) is None:
         return ""
-    headers = [(name.decode(), value.decode(errors="replace")) for name, value in response.headers]
-    return build_head(response.status, response.extensions.get("reason_phrase", b"").decode(errors="replace"), headers)
+    reason = response.extensions.get("reason_phrase", b"").decode(errors="replace")
+    return build_head(response.status, reason, _decode(response.headers))
+
+
+def _decode(headers: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
+    return [(name.decode(errors="replace"), value.decode(errors="replace")) for name, value in headers]
 
 
 def build_head(status: object, reason: str = "", headers: Iterable[tuple[str, str]] = ()) -> str:
@@ -160,14 +179,18 @@ def _hide(text: str, exit: Exit) -> str:
     return pattern.sub("***", unquote(pattern.sub("***", text)))
 
 
-async def control_connect(exit: Exit, target: str) -> bool:
-    """Whether the proxy opens a tunnel to `target`, which is "host:port". It runs in the background loop."""
+async def connect_to_proxy(exit: Exit, **options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     proxy = urlsplit(exit.url)
     tls, port = (_tls(), 443) if proxy.scheme == "https" else (None, 80)
+    return await asyncio.open_connection(proxy.hostname, proxy.port or port, ssl=tls, **options)
+
+
+async def control_connect(exit: Exit, target: str) -> bool:
+    """Whether the proxy opens a tunnel to `target`, which is "host:port". It runs in the background loop."""
     login = f"Proxy-Authorization: {exit.authorization}\r\n" if exit.authorization else ""
     try:
         async with asyncio.timeout(CONTROL_SECONDS):
-            reader, writer = await asyncio.open_connection(proxy.hostname, proxy.port or port, ssl=tls)
+            reader, writer = await connect_to_proxy(exit)
             with closing(writer):
                 writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
                 status = (await reader.readline()).partition(b" ")[2]

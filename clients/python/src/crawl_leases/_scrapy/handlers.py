@@ -9,11 +9,13 @@ from urllib.parse import urlsplit
 
 from scrapy import Request
 from scrapy.crawler import Crawler
+from scrapy.http import Response
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
 from twisted.internet import error
 
 from .._crawling.tunnel import IDLE_SECONDS, TunnelFailure
+from .._leases.exit import Exit, Secret
 from ..errors import ConfigurationError
 
 log = logging.getLogger("crawl_leases")
@@ -23,9 +25,11 @@ ALLOWED = "CRAWL_LEASES_ALLOWED_HANDLERS"
 FTP = "scrapy.core.downloader.handlers.ftp.FTPDownloadHandler"
 DEFAULT = "scrapy.core.downloader.handlers.http11.HTTP11DownloadHandler"
 PLAYWRIGHT = "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"
+IMPERSONATE = "scrapy_impersonate.handler.ImpersonateDownloadHandler"
 #: These use `meta["proxy"]`; the first one only for requests without a browser.
 KNOWN = {
     PLAYWRIGHT,
+    IMPERSONATE,
     DEFAULT,
     "scrapy.core.downloader.handlers._aiohttp.AiohttpDownloadHandler",
     "scrapy.core.downloader.handlers._httpx.HttpxDownloadHandler",
@@ -96,6 +100,12 @@ class Handlers:
         handler = self._instance(request)
         return handler if PLAYWRIGHT in map(_path, type(handler).__mro__) else None
 
+    def uses_curl(self, request: Request) -> bool:
+        """Whether scrapy-impersonate sends the request. Without that key, it leaves it to Scrapy's default handler."""
+        return bool(request.meta.get("impersonate")) and IMPERSONATE in map(
+            _path, type(self._instance(request)).__mro__
+        )
+
     def close_idle_connections(self, request: Request) -> bool:
         """Returns false if the handler has no way to do that."""
         close = getattr(getattr(self._instance(request), "_pool", None), "closeCachedConnections", None)
@@ -131,11 +141,30 @@ class Handlers:
             pool._newConnection = connect
 
     def take_new_tunnels(self, request: Request) -> int:
+        if self.uses_curl(request):
+            return int(urlparse_cached(request).scheme == "https")  # It keeps no connection.
         proxy = urlsplit(request.meta.get("proxy") or "")
         return self._new_tunnels.pop((urlparse_cached(request).hostname, proxy.hostname, proxy.port), 0)
 
     def _instance(self, request: Request) -> Any:
         return self._crawler.engine.downloader.handlers._get_handler(urlparse_cached(request).scheme)
+
+
+def curl_meta(request: Request, exit: Exit) -> dict[str, Any]:
+    """The keys of `meta` that take a request of scrapy-impersonate through this exit. The spider's own values win."""
+    ours: dict[str, dict[Any, Any]] = {
+        # Before 1.7.1, it would send a header Proxy-Authorization on to the site.
+        "impersonate_args": {"proxy": Secret(exit.requests["https"])},
+        # Without NOPROXY, the variable no_proxy could make the request leave directly.
+        "impersonate_curl_options": {"NOPROXY": ""},
+    }
+    return {key: values | request.meta.get(key, {}) for key, values in ours.items()}
+
+
+def curl_bytes(request: Request, response: Response) -> int:
+    """The bytes on the wire, if a recent scrapy-impersonate has fetched this response. Otherwise it returns 0."""
+    keys = ("impersonate_request_bytes", "impersonate_response_bytes") if "impersonate" in response.flags else ()
+    return sum(request.meta.get(key, 0) for key in keys)
 
 
 def _explain_failure(connect: Callable[[], Any], endpoint: Any) -> Any:

@@ -1,0 +1,171 @@
+"""Sends one request of curl_cffi through one exit, and counts its bytes.
+
+Each attempt has a session and a handle of its own. They borrow the connections of the exit, and the user's settings.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Self, TypeVar
+from weakref import WeakSet
+
+from curl_cffi import AsyncCurl, AsyncSession, Curl, CurlInfo, CurlOpt, CurlShare, Response, Session
+from curl_cffi.requests import exceptions
+
+from .._crawling.adapter import Library
+from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, Meter
+from .._crawling.tunnel import is_unsent_by_curl
+from .._leases.exit import Exit
+from .._leases.lease_set import Use
+from .request import Request
+
+T = TypeVar("T")
+
+
+class _Handle(Curl):
+    """curl_cffi resets or closes a handle when a streamed body ends. Only then is its size known."""
+
+    #: It is set while a body is streamed.
+    count_body: Callable[[int], None] | None = None
+    after_close: Callable[[], None] | None = None
+
+    def duphandle(self) -> Self:
+        """curl_cffi would stream through a copy, which lacks these methods."""
+        return self
+
+    def reset(self) -> None:
+        self._end_stream()
+        super().reset()
+
+    def close(self) -> None:
+        self._end_stream()
+        super().close()
+        if after_close := vars(self).pop("after_close", None):
+            after_close()
+
+    def _end_stream(self) -> None:
+        if count_body := vars(self).pop("count_body", None):
+            count_body(self.getinfo(CurlInfo.SIZE_DOWNLOAD_T))
+
+
+class CurlLibrary(Library[Request, Response, T]):
+    dialect = "curl_cffi"
+    #: HTTPError stands for a broken response here, because an attempt raises nothing for its status.
+    network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ProxyError, exceptions.HTTPError)
+
+    async def _send(self, session: Any, handle: _Handle, exit: Exit, request: Request, meter: Meter) -> Response:
+        vars(session).update(request.settings, discard_cookies=True, raise_for_status=False)
+        # Without NOPROXY, the variable no_proxy could make the request leave directly.
+        session.curl_options = session.curl_options | {CurlOpt.PROXY: exit.requests["https"], CurlOpt.NOPROXY: ""}
+        session.curl_infos = [*session.curl_infos, CurlInfo.COOKIECHANGES, CurlInfo.NUM_CONNECTS]
+        request.rewind()
+        try:
+            sent = session.request(request.method, request.url, **request.arguments | {"allow_redirects": False})
+            response: Any = sent if self.blocks else await sent
+        except self.network_errors as error:
+            meter.body(getattr(error.response, "download_size", 0))
+            handle.close()
+            raise
+        handshakes = response.infos[CurlInfo.NUM_CONNECTS] if request.url.startswith("https:") else 0
+        meter.add(FRAMING_BYTES + response.request_size + handshakes * HANDSHAKE_BYTES)
+        meter.response(request.method, *self.head(response))
+        if request.arguments.get("stream"):
+            handle.count_body = meter.body
+        else:
+            meter.body(response.download_size)
+            handle.close()
+        return response  # type: ignore[no-any-return]
+
+    def request_headers(self, request: Request) -> Mapping[str, str]:
+        return request.headers  # type: ignore[return-value]
+
+    def head(self, response: Any) -> tuple[int, Mapping[str, str]]:
+        return response.status_code, response.headers
+
+    async def body(self, response: Response) -> bytes:
+        return response.content
+
+    def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
+        vars(hop).update(vars(earlier))
+
+    def is_streaming(self, response: Any) -> bool:
+        return response.curl.count_body is not None
+
+    def was_not_sent(self, error: Exception) -> bool:
+        return is_unsent_by_curl(error)
+
+
+@dataclass
+class _Caches:
+    """The connections of one exit. curl lets only one thread at a time use a cache, so each request borrows one."""
+
+    exit: Exit
+    idle: list[CurlShare] = field(default_factory=list)
+    is_closed: bool = False
+
+    def take(self) -> CurlShare:
+        with suppress(IndexError):
+            return self.idle.pop()
+        return CurlShare(connect=True)
+
+    def give_back(self, cache: CurlShare) -> None:
+        self.idle.append(cache)
+        if self.is_closed:
+            self.close()
+
+    def close(self) -> None:
+        """A borrowed cache is closed when its request ends."""
+        self.is_closed = True
+        with suppress(IndexError):
+            while True:
+                self.idle.pop().close()
+
+
+class Blocking(CurlLibrary[_Caches]):
+    blocks = True
+
+    def __init__(self, thread: Any) -> None:
+        """`thread` is the argument with which curl_cffi lets other greenlets run."""
+        self._thread = thread
+
+    def open(self, use: Use) -> _Caches:
+        return _Caches(use.exit)
+
+    async def close(self, transport: _Caches) -> None:
+        transport.close()
+
+    async def send(self, transport: _Caches, request: Request, meter: Meter) -> Response:
+        handle, cache = _Handle(debug=request.settings["debug"]), transport.take()
+        handle.after_close = lambda: transport.give_back(cache)
+        session: Session[Response] = Session(handle, self._thread, use_thread_local_curl=False, curl_share=cache)
+        return await self._send(session, handle, transport.exit, request, meter)
+
+    async def discard(self, response: Any) -> None:
+        response.close()
+
+
+class _Connections(NamedTuple):
+    exit: Exit
+    curl: AsyncCurl
+    #: Those of running attempts must be closed before `curl`.
+    sessions: WeakSet[AsyncSession[Response]]
+
+
+class Async(CurlLibrary[_Connections]):
+    def open(self, use: Use) -> _Connections:
+        return _Connections(use.exit, AsyncCurl(), WeakSet())
+
+    async def close(self, transport: Any) -> None:
+        for session in list(transport.sessions):
+            await session.close()
+        await transport.curl.close()
+
+    async def send(self, transport: _Connections, request: Request, meter: Meter) -> Response:
+        session: AsyncSession[Response] = AsyncSession(async_curl=transport.curl, max_clients=1)
+        session.pool.get_nowait()
+        session.push_curl(handle := _Handle(debug=request.settings["debug"]))
+        transport.sessions.add(session)
+        return await self._send(session, handle, transport.exit, request, meter)
+
+    async def discard(self, response: Any) -> None:
+        await response.aclose()

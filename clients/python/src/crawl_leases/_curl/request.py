@@ -1,0 +1,155 @@
+"""A request of curl_cffi that can be sent again, and the request that follows a redirect.
+
+curl would follow redirects within one call. The adapter does it instead, so that each gets its own lease and turn.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Self
+from urllib.parse import urljoin, urlsplit
+
+from curl_cffi import Cookies, CurlECode, CurlFollow, CurlInfo, CurlOpt, Headers, Response
+from curl_cffi.requests.exceptions import InvalidSchema, InvalidURL, TooManyRedirects, UnrewindableBodyError
+from curl_cffi.requests.session import BaseSession
+from curl_cffi.requests.utils import update_url_params
+
+from ..errors import ConfigurationError
+
+#: The attributes that hold a session's settings. Its connections are in other attributes.
+SETTINGS = vars(BaseSession()).keys() - {"_closed", "_share"}
+PORTS = {"http": 80, "https": 443}
+BODY_ARGUMENTS = ("data", "content", "json", "multipart")
+BODY_HEADERS = ("content-type", "content-length", "content-encoding", "transfer-encoding")
+#: These are not sent on to another scheme, host or port.
+ORIGIN_HEADERS = ("authorization", "cookie", "host")
+#: The arguments that cannot work with leases, and the reasons.
+UNSUPPORTED = {
+    **dict.fromkeys(["proxy", "proxies", "proxy_auth"], "the lease chooses the proxy"),
+    **dict.fromkeys(["curl", "async_curl", "curl_share"], "each exit has its own handles and connections"),
+    "retry": "the adapter retries by itself. Use retries",
+    "cache": "it would store block pages",
+    "content_callback": "it would also get the pages of refused attempts. Use stream=True",
+}
+UNSUPPORTED_OPTIONS = (CurlOpt.PROXY, CurlOpt.NOPROXY, CurlOpt.UNIX_SOCKET_PATH, CurlOpt.FOLLOWLOCATION)
+
+
+def check_arguments(arguments: Mapping[str, Any]) -> None:
+    """They are those of a session or of a request."""
+    for name, reason in UNSUPPORTED.items():
+        if arguments.get(name):
+            raise ConfigurationError(f"remove {name} from the arguments for curl_cffi: {reason}")
+    for option in UNSUPPORTED_OPTIONS:
+        if option in (arguments.get("curl_options") or {}):
+            raise ConfigurationError(f"remove {option.name} from curl_options: the adapter decides where requests go")
+    if arguments.get("allow_redirects") not in (None, False, CurlFollow.ALL, CurlFollow.OBEYCODE):
+        raise ConfigurationError("allow_redirects must be True or False, because only the proxy resolves host names")
+
+
+@dataclass
+class Request:
+    method: str
+    url: str
+    #: The attributes of the session, and the keyword arguments of its method `request`.
+    settings: dict[str, Any]
+    arguments: dict[str, Any]
+    #: Where the body begins, if it is in a file that can be read again.
+    position: int | None = None
+    #: The redirects that have led here.
+    history: tuple[Response, ...] = ()
+
+    @classmethod
+    def of(cls, session: BaseSession[Any], method: str, url: str, arguments: dict[str, Any]) -> Self:
+        settings = {name: getattr(session, name) for name in SETTINGS}
+        check_arguments(settings | {"retry": session.retry.count})
+        check_arguments(arguments)
+        for params in filter(None, (session.params, arguments.pop("params", None))):
+            url = update_url_params(url, params)
+        url = urljoin(session.base_url, url) if session.base_url else url
+        # As in curl, the scheme may be missing or in upper case.
+        scheme, rest = url.split("://", 1) if re.match(r"\w+://", url) else ("http", url)
+        _origin(url := f"{scheme.lower()}://{rest}")
+        if arguments.get("multipart"):
+            # curl_cffi would add these parts again in each attempt.
+            for name, value in (arguments.pop("data", None) or {}).items():
+                arguments["multipart"].addpart(name=name, data=value.encode() if isinstance(value, str) else value)
+        request = cls(method.upper(), url, settings | {"params": None, "base_url": None}, arguments)
+        if hasattr(request._body, "seekable") and request._body.seekable():
+            request.position = request._body.tell()
+        return request
+
+    def option(self, name: str) -> Any:
+        """An argument of the request wins over the setting of the session."""
+        value = self.arguments.get(name)
+        return self.settings.get(name) if value is None else value
+
+    @property
+    def _body(self) -> Any:
+        return self.arguments.get("content") or self.arguments.get("data")
+
+    @property
+    def can_resend(self) -> bool:
+        return self.position is not None or isinstance(self.arguments.get("content"), str | bytes | bytearray | None)
+
+    def rewind(self) -> None:
+        if self.position is not None:
+            self._body.seek(self.position)
+
+    @property
+    def headers(self) -> Headers:
+        """It has placeholders for the cookies and the login, for which curl makes the headers later."""
+        headers, url = Headers(self.settings["headers"]), urlsplit(self.url)
+        headers.update(self.arguments.get("headers"))
+        jar = self.settings["_cookies"].jar
+        with jar._cookies_lock:
+            domains = {cookie.domain.lstrip(".") for cookie in jar}
+        if self.arguments.get("cookies") or any(not it or f".{url.hostname}".endswith(f".{it}") for it in domains):
+            headers["cookie"] = "sent"
+        if self.option("auth") or url.username:
+            headers["authorization"] = "sent"
+        return headers
+
+    def follow(self, response: Any) -> Self:
+        """Returns the request that this redirect asks for."""
+        if 0 <= (limit := self.option("max_redirects")) <= len(self.history):
+            raise TooManyRedirects(f"Maximum ({limit}) redirects followed", CurlECode.TOO_MANY_REDIRECTS, response)
+        # This binds the cookies without a domain to the first host, as curl does.
+        cookies = Cookies()
+        for source in (self.settings["_cookies"], Cookies(self.arguments.get("cookies"))):
+            cookies.update_cookies_from_curl(source.get_cookies_for_curl(response.request))
+        cookies.update_cookies_from_curl_changes(response.infos[CurlInfo.COOKIECHANGES])
+        hop = replace(
+            self,
+            url=response.redirect_url,
+            settings=self.settings | {"headers": Headers(), "_cookies": cookies},
+            arguments=self.arguments | {"headers": Headers(response.request.headers), "cookies": None, "quote": False},
+            history=(*self.history, response),
+        )
+        status = response.status_code
+        if (status == 303 and self.method != "HEAD") or (status in (301, 302) and self.method == "POST"):
+            hop.method, hop.position = "GET", None
+            hop._remove(BODY_ARGUMENTS, BODY_HEADERS)
+        elif not self.can_resend:
+            message = "the redirect needs the request's body again, but that can be read only once"
+            raise UnrewindableBodyError(message, CurlECode.SEND_FAIL_REWIND, response)
+        if _origin(hop.url) != _origin(self.url):
+            hop.settings["auth"] = None
+            hop._remove(("auth",), ORIGIN_HEADERS)
+        return hop
+
+    def _remove(self, arguments: tuple[str, ...], headers: tuple[str, ...]) -> None:
+        self.arguments |= dict.fromkeys(arguments)
+        for name in headers:
+            self.arguments["headers"].pop(name, None)
+
+
+def _origin(url: str) -> tuple[object, ...]:
+    """Raises curl_cffi's errors for a URL that no proxy serves. curl also knows schemes such as `file`."""
+    try:
+        parts = urlsplit(url)
+        origin = parts.scheme, parts.hostname, parts.port or PORTS.get(parts.scheme)
+    except ValueError:
+        raise InvalidURL("the URL has no valid host and port", CurlECode.URL_MALFORMAT) from None
+    if parts.scheme not in PORTS:
+        raise InvalidSchema(f"a lease serves only http and https, not {parts.scheme[:20]!r}")
+    return origin

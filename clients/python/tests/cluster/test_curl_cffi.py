@@ -1,0 +1,216 @@
+"""What only curl_cffi needs, in the adapter and in scrapy-impersonate. The tests of all adapters cover the rest."""
+
+import asyncio
+import io
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import curl_cffi
+import pytest
+from crawling.failures.answers import block_pages
+from crawling.run import crawl, pages
+from crawling.system import kubectl, wait_for
+from crawling.usage import usage
+from crawling.web import DIRECT, EXITS, _read
+from curl_cffi import CurlMime, CurlOpt
+from curl_cffi.requests import exceptions
+from test_counts import PAGES, RESPONSES, assert_true_counts, sites_with
+from test_proxy_failures import POOL, QUOTED, USED_UP, lines, vendor  # noqa: F401
+
+from crawl_leases import ConfigurationError, PageRefused
+from crawl_leases.curl_cffi import AsyncLeaseSession, LeaseSession
+
+each_kind = pytest.mark.parametrize("kind", ["sync", "async"])
+BLOCK = next(page for page in block_pages() if page.code == "imperva" and page.status == 200)
+BLOCK_PAGE = (BLOCK.status, BLOCK.headers | {"Set-Cookie": "suspect=1"}, BLOCK.body)
+HANDLER = "scrapy_impersonate.ImpersonateDownloadHandler"
+IMPERSONATE = {"DOWNLOAD_HANDLERS": {"http": HANDLER, "https": HANDLER}}
+META = {"impersonate": "chrome", "impersonate_args": {"verify": False}}
+
+
+@contextmanager
+def client(kind, pool, **arguments):
+    """Yields the session, and a function that waits for the result of one of its methods."""
+    with asyncio.Runner() as runner:
+        session = (LeaseSession if kind == "sync" else AsyncLeaseSession)(pool, verify=False, **arguments)
+        run = (lambda result: result) if kind == "sync" else runner.run
+        try:
+            yield session, run
+        finally:
+            run(session.close())
+
+
+@each_kind
+def test_all_pages_come_past_a_known_block_and_its_cookies_stay_behind(kind, shop):
+    shop.ban_first(2, BLOCK_PAGE)
+    with client(kind, "six") as (session, run):
+        assert all(run(session.get(url)).text.startswith("Hello") for url in pages(shop.https, 10))
+        assert not session.cookies
+    assert not any("cookie" in visit.headers for visit in shop.visits)
+    wait_for("the name", lambda: BLOCK.code in kubectl("px", "why", "--pool=six", f"--site={shop.host}"))
+
+
+@each_kind
+def test_a_block_page_raises_unless_the_user_wants_it(kind, shop):
+    shop.page = BLOCK_PAGE
+    with client(kind, "six", retries=0) as (session, run), pytest.raises(PageRefused) as refused:
+        run(session.get(shop.https))
+    assert refused.value.block == BLOCK.code
+    with client(kind, "six", retries=0, raise_refused=False) as (session, run):
+        assert run(session.get(shop.https)).lease_block == BLOCK.code
+        assert session.cookies["suspect"] == "1"
+
+
+@each_kind
+@pytest.mark.parametrize(
+    ("status", "method", "arguments"),
+    [
+        (301, "GET", {}),
+        (302, "POST", {"data": {"a": "b"}, "cookies": {"own": "1", "first": "old"}, "auth": ("jane", "secret")}),
+        (303, "HEAD", {"headers": {"Authorization": "Bearer 1", "X-Own": "1"}, "impersonate": "firefox"}),
+        (307, "PUT", {"json": [1], "discard_cookies": True}),
+        (308, "POST", {"content": io.BytesIO(b"file")}),
+        (302, "GET", {"allow_redirects": False}),
+    ],
+)
+def test_options_cookies_and_redirects_work_as_without_the_adapter(kind, web, shop, status, method, arguments):
+    other = web.site()
+    locations = {"/start?key=1&page=2": "next page", "/next%20page": f"{other.https}/end?x=%2F"}
+    cookies = {"/start?key=1&page=2": "first=1", "/next%20page": "gone=; Max-Age=0"}
+    shop.policy = lambda visit: (status, {"Location": locations[visit.path], "Set-Cookie": cookies[visit.path]}, "")
+    settings = {"base_url": shop.https, "params": {"key": 1}, "headers": {"X-Session": "1"}, "cookies": {"all": "1"}}
+
+    def observe(session, run):
+        session.cookies.set("gone", "1", domain=shop.host)
+        arguments.get("content", io.BytesIO()).seek(0)
+        response = run(session.request(method, "/start", {"page": 2}, **arguments))
+        visits = [(it.method, it.path, it.headers, it.body) for it in shop.visits + other.visits]
+        for _, _, headers, _ in visits:
+            headers["cookie"] = sorted(headers.get("cookie", "").split("; "))
+        shop.visits, other.visits = [], []
+        history = [(hop.url, hop.status_code) for hop in response.history]
+        return response.url, response.status_code, response.redirect_count, history, dict(session.cookies), visits
+
+    with curl_cffi.Session(verify=False, proxy=web.static[0], **settings) as plain:
+        expected = observe(plain, lambda result: result)
+    with client(kind, "six", **settings) as (session, run):
+        assert observe(session, run) == expected
+    assert usage(other)["pages"] == arguments.get("allow_redirects", True), "the other host has its own lease"
+
+
+def test_redirects_end_with_the_errors_of_curl_cffi(shop):
+    odd = {"/file": "file:///none", "/mail": f"mailto:me@{shop.host}", "/port": f"http://{shop.host}:port/"}
+    shop.policy = lambda visit: (307, {"Location": odd.get(visit.path, "/")}, "")
+    with LeaseSession("six", max_redirects=3, raise_for_status=True) as session:
+        with pytest.raises(exceptions.TooManyRedirects):
+            session.get(shop.http)
+        assert len(shop.visits) == 4
+        for path in odd:
+            with pytest.raises((exceptions.InvalidSchema, exceptions.InvalidURL)):
+                session.get(shop.http + path)
+        with pytest.raises(exceptions.UnrewindableBodyError):
+            session.put(shop.http, content=iter([b"once"]))
+        shop.policy = lambda visit: (404, {}, "")
+        with pytest.raises(exceptions.HTTPError, match="404"):
+            session.get(shop.http)
+
+
+@pytest.mark.parametrize("argument", ["data", "content", "multipart"])
+def test_a_retry_sends_the_whole_body_again(shop, argument):
+    (form := CurlMime()).addpart("file", filename="list.txt", data=b"items")
+    shop.ban_first()
+    body = {"multipart": form, "data": {"a": "b"}} if argument == "multipart" else {argument: io.BytesIO(b"items")}
+    with LeaseSession("six") as session:
+        assert session.post(shop.http, **body).ok
+    refused, accepted = shop.visits
+    assert b"items" in accepted.body and accepted.body == refused.body
+
+
+@pytest.mark.parametrize("streams", [False, True])
+def test_threads_share_the_tunnels_and_close_ends_them_all(vendor, shop, streams):  # noqa: F811
+    def fetch(url):
+        with one_at_a_time:
+            response = session.get(url, stream=streams)
+            assert b"Hello" in (b"".join(response.iter_content()) if streams else response.content)
+        everybody.wait()
+
+    tunnels, one_at_a_time, everybody = [], threading.Lock(), threading.Barrier(8)
+    vendor.answer = lambda: tunnels.append(1)
+    with ThreadPoolExecutor(8) as threads:
+        with LeaseSession("vendor", verify=False) as session:
+            list(threads.map(fetch, pages(shop.https, 8)))
+        assert len(tunnels) <= 2
+        wait_for("the end of the tunnels", lambda: not vendor.open)
+
+
+@each_kind
+def test_closing_a_stream_ends_its_download(kind, web, shop):
+    async def serve_for_ever(reader, writer):
+        await _read(reader)
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        while True:
+            writer.write(b"x" * 10_000)
+            await writer.drain()
+            await asyncio.sleep(0)
+
+    url = f"https://{shop.host}:{web._listen(serve_for_ever, shop.host, web._tls)}"
+    with client(kind, "six") as (session, run):
+        response = run(session.get(url, stream=True))
+        run(response.close() if kind == "sync" else asyncio.wait_for(response.aclose(), 60))
+    assert usage(shop)["bytes"] > 10_000
+
+
+@each_kind
+def test_no_argument_or_variable_bypasses_the_lease(kind, shop, monkeypatch):
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.setenv(name, "*")
+    refused = [{"proxy": shop.http}, {"proxies": {"all": ""}}, {"allow_redirects": "safe"}]
+    for arguments in [*refused, {"retry": 2}, {"curl_options": {CurlOpt.NOPROXY: "*"}}]:
+        with pytest.raises(ConfigurationError, match=next(iter(arguments))), client(kind, "six", **arguments):
+            pass
+    with client(kind, "six") as (session, run):
+        for arguments in [*refused, {"content_callback": print}]:
+            with pytest.raises(ConfigurationError, match=next(iter(arguments))):
+                run(session.get(shop.http, **arguments))
+        with pytest.raises(ConfigurationError, match="WebSocket"):
+            session.ws_connect(f"ws://{shop.host}")
+        assert run(session.get(shop.https)).ok and run(session.get(shop.http.removeprefix("http://"))).ok
+    assert len(shop.visits) == 2 and DIRECT not in shop.addresses()
+    assert not any("Mozilla" in visit.headers.get("user-agent", "") for visit in shop.visits)
+
+
+def test_cancelled_requests_give_their_places_back(shop):
+    async def main():
+        async with AsyncLeaseSession("one", verify=False, max_clients=1) as session:
+            await session.get(shop.https)
+            for step in range(40):
+                request = session.get(shop.https, stream=step % 2 == 0)
+                await asyncio.gather(asyncio.wait_for(request, step / 10_000), return_exceptions=True)
+            return await asyncio.wait_for(session.get(shop.https), 60)
+
+    assert asyncio.run(main()).ok
+
+
+def test_scrapy_impersonate_gets_all_pages_through_the_leases(shop, tmp_path, monkeypatch):
+    monkeypatch.setenv("no_proxy", shop.host)
+    shop.ban_first(2, BLOCK_PAGE)
+    urls = pages(shop.https, 10) + pages(shop.http, 10)
+    run = crawl(tmp_path, [(url, META) for url in urls], CRAWL_LEASES_ALLOWED_HANDLERS=[], **IMPERSONATE)
+    assert all(run.results[url]["text"].startswith("Hello") for url in urls)
+    assert set(shop.addresses()) <= set(EXITS)
+    assert all("sec-ch-ua" in visit.headers for visit in shop.visits if visit.path.startswith("/page"))
+    assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
+
+
+def test_scrapy_impersonate_counts_the_bytes_on_the_wire(web, tmp_path):
+    sites = sites_with(web, RESPONSES)
+    crawl(tmp_path, [(url, META) for site in sites.values() for url in pages(site.https, PAGES)], **IMPERSONATE)
+    assert_true_counts(sites)
+
+
+def test_scrapy_impersonate_quotes_a_refused_tunnel(vendor, shop, tmp_path):  # noqa: F811
+    vendor.refuse(USED_UP, "", USED_UP)
+    url = f"{shop.https}/"
+    run = crawl(tmp_path, [(url, META)], CRAWL_LEASES_RETRY_TIMES=1, **POOL, **IMPERSONATE)
+    assert run.parsed == {url} and QUOTED in run.log
