@@ -91,8 +91,10 @@ GROUPS: Groups = {
     },
     # Crawls of sites with unusual behaviour. They need much processor time.
     "more-crawls": {
-        PYTHON + "test_(crawlee_robots|false_bans|gevent|redirects|scrapy_settings|vendor_list)::": [],
+        PYTHON + "test_(crawlee_robots|false_bans|gevent|pasted_rules|redirects|scrapy_settings|vendor_list)::": [],
         PYTHON + "test_(seeded|proxy)_failures::": [],
+        PYTHON + "test_blocked_crawls::(?!test_no_page_is_lost.*imperva|test_the_server_learns)": [],
+        PYTHON + "test_curl_cffi::test_scrapy_impersonate": [],
         PYTHON + r"test_logged_in::(?!test_it_does_not_give_way.*\[requests-None|.*\[requests-\{\}|test_other)": [],
         PYTHON + r"test_fallback::(test_a_crawl_returns|.*\[(one|unpaced)\])": [],
         OPERATOR + "forwarder::rotation::": [],

@@ -27,7 +27,9 @@ GOOD_PAGES = {
 BLOCK_PAGES = {
     "b'Access denied' in body": lambda rng, path: html("Access denied", f"No {path} for ID {rng.getrandbits(64):x}"),
     "== '/blocked'": lambda rng, path: (302, {"location": f"/blocked?from={path}"}, b""),
-    "== 202 and not response.content": lambda rng, path: (202, {}, b""),
+    "== 200 and not response.content": lambda rng, path: (200, {"content-length": "0"}, None),
+    """b'{"error": "blocked"}' in body""": lambda rng, path: (200, {}, b'{"error": "blocked"}'),
+    "add 202 to banned_status": lambda rng, path: (202, {}, None),
 }
 
 
@@ -66,6 +68,13 @@ def test_an_answer_that_every_exit_gets_causes_no_warning(good, rule, pages):
         return (BLOCK_PAGES[rule] if is_odd else GOOD_PAGES[good])(rng, path)
 
     assert crawl(site, seed=1, pages=300)[0] == []
+
+
+def test_good_pages_are_not_taken_for_the_block_if_that_cannot_be_read():
+    def site(rng, exit, path):
+        return (200, {"content-type": "application/json"}, None) if exit in BLOCKED else html("Teapot")
+
+    assert crawl(site, seed=1)[0] == []
 
 
 def test_a_page_that_is_polled_is_no_block():

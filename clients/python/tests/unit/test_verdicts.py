@@ -79,7 +79,11 @@ class Simulation:
         status, retry_after = response if isinstance(response, tuple) else (response, None)
         self.requests[path] += 1
         yield LATENCY * random.uniform(0.5, 1.5)
-        return status if isinstance(status, Outcome) else self._codes.read(SITE + path, status, retry_after)
+        if isinstance(status, Outcome):
+            return status
+        if status == 200:
+            return self._codes.read(SITE + path, status, retry_after)  # This is quicker.
+        return self._codes.read_response(SITE + path, status, {"retry-after": retry_after}, None, use.exit)
 
     def _take(self, tried):
         members = [member for member in self._members if member.number not in self.resting]

@@ -48,15 +48,27 @@ class Look(NamedTuple):
     fingerprint: int = 0
 
     @property
+    def is_only_status(self) -> bool:
+        return not self.location and self.body is None
+
+    @property
     def key(self) -> tuple[int, str, int]:
         return self.status, self.location, self.fingerprint
 
 
+#: A response that is not HTML, and whose body we do not have. Unlike a large HTML page, it may well be a block.
+UNREAD = Look(200)
+
+
+def is_short(status: int, headers: Mapping[str, str]) -> bool:
+    """Whether a body that the table does not need, such as JSON, is short enough to be read for the comparison."""
+    length = headers.get("content-length", "")
+    return status == 200 and length.isdecimal() and float(length) <= COMPARED_BYTES
+
+
 def look_of(url: str, status: int, headers: Mapping[str, str], body: bytes | None) -> Look | None:
-    """Returns None for a response that cannot be compared. `body` is whole and decompressed, or None."""
-    if status >= 400:
-        return Look(status)
-    if status >= 300:
+    """Returns None for an HTML page that cannot be compared. `body` is whole and decompressed, or None."""
+    if 300 <= status < 400:
         location = headers.get("location", "").partition("?")[0]
         try:
             target = _host_and_path(urljoin(url, location))
@@ -65,8 +77,12 @@ def look_of(url: str, status: int, headers: Mapping[str, str], body: bytes | Non
         # The warning quotes the location, so it must be short and have no password.
         is_usable = target not in ("", _host_and_path(url)) and len(location) <= MAX_LOCATION_CHARS
         return Look(status, location, target) if is_usable and "@" not in location else Look(status)
+    if status != 200:
+        return Look(status)
+    if headers.get("content-length") == "0":
+        body = b""
     if body is None or len(body) > MAX_BODY_BYTES:
-        return None
+        return None if "html" in headers.get("content-type", "html").lower() else UNREAD
     start = body[: 2 * COMPARED_BYTES]
     if len(path := urlsplit(url).path) > 1:
         start = start.replace(path.encode(errors="replace"), b"")
@@ -81,9 +97,9 @@ class Suspicion(NamedTuple):
     def warning(self, exit: str, site: str, banned_status_option: str, dialect: str) -> str:
         look = self.look
         what = f"a redirect to {look.location!a}" if look.location else "the same body"
-        what = f"status {look.status}" if look.status >= 400 else f"{what} for different URLs"
+        what = f"status {look.status}" if look.is_only_status else f"{what} for different URLs"
         start = f"{exit} keeps getting {what} from {site}, but other exits do not. If that is a ban,"
-        if look.status >= 400:
+        if look.is_only_status:
             return f"{start} add {look.status} to {banned_status_option}"
         how = "set CRAWL_LEASES_RULE to the import path of" if dialect == "scrapy" else "pass rule=is_ban with"
         return f"{start} {how} this function:\n{self._rule(dialect)}"
@@ -150,12 +166,12 @@ class UnknownBlocks:
             self._pages += redirects == 1
             return None
         run = self._continue_run(exit, url, look)
-        if look is None:
+        if look is None or look is UNREAD:
             return None
         earlier = self._samples.get(look.key)
         if look.body is not None and (self._samples or run.length > 1):
             _remember(self._samples, look.key, look.body, MAX_SAMPLES)
-        topic = look.status if look.status >= 400 else "redirect" if look.location else "body"
+        topic = look.status if look.is_only_status else "redirect" if look.location else "body"
         is_long = run.length >= IN_A_ROW * (1 + run.kind.ended)
         if topic in self._told or not is_long or self._pages - run.kind.pages - run.other_pages < IN_A_ROW:
             return None
@@ -178,10 +194,10 @@ class UnknownBlocks:
             run = _Run(kind, self._pages - kind.pages)
         _remember(self._runs, exit, run, MAX_EXITS)
         _remember(self._kinds, key, run.kind, MAX_KINDS)
-        if look is None or look.status < 300:
+        if look is None or look.status == 200:
             self._pages += 1
             run.kind.pages += 1
-        if hash(url) not in run.urls or (look and look.status >= 400):
+        if hash(url) not in run.urls or (look and look.is_only_status):
             run.urls.append(hash(url))
             run.length += 1
         return run
@@ -189,7 +205,8 @@ class UnknownBlocks:
     def _is_usual(self, kind: _Kind) -> bool:
         """If the other exits keep getting one body too, the body that fewer exits get is taken for the block."""
         same = sum(run.kind is kind for run in self._runs.values())
-        rivals = [run.kind for run in self._runs.values() if run.kind is not kind and run.kind.key in self._samples]
+        keys = {UNREAD.key, *self._samples}
+        rivals = [run.kind for run in self._runs.values() if run.kind is not kind and run.kind.key in keys]
         steady = sum(rival.pages >= IN_A_ROW and not rival.ended for rival in rivals)
         return steady > 0 and len(self._runs) <= 2 * same
 
