@@ -6,13 +6,13 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures known-blocks
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures)
+        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures | known-blocks)
             in_python+=("$bench")
             continue
             ;;
@@ -23,13 +23,23 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback and failures" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback, failures and known-blocks" >&2
             exit 2
             ;;
     esac
     targets+=(--bench "$bench")
     in_rust+=("$bench")
 done
+
+# The packages are only unpacked, because installing them could upgrade the programs that they describe.
+download_manuals() {
+    mkdir -p "$1.part"
+    (cd "$1.part" && apt-get download apache2-doc debian-handbook git-doc python-django-doc rust-doc sqlite3-doc)
+    for package in "$1.part"/*.deb; do
+        dpkg-deb --extract "$package" "$1.part"
+    done
+    mv "$1.part" "$1"
+}
 
 ulimit -n hard
 for bench in "${in_python[@]}"; do
@@ -42,6 +52,10 @@ for bench in "${in_python[@]}"; do
         module=(crawling.bench_replicas)
     elif [ "$bench" = fallback ]; then
         module=(crawling.bench_fallback)
+    elif [ "$bench" = known-blocks ]; then
+        manuals=$PWD/target/bench/manuals
+        if [ ! -d "$manuals" ]; then download_manuals "$manuals"; fi
+        module=(crawling.bench_known_blocks "$manuals")
     elif [ "$bench" = failures ]; then
         # It starts its systems itself, because it may need a second one for the last release.
         PYTHONPATH=$PWD/clients/python/src:$PWD/clients/python/tests \

@@ -1,0 +1,108 @@
+"""The benchmark `known-blocks` of docs/blocks.md: python -m crawling.bench_known_blocks FOLDER ...
+
+It matches all HTML pages in the folders against the table of known blocks. Then it compares the table's processor time
+with that of crawls of these pages.
+"""
+
+import gzip
+import json
+import random
+import resource
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from time import thread_time
+
+from crawl_leases._crawling.blocks import MAX_BODY_BYTES, decompress, find_block, needs_body
+from crawl_leases._crawling.unknown_blocks import UnknownBlocks, look_of
+
+from .bench import RESULTS
+from .run import crawl, pages
+from .system import pools
+from .web import Web
+
+MIN_PAGES = 10_000
+#: Smaller files only redirect to another page.
+MIN_BYTES = 1000
+#: The difference between a short and a long crawl leaves out the start of the program.
+SHORT_CRAWL, LONG_CRAWL = 100, 2100
+GOAL_PERCENT = 2
+HEADERS = {"content-type": "text/html; charset=utf-8", "content-encoding": "gzip"}
+REQUESTS_PROGRAM = """
+import sys
+from crawl_leases.requests import LeaseSession
+with LeaseSession("six") as session:
+    for url in sys.stdin.read().split():
+        session.get(url, verify=False).raise_for_status()
+"""
+
+
+def real_pages(folders: list[str]) -> list[Path]:
+    files = sorted({file.resolve() for folder in folders for file in Path(folder).rglob("*.html") if file.is_file()})
+    files = [file for file in files if file.stat().st_size >= MIN_BYTES]
+    if len(files) < MIN_PAGES:
+        sys.exit(f"{', '.join(folders)} has only {len(files)} HTML pages, but we need {MIN_PAGES}.")
+    return files
+
+
+def is_false_alarm(file: Path) -> bool:
+    """A large page is cut, so that its size alone does not save it."""
+    with file.open("rb") as page:
+        return find_block(200, HEADERS, page.read(MAX_BODY_BYTES)) is not None
+
+
+def crawl_seconds(client: str, urls: list[str]) -> float:
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    if client == "Scrapy":
+        with tempfile.TemporaryDirectory() as folder:
+            run = crawl(Path(folder), urls, CRAWL_LEASES_RULE=None, METAREFRESH_ENABLED=False, LOG_LEVEL="INFO")
+            assert len(run.parsed) == len(urls), run.log[-6000:]
+    else:
+        command = [sys.executable, "-W", "ignore", "-c", REQUESTS_PROGRAM]
+        subprocess.run(command, input=" ".join(urls), text=True, check=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def own_seconds(client: str, sample: list[bytes]) -> dict[str, float]:
+    """Returns the processor time for all pages. Only in Scrapy do we have to decompress them ourselves."""
+    table = unknown = 0.0
+    watcher = UnknownBlocks()
+    for number, packed in enumerate(sample):
+        url, plain = f"https://shop.example/page/{number}", gzip.decompress(packed)
+        headers, body = HEADERS | {"content-length": str(len(packed))}, None
+        start = thread_time()
+        if needs_body(200, headers):
+            body = decompress(packed, "gzip") if client == "Scrapy" else plain
+        find_block(200, headers, body)
+        middle = thread_time()
+        watcher.add(str(number % 6), url, look_of(url, 200, headers, body))
+        table, unknown = table + middle - start, unknown + thread_time() - middle
+    return {"the table": table, "the search for unknown blocks": unknown}
+
+
+def main() -> None:
+    files = real_pages(sys.argv[1:])
+    alarms = list(filter(is_false_alarm, files))
+    print(f"{len(alarms)} of {len(files)} real pages match the table", *alarms, sep="\n")
+    rows = [{"name": f"matches in {len(files)} pages", "ours": len(alarms), "goal": "none", "met": not alarms}]
+    sample = [gzip.compress(file.read_bytes()) for file in random.Random(1).sample(files, LONG_CRAWL)]
+    with Web() as web, pools(web):
+        for client in ("requests", "Scrapy"):
+            site = web.site()
+            site.policy = lambda visit: (200, HEADERS, sample[int(visit.path.split("/")[2])])
+            short, long = (crawl_seconds(client, pages(site.https, count)) for count in (SHORT_CRAWL, LONG_CRAWL))
+            print(f"{client} needs {(long - short) / (LONG_CRAWL - SHORT_CRAWL) * 1e6:.0f} µs a page")
+            for part, seconds in own_seconds(client, sample[SHORT_CRAWL:]).items():
+                percent = 100 * seconds / (long - short)
+                print(f"  {part} takes {percent:.2f} % of that")
+                goal = {"goal": f"< {GOAL_PERCENT}", "met": percent < GOAL_PERCENT} if part == "the table" else {}
+                rows.append({"name": f"{part} in {client}", "unit": "%", "ours": percent, **goal})
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    (RESULTS / "known-blocks.json").write_text(json.dumps(rows, indent=2))
+    sys.exit(bool(alarms))
+
+
+if __name__ == "__main__":
+    main()
