@@ -33,6 +33,8 @@ pub struct Config {
     pub keeps_exits: bool,
     /// Whether each connection without a session gets the next exit of its site, instead of the least busy one.
     pub rotates: bool,
+    /// Whether responses of plain HTTP are compared with the table of known blocks.
+    pub finds_known_blocks: bool,
     /// A lease without connections is released after this time.
     pub release_after: Duration,
     /// Connections of clients at a time.
@@ -62,6 +64,7 @@ impl Config {
             leases_with_extras: 128,
             keeps_exits: false,
             rotates: false,
+            finds_known_blocks: true,
             release_after: Duration::from_secs(30),
             max_connections: 16_384,
             max_sessions: 1_000,
@@ -75,6 +78,11 @@ impl Config {
     /// Calls a function with a line of JSON for each tunnel and each request of plain HTTP, when it has ended.
     pub fn log_connections(&mut self, write: impl Fn(&str) + Send + Sync + 'static) {
         self.connection_log = Some(Arc::new(write));
+    }
+
+    /// Whether even a client without a session stays on one exit for each site.
+    pub(crate) fn keeps_one_exit(&self) -> bool {
+        self.keeps_exits && self.leases_per_site == 1
     }
 
     pub(crate) fn wait(&self) -> Duration {

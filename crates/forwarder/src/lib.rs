@@ -12,6 +12,8 @@
 
 #![warn(missing_docs)]
 
+mod block_table;
+mod blocks;
 mod config;
 mod destination;
 mod fleet;
@@ -26,6 +28,7 @@ mod server;
 mod turn_request;
 mod user;
 
+pub use self::blocks::describe_block;
 pub use self::config::{Config, Error};
 pub use self::server::{Port, check, serve};
 pub use self::user::{DEFAULT_USER, parse_pool, parse_session, parse_site};

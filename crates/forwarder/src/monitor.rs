@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lease_client::ReportResult;
+use lease_client::{BlockName, ReportResult};
 use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
 use runtime_kit::Clock;
@@ -36,6 +36,7 @@ pub(crate) struct ConnectionRecord {
     received: AtomicUsize,
     /// The status of a response of plain HTTP.
     pub(crate) status: Option<u16>,
+    pub(crate) block: Option<BlockName>,
 }
 
 pub(crate) struct Metrics {
@@ -223,6 +224,7 @@ impl Monitor {
             "proxy": exit.map(|exit| &exit.proxy.name),
             "outcome": outcome,
             "httpStatus": record.status,
+            "block": record.block.as_ref().map(BlockName::as_str),
             "sentBytes": record.sent.load(Ordering::Relaxed),
             "receivedBytes": record.received.load(Ordering::Relaxed),
             "milliseconds": u64::try_from(duration.as_millis()).ok(),
@@ -278,6 +280,7 @@ impl ConnectionRecord {
             sent: AtomicUsize::new(0),
             received: AtomicUsize::new(0),
             status: None,
+            block: None,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! What a client says in a request to `/turn`, which docs/turns.md describes.
 
-use lease_client::{RateRefusal, ReportResult};
+use lease_client::{BlockName, RateRefusal, ReportResult};
 
+use crate::blocks::title_of;
 use crate::destination::Destination;
 use crate::retry::Kind;
 
@@ -24,6 +25,9 @@ pub(crate) struct Response {
     pub(crate) result: Option<ReportResult>,
     pub(crate) status: Option<u16>,
     pub(crate) retry_after: Option<u32>,
+    /// The name of the block page, and whether the client may answer it as a browser would. The result is then `Banned`.
+    pub(crate) block: Option<BlockName>,
+    pub(crate) is_challenge: bool,
     pub(crate) has_control_page: bool,
     pub(crate) is_last_attempt: bool,
     pub(crate) is_post: bool,
@@ -41,6 +45,12 @@ pub(crate) fn result_of(status: u16) -> ReportResult {
 }
 
 impl Response {
+    /// A block page is a ban whatever its status, and its `Retry-After` means nothing.
+    pub(crate) fn set_block(&mut self, block: BlockName, is_challenge: bool) {
+        (self.block, self.is_challenge) = (Some(block), is_challenge);
+        (self.result, self.retry_after) = (Some(ReportResult::Banned), None);
+    }
+
     /// Classifies a response that has come from the site.
     pub(crate) fn kind(self) -> Kind {
         let asks_to_wait = |status| RateRefusal::of_response(status, self.retry_after).is_some();
@@ -56,10 +66,15 @@ impl Response {
 
     /// What has happened, for messages.
     pub(crate) fn quote(self) -> String {
-        match self.status {
-            None => "no complete response came".to_owned(),
-            Some(status) if status < 400 => format!("the site answers {status} with a refusal"),
-            Some(status) => format!("the site answers {status}"),
+        match (self.status, self.block) {
+            (None, _) => "no complete response came".to_owned(),
+            (Some(status), Some(block)) => {
+                format!("the site answers {status} with {}", title_of(block))
+            },
+            (Some(status), None) if status < 400 => {
+                format!("the site answers {status} with a refusal")
+            },
+            (Some(status), None) => format!("the site answers {status}"),
         }
     }
 }

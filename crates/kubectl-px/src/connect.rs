@@ -132,6 +132,10 @@ pub(crate) struct ForwardingFlags {
     #[arg(long)]
     no_pace: bool,
 
+    /// Do not look for known block pages in plain HTTP. Clients that take turns can still report them.
+    #[arg(long)]
+    no_known_blocks: bool,
+
     /// Print a line of JSON to standard error for each connection, with its exit, site, bytes and outcome.
     #[arg(long)]
     log_connections: bool,
@@ -159,6 +163,7 @@ impl ForwardingFlags {
             SessionPolicyFlag::Required => SessionPolicy::Required,
         });
         config.lease.keeps_pace = self.no_pace.then_some(false);
+        config.finds_known_blocks = !self.no_known_blocks;
         if self.log_connections {
             config.log_connections(print_to_stderr);
         }

@@ -31,6 +31,7 @@
 
 #![warn(missing_docs)]
 
+mod block_name;
 mod client;
 mod counters;
 mod error;
@@ -47,6 +48,7 @@ mod rotation;
 pub use crawl_api::lease::{PoolRef, ProxyLeaseSpec, denial};
 pub use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, Traffic};
 
+pub use self::block_name::BlockName;
 pub use self::client::LeaseClient;
 pub use self::error::{Error, is_connection_refused, is_object_missing};
 pub use self::grant::Grant;

@@ -1,12 +1,12 @@
 //! The proxy that a lease has, as the connections that use it see it.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::target;
-use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec};
+use lease_client::{BlockName, Grant, HeldLease, Pacer, ProxyLeaseSpec};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -99,6 +99,7 @@ impl TurnRecord {
         self.open -= 1;
         let fits = |it: &SeenFailure| {
             response.kind() != Kind::Ok
+                && response.block.is_none()
                 && it.domain == domain
                 && it.at >= began_at
                 && response
@@ -120,6 +121,8 @@ pub(crate) struct Exit {
     pub(super) turns: Mutex<TurnRecord>,
     /// Whether the forwarder has seen refusals itself, so that those which a client reports are counted already.
     pub(super) sees_refusals: AtomicBool,
+    /// When the server last heard that a host has sent this exit a block page.
+    pub(super) named_blocks: Mutex<HashMap<(String, BlockName), Duration>>,
     view: watch::Sender<View>,
 }
 
@@ -149,6 +152,7 @@ impl Exit {
             pacer,
             turns: Mutex::default(),
             sees_refusals: AtomicBool::new(false),
+            named_blocks: Mutex::default(),
             view: watch::Sender::new(view),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use lease_client::BlockName;
 use parking_lot::Mutex;
 
 use crate::retry::{Host, RETRY_DEADLINE};
@@ -22,11 +23,24 @@ pub(super) struct HostRecord {
 /// A record is locked before the table of the fleet, and never after it.
 pub(super) type SharedHost = Arc<Mutex<HostRecord>>;
 
+/// How far a block is known to reach, from the least to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Extent {
+    SomeExits,
+    /// The program has got a block page that was not retried.
+    Page,
+    EveryExit,
+}
+
 #[derive(Default)]
 pub(super) struct Hosts {
     records: HashMap<(Selection, String), SharedHost>,
     /// When hosts were given up that had served no page, the oldest first.
     given_up: VecDeque<(String, f64)>,
+    /// When each host last sent a block page to a client of plain HTTP.
+    blocked_at: HashMap<String, f64>,
+    /// The blocks of which the user has been warned.
+    warned: HashMap<(String, BlockName), Extent>,
 }
 
 impl Hosts {
@@ -45,6 +59,30 @@ impl Hosts {
                 .entry(key)
                 .or_insert_with(|| Arc::new(Mutex::new(new()))),
         )
+    }
+
+    pub(super) fn record_block(&mut self, host: &str, now: f64) {
+        if self.blocked_at.insert(host.to_owned(), now).is_none() {
+            self.blocked_at.retain(|_, at| now < *at + RETRY_DEADLINE);
+        }
+    }
+
+    pub(super) fn sends_blocks(&self, host: &str, now: f64) -> bool {
+        let at = self.blocked_at.get(host);
+        at.is_some_and(|at| now < at + RETRY_DEADLINE)
+    }
+
+    /// Whether the user does not know yet that a block reaches so far. From now on, they count as warned.
+    pub(super) fn is_news(&mut self, host: &str, block: BlockName, extent: Extent) -> bool {
+        let key = (host.to_owned(), block);
+        if self.warned.get(&key) >= Some(&extent) {
+            return false;
+        }
+        if self.warned.len() >= MAX_HOSTS {
+            self.warned.clear();
+        }
+        self.warned.insert(key, extent);
+        true
     }
 
     pub(super) fn give_up(&mut self, host: &str, now: f64) {

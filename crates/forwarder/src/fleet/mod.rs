@@ -8,6 +8,7 @@
 //! | [`exit`] | the proxy of a held lease, as open connections see it |
 //! | [`hosts`] | what clients that take turns have learned about each host |
 //! | [`shared`] | what all tasks share |
+//! | [`blocks`] | tells the user and the server about block pages |
 //! | [`waiters`] | finds out which other clients wait for a proxy |
 //! | [`limits`] | finds out which sites have a ceiling or a block |
 //! | [`leases`] | creates leases, and follows them until they end |
@@ -18,6 +19,7 @@
 //! | [`report`](mod@report) | reports bans |
 //! | [`turns`] | guides a client that reports every response through the attempts at a page |
 
+mod blocks;
 mod cooldowns;
 mod dial;
 mod exit;
@@ -34,8 +36,9 @@ mod waiters;
 
 pub(crate) use self::dial::{Attempt, AttemptError, Tunnel, connect, dial_proxy};
 pub(crate) use self::exit::{EXIT_HEADER, EXIT_IP_HEADER, Exit, MOVED_HEADER};
+pub(crate) use self::pace::read_retry_after;
 pub(crate) use self::report::{Report, report};
 pub(crate) use self::shared::Fleet;
 pub(crate) use self::task::run;
-pub(crate) use self::turns::next_turn;
+pub(crate) use self::turns::{OwnTurns, next_turn};
 pub(crate) use self::usage::{Caller, Usage};

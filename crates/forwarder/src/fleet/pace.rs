@@ -19,7 +19,7 @@ use crate::refusal::{Kind, Refusal};
 use crate::turn_request::result_of;
 
 /// A connection waits at least this long for its turn, also with `--wait=0`.
-const MIN_WAIT: Duration = Duration::from_secs(10);
+pub(super) const MIN_WAIT: Duration = Duration::from_secs(10);
 /// A client that takes turns waits this long for one, and for proxies that have failed.
 pub(super) const PATIENCE: Duration = Duration::from_mins(5);
 /// How often a connection that waits for its turn looks for an exit whose turn comes sooner.
@@ -159,7 +159,7 @@ impl Usage {
 }
 
 /// `Retry-After` is a number of seconds or a date. A date is compared with the site's own clock if it has sent that.
-fn read_retry_after(fields: &HeaderMap, now: Timestamp) -> Option<u32> {
+pub(crate) fn read_retry_after(fields: &HeaderMap, now: Timestamp) -> Option<u32> {
     let text = |name| Some(fields.get(name)?.to_str().ok()?.trim());
     let date = |text| DateTimeParser::new().parse_timestamp(text).ok();
     let value = text(header::RETRY_AFTER)?;

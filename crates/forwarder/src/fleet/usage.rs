@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lease_client::{ReportResult, Traffic, Turn};
+use lease_client::{BlockName, ReportResult, Traffic, Turn};
 use tokio::sync::oneshot;
 
 use super::exit::{Exit, GENERATION_MARK, MOVED_HEADER, SeenFailure, is_header_value};
+use super::hosts::Extent;
 use super::shared::{Fleet, Reply};
 use crate::destination::Destination;
 use crate::monitor::ConnectionRecord;
@@ -205,20 +206,32 @@ impl Usage {
     }
 
     /// Notes the status of a response of plain HTTP for the log, and counts it as a success or a refusal.
-    pub(crate) fn set_status(&mut self, status: u16) {
+    pub(crate) fn set_status(&mut self, status: u16, block: Option<BlockName>) {
         *self.has_response.get_mut() = true;
-        match result_of(status) {
+        match (result_of(status), block) {
             _ if self.is_reported() || self.has_error_page => {},
-            ReportResult::Ok => self.exit.lease.count(Traffic {
+            (_, Some(block)) => {
+                self.exit.count_refusal();
+                self.fleet
+                    .name_block(&self.exit, &self.visit.to.host, block);
+            },
+            (ReportResult::Ok, None) => self.exit.lease.count(Traffic {
                 ok: 1,
                 ..Traffic::default()
             }),
-            ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error => {
+            (ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error, None) => {
                 self.exit.count_refusal();
             },
         }
         if let Some(record) = &mut self.record {
-            record.status = Some(status);
+            (record.status, record.block) = (Some(status), block);
+        }
+    }
+
+    /// The client gets this block page. If it has come in a turn, the rule for failures decides about the warning.
+    pub(crate) fn warn_of_block(&self, to: &Destination, block: BlockName) {
+        if !self.is_reported() {
+            self.fleet.warn_of_block(&to.host, block, Extent::Page);
         }
     }
 

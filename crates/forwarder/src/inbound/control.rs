@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use crawl_api::lease_report::MAX_BLOCK_CHARS;
 use http::{Method, Request, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use lease_client::{AfterReport, ReportResult};
+use lease_client::{AfterReport, BlockName, ReportResult};
 use serde_json::{Map, Value};
 
+use crate::blocks::is_challenge;
 use crate::destination::{CONTROL_HOST, Destination};
 use crate::fleet::Report;
 use crate::refusal::{Kind, Refusal};
@@ -15,7 +17,7 @@ use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, control, retry, idempotent, robotsTxt, browser, redirect and wait";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, retry, idempotent, robotsTxt, browser, redirect and wait";
 
 pub(super) enum Command {
     Turn(TurnRequest),
@@ -95,8 +97,10 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
             ("result", false) => result.replace(parse_result(&value)?).is_some(),
             ("httpStatus", false) => spec.http_status.replace(parse_status(&value, 599)?).is_some(),
             ("retryAfterSeconds", false) => spec.retry_after_seconds.replace(parse_seconds(&value)?).is_some(),
+            ("block", false) if value.is_empty() => false,
+            ("block", false) => spec.block.replace(parse_block(&value)?.to_string()).is_some(),
             (_, false) => return Err(
-                "unknown field: /report has result, target, exit, port, httpStatus and retryAfterSeconds"
+                "unknown field: /report has result, block, target, exit, port, httpStatus and retryAfterSeconds"
                     .into(),
             ),
             (_, true) => return Err("unknown field: /rotate has target, exit and port".into()),
@@ -105,6 +109,7 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
             return Err(format!("{name} is given twice"));
         }
     }
+    check_result_of_block(spec.block.is_some(), result)?;
     spec.result = result.unwrap_or(if is_rotation {
         ReportResult::Ok
     } else {
@@ -121,7 +126,7 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
 
 fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
     let (mut request, mut names) = (TurnRequest::default(), Vec::new());
-    let response = &mut request.response;
+    let (response, mut challenge) = (&mut request.response, None);
     for (name, value) in fields(query, body)? {
         let flag = || {
             value
@@ -139,13 +144,15 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "id" => request.id = Some(value),
             "result" => response.result = Some(parse_result(&value)?),
             // This is how curl prints a missing header, and a missing response.
-            "retryAfterSeconds" if value.is_empty() => {},
+            "retryAfterSeconds" | "block" if value.is_empty() => {},
             "httpStatus" if value == "000" => {
                 response.result = response.result.or(Some(ReportResult::Error));
             },
             // Some sites answer with a status such as 999.
             "httpStatus" => response.status = Some(parse_status(&value, 999)?),
             "retryAfterSeconds" => response.retry_after = Some(parse_seconds(&value)?),
+            "block" => response.block = Some(parse_block(&value)?),
+            "challenge" => challenge = Some(flag()?),
             "control" => response.has_control_page = flag()?,
             "retry" => response.is_last_attempt = !flag()?,
             "idempotent" => response.is_post = !flag()?,
@@ -157,8 +164,24 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
         }
         names.push(name);
     }
-    let Response { result, status, .. } = *response;
+    let Response {
+        result,
+        status,
+        block,
+        ..
+    } = *response;
     response.result = result.or_else(|| status.map(result_of));
+    check_result_of_block(block.is_some(), result)?;
+    match block {
+        Some(_) if status.is_none() => {
+            return Err("block needs the httpStatus of the block page".into());
+        },
+        Some(block) => response.set_block(block, challenge.unwrap_or_else(|| is_challenge(block))),
+        None if challenge == Some(true) => {
+            return Err("challenge needs the name of the challenge in block".into());
+        },
+        None => {},
+    }
     if request.id.is_none() && (request.next.is_none() || response.result.is_some()) {
         return Err(
             "ask for a turn with target=HOST, and report its response with the id= of the answer"
@@ -171,6 +194,19 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
         return Err("redirect needs the httpStatus of the redirect, and its host in target".into());
     }
     Ok(request)
+}
+
+fn parse_block(text: &str) -> Result<BlockName, String> {
+    BlockName::new(text).ok_or_else(|| {
+        format!("block must be a name such as aws-waf, with up to {MAX_BLOCK_CHARS} lower-case letters, digits and hyphens")
+    })
+}
+
+fn check_result_of_block(is_block: bool, result: Option<ReportResult>) -> Result<(), &'static str> {
+    if is_block && result.is_some_and(|it| it != ReportResult::Banned) {
+        return Err("block means the result Banned: leave out either block or result");
+    }
+    Ok(())
 }
 
 fn parse_status(text: &str, highest: u16) -> Result<u16, String> {
@@ -216,6 +252,8 @@ mod tests {
                 "/rotate has target, exit and port",
             ),
             (false, "result=Blocked", "", "result must be"),
+            (false, "block=AWS", "", "block must be a name"),
+            (false, "block=aws-waf&result=Error", "", "leave out either"),
             (false, "port=65536", "", "port must be"),
             (false, "httpStatus=600", "", "100 to 599"),
             (false, "retryAfterSeconds=-1", "", "number of seconds"),
@@ -240,6 +278,10 @@ mod tests {
                 "its host in target",
             ),
             ("id=1&exit=a", "unknown field"),
+            ("id=1&httpStatus=200&block=a%0Ab", "block must be a name"),
+            ("id=1&httpStatus=200&block=a&result=OK", "leave out either"),
+            ("id=1&block=a", "needs the httpStatus"),
+            ("id=1&httpStatus=200&challenge=true", "challenge needs"),
         ] {
             let error = parse_turn(query, b"").unwrap_err();
             assert!(error.contains(problem), "{query}: {error}");
@@ -251,6 +293,11 @@ mod tests {
         assert_eq!(
             kind("id=1&httpStatus=503&retryAfterSeconds=30"),
             retry::Kind::Busy
+        );
+        assert_eq!(kind("id=1&httpStatus=429&block="), retry::Kind::RateLimited);
+        assert_eq!(
+            kind("id=1&httpStatus=429&block=our-own"),
+            retry::Kind::Forbidden
         );
         let captcha = parse_turn(
             "",

@@ -2,11 +2,12 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
+use crate::blocks::BLOCK_HEADER;
 use crate::fleet::{EXIT_HEADER, EXIT_IP_HEADER, MOVED_HEADER};
 
 /// They concern one connection (RFC 9110, section 7.6.1), or only the forwarder may set them. `Transfer-Encoding` stays,
 /// because hyper frames the body by it.
-const NOT_PASSED_ON: [&str; 12] = [
+const NOT_PASSED_ON: [&str; 13] = [
     "connection",
     "keep-alive",
     "proxy-authenticate",
@@ -16,6 +17,7 @@ const NOT_PASSED_ON: [&str; 12] = [
     "proxy-status",
     "te",
     "upgrade",
+    BLOCK_HEADER,
     EXIT_HEADER,
     EXIT_IP_HEADER,
     MOVED_HEADER,

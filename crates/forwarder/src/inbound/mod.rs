@@ -9,6 +9,7 @@ mod head;
 mod headers;
 pub(crate) mod metrics;
 mod plain;
+mod read_ahead;
 mod socks5;
 mod upstream;
 

@@ -7,23 +7,28 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::{Body as _, Frame, Incoming};
 use hyper::ext::ReasonPhrase;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use lease_client::ReportResult;
 use parking_lot::Mutex;
 use runtime_kit::chain;
 
 use super::client_stream::{ClientStream, Exchange};
 use super::control::Command;
 use super::head::MAX_HEAD_BYTES;
+use super::read_ahead::ReadAhead;
 use super::upstream::{Forwarding, Outcome, Upstream};
 use super::{Client, control, headers, run_tunnel};
+use crate::block_table::MAX_BODY_BYTES;
+use crate::blocks::{BLOCK_HEADER, is_challenge};
 use crate::destination::Destination;
-use crate::fleet::{self, Usage};
+use crate::fleet::{self, Attempt, OwnTurns, Usage, read_retry_after};
 use crate::refusal::{Kind, Refusal};
 use crate::relay::Stream;
+use crate::turn_request::{self, result_of};
 use crate::user::Selection;
 
 /// How long a client's connection may wait for the whole head of a further request.
@@ -47,6 +52,26 @@ enum NoSiteResponse {
 impl From<Refusal> for NoSiteResponse {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
+    }
+}
+
+/// A response that has come through an exit.
+struct Answer {
+    usage: Usage,
+    response: Response<ReadAhead>,
+    upstream: Upstream,
+}
+
+/// The body of a response keeps its lease and its turn until its end.
+struct Download {
+    usage: Usage,
+    _turns: Option<OwnTurns>,
+}
+
+impl Download {
+    fn count(&self, frame: Frame<Bytes>) -> Frame<Bytes> {
+        self.usage.count(0, frame.data_ref().map_or(0, Bytes::len));
+        frame
     }
 }
 
@@ -196,20 +221,25 @@ impl Requests<'_> {
         let body_bytes = usize::try_from(request.body().size_hint().lower());
         let sent = headers::count_bytes(request.headers()) + body_bytes.unwrap_or_default();
         let idle = self.upstream.lock().take();
-        let mut forwarding = Forwarding::new(request, idle, Arc::clone(&self.exchange));
-        let (fleet, caller) = (&self.client.fleet, self.client.caller(selection));
-        let (mut usage, outcome) = fleet::connect(fleet, caller, to, &mut forwarding).await?;
-        let Outcome::Response(response) = outcome else {
-            return Err(NoSiteResponse::Stale);
-        };
-        let (mut response, upstream) = *response;
-        usage.set_status(response.status().as_u16());
-        usage.count(sent, headers::count_bytes(response.headers()).max(1));
+        let (fleet, exchange) = (&self.client.fleet, Arc::clone(&self.exchange));
+        let mut forwarding =
+            Forwarding::new(request, idle, exchange, fleet.config.finds_known_blocks);
+        let mut turns = OwnTurns::new(fleet, self.client.caller(selection.clone()), to)
+            .filter(|_| forwarding.is_safe() && !is_upgrade);
+        let Answer {
+            usage,
+            mut response,
+            upstream,
+        } = Box::pin(self.load(selection, to, &mut forwarding, sent, turns.as_mut())).await?;
         let client_upgrade =
             client_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS);
         *response.headers_mut() = headers::passed_on(response.headers(), client_upgrade.is_some());
         *response.version_mut() = Version::HTTP_11;
         headers::add(response.headers_mut(), usage.headers());
+        if let Some(block) = response.body().block {
+            headers::add(response.headers_mut(), [(BLOCK_HEADER, block.as_str())]);
+            usage.warn_of_block(to, block);
+        }
         if let Some(client_upgrade) = client_upgrade {
             let proxy = hyper::upgrade::on(&mut response).await.map_err(|error| {
                 Kind::NoResponse.because(format!("the upgrade has failed: {}", chain(&error)))
@@ -219,12 +249,82 @@ impl Requests<'_> {
             return Ok(response.map(BodyExt::boxed_unsync));
         }
         *self.upstream.lock() = Some(upstream);
-        // The body keeps the lease until its end.
-        let count = move |frame: hyper::body::Frame<Bytes>| {
-            usage.count(0, frame.data_ref().map_or(0, Bytes::len));
-            frame
+        let download = Download {
+            usage,
+            _turns: turns,
         };
+        let count = move |frame| download.count(frame);
         Ok(response.map(|body| body.map_frame(count).boxed_unsync()))
+    }
+
+    /// Sends a request that has `sent` bytes. With `turns`, a block page is retried through other exits.
+    async fn load(
+        &self,
+        mut selection: Selection,
+        to: &Destination,
+        forwarding: &mut Forwarding,
+        sent: usize,
+        turns: Option<&mut OwnTurns>,
+    ) -> Result<Answer, NoSiteResponse> {
+        let Some(turns) = turns else {
+            return self.send(selection, to, forwarding, sent).await;
+        };
+        selection = turns.begin().await.unwrap_or(selection);
+        loop {
+            let result = self.send(selection, to, forwarding, sent).await;
+            let mut report = turn_request::Response {
+                is_last_attempt: !forwarding.may_repeat(),
+                ..Default::default()
+            };
+            match &result {
+                Ok(Answer { response, .. }) => {
+                    let status = response.status().as_u16();
+                    (report.result, report.status) = (Some(result_of(status)), Some(status));
+                    report.retry_after =
+                        read_retry_after(response.headers(), self.client.fleet.clock.now());
+                    if let Some(block) = response.body().block {
+                        report.set_block(block, is_challenge(block));
+                        report.is_last_attempt = false;
+                    }
+                },
+                Err(NoSiteResponse::Refused(_)) => report.result = Some(ReportResult::Error),
+                Err(NoSiteResponse::Stale) => return result,
+            }
+            let Some(next) = turns.retry(report).await else {
+                return result;
+            };
+            selection = next;
+            self.client.fleet.monitor.count_retry();
+            if let Ok(Answer {
+                usage, response, ..
+            }) = result
+            {
+                let unread = usize::try_from(response.body().size_hint().lower());
+                usage.count(0, unread.unwrap_or_default().min(MAX_BODY_BYTES));
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        selection: Selection,
+        to: &Destination,
+        forwarding: &mut Forwarding,
+        sent: usize,
+    ) -> Result<Answer, NoSiteResponse> {
+        let (fleet, caller) = (&self.client.fleet, self.client.caller(selection));
+        let (mut usage, outcome) = fleet::connect(fleet, caller, to, forwarding).await?;
+        let Outcome::Response(response) = outcome else {
+            return Err(NoSiteResponse::Stale);
+        };
+        let (response, upstream) = *response;
+        usage.set_status(response.status().as_u16(), response.body().block);
+        usage.count(sent, headers::count_bytes(response.headers()).max(1));
+        Ok(Answer {
+            usage,
+            response,
+            upstream,
+        })
     }
 }
 

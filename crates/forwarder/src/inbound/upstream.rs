@@ -25,6 +25,7 @@ use tokio::time::timeout;
 
 use super::client_stream::Exchange;
 use super::headers;
+use super::read_ahead::{ReadAhead, look_for_block};
 use crate::destination::Destination;
 use crate::fleet::{Attempt, AttemptError, Exit, Usage, dial_proxy};
 use crate::refusal::Kind;
@@ -59,7 +60,7 @@ pub(super) struct Upstream {
 }
 
 pub(super) enum Outcome {
-    Response(Box<(Response<Incoming>, Upstream)>),
+    Response(Box<(Response<ReadAhead>, Upstream)>),
     /// The proxy has closed a connection that was idle. The client sees the same, and knows whether it may repeat the request.
     Stale,
 }
@@ -75,7 +76,8 @@ pub(super) struct Forwarding {
     idle: Option<Upstream>,
     exchange: Arc<Exchange>,
     may_repeat: bool,
-    error_page: Option<Box<(Response<Incoming>, Upstream)>>,
+    error_page: Option<Box<(Response<ReadAhead>, Upstream)>>,
+    finds_known_blocks: bool,
 }
 
 impl Forwarding {
@@ -83,6 +85,7 @@ impl Forwarding {
         request: Request<Incoming>,
         idle: Option<Upstream>,
         exchange: Arc<Exchange>,
+        finds_known_blocks: bool,
     ) -> Self {
         let (head, body) = request.into_parts();
         let has_body = !body.is_end_stream();
@@ -95,7 +98,13 @@ impl Forwarding {
             exchange,
             may_repeat: true,
             error_page: None,
+            finds_known_blocks,
         }
+    }
+
+    /// Whether the request may be sent again although the site has answered it.
+    pub(super) fn is_safe(&self) -> bool {
+        !self.has_body && self.head.method.is_safe()
     }
 
     /// An HTTP proxy gets the request itself, because most refuse tunnels to port 80.
@@ -196,8 +205,8 @@ impl Attempt for Forwarding {
         } else {
             RESPONSE_TIMEOUT
         };
-        let response = match timeout(limit, upstream.sender.send_request(request)).await {
-            Ok(Ok(response)) => response,
+        let mut response = match timeout(limit, upstream.sender.send_request(request)).await {
+            Ok(Ok(response)) => response.map(ReadAhead::new),
             Ok(Err(error)) if !upstream.is_new && !error.is_parse() => return Ok(Outcome::Stale),
             Ok(Err(error)) => {
                 return Err(AttemptError::NoResponse {
@@ -223,14 +232,22 @@ impl Attempt for Forwarding {
             return Err(no_response(&problem));
         }
         upstream.is_new = false;
-        if proxy.is_none() || !is_error_page(status, fields) {
-            usage.record_response(status, fields);
+        let is_of_proxy = proxy.is_some() && names_proxy_as_author(status, fields);
+        if self.finds_known_blocks && !is_of_proxy {
+            response = Box::pin(look_for_block(response)).await;
+        }
+        if response.body().block.is_some() {
+            return Ok(Outcome::Response(Box::new((response, upstream))));
+        }
+        // Vendors answer 402 when an account is used up.
+        if proxy.is_none() || !(is_of_proxy || status == StatusCode::PAYMENT_REQUIRED) {
+            usage.record_response(status, response.headers());
             if proxy.is_some() {
                 usage.note_unsigned_response(to, status.as_u16());
             }
             return Ok(Outcome::Response(Box::new((response, upstream))));
         }
-        self.may_repeat = !self.has_body && self.head.method.is_safe();
+        self.may_repeat = self.is_safe();
         let error = quote(&response, grant);
         // A client that takes turns would report a 402 as a success, so it gets our own error if it may repeat the request.
         let is_hidden = self.may_repeat
@@ -257,7 +274,7 @@ impl Attempt for Forwarding {
     }
 }
 
-fn quote(response: &Response<Incoming>, grant: &Grant) -> proxy_dial::Error {
+fn quote(response: &Response<ReadAhead>, grant: &Grant) -> proxy_dial::Error {
     let reason = response.extensions().get::<ReasonPhrase>();
     let (status, reason) = (
         response.status(),
@@ -300,13 +317,13 @@ async fn refuses_credentials(
     }
 }
 
-/// Whether an HTTP proxy has made this response itself. Vendors answer 402 when an account is used up.
-fn is_error_page(status: StatusCode, fields: &HeaderMap) -> bool {
+/// Whether an HTTP proxy has made this response itself.
+fn names_proxy_as_author(status: StatusCode, fields: &HeaderMap) -> bool {
     let has = |&(name, text): &(&str, &str)| {
         let mut values = fields.get_all(name).iter();
         values.any(|value| value.to_str().is_ok_and(|value| value.contains(text)))
     };
-    status == StatusCode::PAYMENT_REQUIRED || (status.as_u16() >= 400 && AUTHORS.iter().any(has))
+    status.as_u16() >= 400 && AUTHORS.iter().any(has)
 }
 
 fn build_interim(status: StatusCode, fields: &HeaderMap) -> Vec<u8> {

@@ -34,6 +34,9 @@ pub(crate) struct Attempt {
     pub(crate) ended: f64,
     pub(crate) status: Option<u16>,
     pub(crate) retry_after: f64,
+    /// Whether the response is a known block page, and whether only a browser can pass that. Its kind is `Forbidden`.
+    pub(crate) is_block: bool,
+    pub(crate) is_challenge: bool,
     /// Whether each request may come from another address, so that the exit cannot pause.
     pub(crate) is_gateway: bool,
     /// Whether the lease has a session, or belongs to a crawl that may have logged in.
@@ -61,8 +64,13 @@ impl Attempt {
         matches!(self.kind, Kind::RateLimited | Kind::Busy)
     }
 
-    pub(super) fn keeps_exit(&self) -> bool {
+    pub(crate) fn keeps_exit(&self) -> bool {
         self.has_session || self.has_login
+    }
+
+    /// Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address.
+    pub(crate) fn is_for_program(&self) -> bool {
+        self.is_challenge && self.keeps_exit()
     }
 
     pub(super) fn asked_pause(&self) -> f64 {

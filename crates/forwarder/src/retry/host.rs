@@ -71,6 +71,8 @@ pub(crate) struct Streak {
     /// Whether its last response was a 429 or a 503, and whether it was a 429.
     pub(super) is_busy: bool,
     is_rate_limited: bool,
+    /// Whether it was a known block page, and nothing suggests that the block will pass.
+    is_blocked: bool,
     is_open: bool,
     /// An attempt that began before this time is no probe.
     probed_at: f64,
@@ -81,12 +83,20 @@ pub(crate) struct Streak {
     pub(super) next_fallback: f64,
 }
 
+impl Streak {
+    pub(crate) fn seconds(&self) -> f64 {
+        self.time.seconds
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(super) patience: f64,
     /// The server may know this from another crawl.
     pub(crate) has_worked: bool,
     pub(super) worked_from: f64,
+    /// Whether this crawl has got more than robots.txt, which many defences let through.
+    pub(super) has_served_page: bool,
     pub(crate) streak: Streak,
     /// When an outage last ended. Strikes from before it do not count.
     pub(super) recovered_at: f64,
@@ -101,6 +111,9 @@ pub(crate) struct Host {
     refuses_by_cuts: bool,
     /// When a page last came through a fallback pool.
     pub(super) rescued_at: f64,
+    /// The blocked pages that have failed in the fallback pools since then, and when the next one may try them.
+    pub(super) blocked_fallbacks: u32,
+    next_blocked_fallback: f64,
     /// The seconds between two attempts at an overloaded host, when they last grew, and when the next one may start.
     interval: f64,
     slowed_at: f64,
@@ -118,6 +131,7 @@ impl Host {
             patience: patience.min(RETRY_DEADLINE),
             has_worked: false,
             worked_from: NEVER,
+            has_served_page: false,
             streak: Streak::default(),
             recovered_at: NEVER,
             flaky_at: NEVER,
@@ -126,6 +140,8 @@ impl Host {
             refused_share: 0.0,
             refuses_by_cuts: false,
             rescued_at: NEVER,
+            blocked_fallbacks: 0,
+            next_blocked_fallback: NEVER,
             interval: 0.0,
             slowed_at: NEVER,
             next_start: NEVER,
@@ -205,7 +221,9 @@ impl Host {
         if !matches!(attempt.kind, Kind::NoTunnel | Kind::NoResponse) {
             (streak.has_responded, streak.is_rate_limited) =
                 (true, attempt.kind == Kind::RateLimited);
-            streak.is_busy = attempt.asks_to_wait() || attempt.status == Some(503);
+            streak.is_busy =
+                attempt.asks_to_wait() || (attempt.status == Some(503) && !attempt.is_block);
+            streak.is_blocked = attempt.is_block && !(attempt.has_rate || self.has_served_page);
         }
         if attempt.is_gateway
             && attempt.kind == Kind::ServerError
@@ -302,6 +320,9 @@ impl Host {
     }
 
     fn longest_wait(&self) -> f64 {
+        if self.streak.is_blocked {
+            return START_SECONDS;
+        }
         if self.has_worked || self.streak.is_busy {
             return self.patience_for_streak();
         }
@@ -363,7 +384,7 @@ impl Host {
     /// Whether the host may refuse the whole pool, so that a fallback pool is worth its price.
     pub(super) fn seems_closed(&self) -> bool {
         let streak = &self.streak;
-        if !self.has_served() && !streak.is_busy {
+        if streak.is_blocked || (!self.has_served() && !streak.is_busy) {
             return streak.failures > DEFAULT_RETRIES;
         }
         streak.time.seconds >= MAX_PAUSE && !(self.has_served() && streak.is_rate_limited)
@@ -381,6 +402,18 @@ impl Host {
             return false;
         }
         self.streak.next_fallback = now + MAX_BACKOFF;
+        true
+    }
+
+    /// Whether a page that is blocked while other pages work may try the fallback pools.
+    pub(super) fn take_block_probe(&mut self, now: f64) -> bool {
+        if self.blocked_fallbacks < IN_A_ROW {
+            return true;
+        }
+        if now < self.next_blocked_fallback {
+            return false;
+        }
+        self.next_blocked_fallback = now + MAX_BACKOFF;
         true
     }
 

@@ -76,6 +76,8 @@ pub(crate) struct Retries {
     /// So many of the first strikes no longer count, because a control request has failed since.
     cleared: usize,
     has_fallen_back: bool,
+    /// Whether its last failure was a known block page.
+    was_blocked: bool,
 }
 
 fn count<T>(items: impl IntoIterator<Item = T>) -> u32 {
@@ -102,7 +104,10 @@ impl Retries {
 
     /// Whether to request a page that has worked before through the same exit, before [`Self::fail`].
     pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
-        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel) || self.is_robots_txt {
+        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel)
+            || self.is_robots_txt
+            || attempt.is_for_program()
+        {
             return false;
         }
         if !attempt.has_control_page || host.is_down() || self.blames_exit_at_once(host, attempt) {
@@ -126,6 +131,7 @@ impl Retries {
         attempt: &Attempt,
     ) -> Vec<&Attempt> {
         host.record(attempt, false);
+        host.has_served_page |= !self.is_robots_txt;
         lease.reset();
         let (now, mut blamed) = (attempt.ended, Vec::new());
         for strike in &self.strikes {
@@ -147,6 +153,11 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Decision {
+        if attempt.is_for_program() {
+            // The host does not count it, or its circuit breaker would hold back the program's answer.
+            lease.reset();
+            return Decision::new(Owner::Unknown, None);
+        }
         let is_exit_refused = self.is_exit_refused(host, attempt, control);
         let is_confirmed = self.is_confirmed(host, attempt) || control.is_some();
         let is_last_strike = self.is_last_strike(host, attempt);
@@ -184,8 +195,9 @@ impl Retries {
     /// The page has had its attempts in the fallback pools.
     pub(crate) fn end_fallback(&mut self, host: &mut Host, now: f64, has_come: bool) {
         self.has_fallen_back = true;
+        host.blocked_fallbacks += u32::from(self.was_blocked);
         if has_come {
-            host.rescued_at = now;
+            (host.rescued_at, host.blocked_fallbacks) = (now, 0);
         } else if host.streak.failures > 0 {
             host.streak.fallback_failures += 1;
             host.streak.next_fallback = now + backoff(host.streak.fallback_failures + 2);
@@ -200,6 +212,7 @@ impl Retries {
         control: Option<&Attempt>,
     ) {
         self.failures += 1;
+        self.was_blocked = attempt.is_block;
         self.time.add(attempt);
         if attempt.kind != Kind::ProxyError {
             host.record(attempt, self.tries == 0);
@@ -496,7 +509,7 @@ impl Retries {
             return is_due && host.take_fallback_probe(now);
         }
         if decision.owner != Owner::Host {
-            return !attempt.has_session;
+            return !attempt.has_session && (!attempt.is_block || host.take_block_probe(now));
         }
         if self.has_fallen_back && !(host.has_worked || host.is_rescued(now)) {
             return false;

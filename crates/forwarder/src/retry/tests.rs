@@ -33,6 +33,8 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
         ended,
         status,
         retry_after: step["retryAfter"].as_f64().unwrap_or(0.0),
+        is_block: step["isBlock"] == true,
+        is_challenge: step["isChallenge"] == true,
         is_gateway: step["isGateway"] == true,
         has_session: step["hasSession"] == true,
         has_login: step["hasLogin"] == true,

@@ -5,6 +5,8 @@ use std::time::Duration;
 use crawl_api::lease_report::{LeaseReportSpec, ReportResult};
 use crawl_api::pace::{Evidence, MAX_PAUSE, Pace, PaceReport, Rate, RateLimit, pause_after};
 
+use crate::BlockName;
+
 /// Stands for the interval of a rate of 0. A later pace ends the wait.
 const ENDLESS: Duration = Duration::from_hours(365 * 24);
 /// What happened before a gap of this length says nothing about the limit that a site refuses for now.
@@ -47,6 +49,7 @@ pub struct RateRefusal {
     evidence: Option<Evidence>,
     /// The program has several exits, so this lease need not stay for a first pause.
     is_compared: bool,
+    block: Option<BlockName>,
 }
 
 impl RateRefusal {
@@ -82,6 +85,12 @@ impl RateRefusal {
         }
     }
 
+    /// Sets the name of the block page, if the refusal was one.
+    #[must_use]
+    pub fn with_block(self, block: Option<BlockName>) -> Self {
+        Self { block, ..self }
+    }
+
     /// Returns a refusal if a response is one: it has the status 429, or 503 with `Retry-After`.
     pub fn of_response(http_status: u16, retry_after_seconds: Option<u32>) -> Option<Self> {
         (http_status == 429 || (http_status == 503 && retry_after_seconds.is_some()))
@@ -105,6 +114,7 @@ impl RateRefusal {
             in_traffic: Some(true),
             http_status: self.http_status,
             retry_after_seconds: self.retry_after_seconds,
+            block: self.block.map(|name| name.to_string()),
             ..LeaseReportSpec::default()
         }
     }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use crawl_api::lease::SessionPolicy;
 use crawl_api::lease_report::{Failure, FailureOwner};
 use crawl_api::pace::Evidence;
-use lease_client::{AfterReport, LeaseReportSpec, RateRefusal};
+use lease_client::{AfterReport, BlockName, LeaseReportSpec, RateRefusal};
 
 use super::{Attempts, Reported};
 use crate::fleet::dial::control_connect;
+use crate::fleet::hosts::{Extent, HostRecord};
 use crate::fleet::leases::{await_replacement, failure_report};
 use crate::fleet::pace::LOOK_INTERVAL;
 use crate::fleet::usage::Usage;
@@ -18,6 +19,8 @@ use crate::retry::{Decision, IN_A_ROW, Kind, LeaseBackoff, Owner, Retries};
 /// The server hears of a host that has failed so often in a row, and again after so many seconds.
 const REPORTED_FAILURES: u32 = 16;
 const REPORT_SECONDS: f64 = 10.0;
+/// Every exit counts as blocked after so many seconds without a page. Block pages often come before the first good ones.
+const BLOCKED_SECONDS: f64 = 10.0;
 
 /// A failed attempt, which may count against an exit if the page comes.
 pub(super) struct Suspect {
@@ -63,6 +66,10 @@ impl Attempts {
                 .map(|it| (it, it)),
         );
         for (culprit, refusal) in blamed {
+            if let Some(block) = refusal.report.response.block {
+                self.fleet
+                    .warn_of_block(&self.to.host, block, Extent::SomeExits);
+            }
             self.blame(culprit, refusal, true).await;
         }
     }
@@ -156,15 +163,19 @@ impl Attempts {
         proxy_failures: u32,
     ) -> Option<Failure> {
         self.trouble = None;
+        let block = last.report.response.block;
         if decision.owner == Owner::Proxy {
             return self.tell_of_proxy(last, proxy_failures);
-        } else if decision.owner != Owner::Host {
+        } else if decision.owner != Owner::Host && block.is_none() {
             return None;
         }
         let (name, answer, now, mut host) =
             (&self.to.host, &last.answer, self.now(), self.host.lock());
-        if decision.delay.is_none() && !host.rule.has_worked {
+        if decision.owner == Owner::Host && decision.delay.is_none() && !host.rule.has_worked {
             self.fleet.hosts.lock().give_up(name, now);
+        }
+        if let Some(block) = block {
+            return self.tell_of_block(&mut host, last, block, decision);
         }
         let effect = if host.rule.is_down() {
             "now get one attempt each"
@@ -184,6 +195,33 @@ impl Attempts {
         }
         host.next_report = now + REPORT_SECONDS;
         Some(Failure::new(FailureOwner::Host, name, answer))
+    }
+
+    /// A block causes one warning, so the pages that wait because of it get no message.
+    fn tell_of_block(
+        &self,
+        host: &mut HostRecord,
+        last: &Reported,
+        block: BlockName,
+        decision: Decision,
+    ) -> Option<Failure> {
+        let (name, streak, now) = (&self.to.host, &host.rule.streak, self.now());
+        host.trouble = None;
+        let is_given_up = decision.delay.is_none() && !self.retries.is_robots_txt;
+        let has_lasted = streak.failures >= IN_A_ROW && streak.seconds() >= BLOCKED_SECONDS;
+        let was_retried = self.suspects.len() > 1;
+        if last.attempt.is_for_program() || !(has_lasted || (is_given_up && was_retried)) {
+            if is_given_up {
+                self.fleet.warn_of_block(name, block, Extent::Page);
+            }
+            return None;
+        }
+        self.fleet.warn_of_block(name, block, Extent::EveryExit);
+        if decision.owner != Owner::Host || now < host.next_report {
+            return None;
+        }
+        host.next_report = now + REPORT_SECONDS;
+        Some(Failure::new(FailureOwner::Host, name, &last.answer).with_block(Some(block.as_str())))
     }
 
     pub(super) fn tell_of_proxy(&mut self, last: &Reported, failures: u32) -> Option<Failure> {
@@ -240,7 +278,7 @@ impl Attempts {
             let refusal = RateRefusal::new(response.status, response.retry_after);
             pacer.record_refusal(
                 culprit.turn.unwrap_or_default(),
-                refusal.with_evidence(evidence),
+                refusal.with_evidence(evidence).with_block(response.block),
             );
             return self.fleet.publish_pace(culprit.lease, pacer);
         }

@@ -5,6 +5,7 @@
 mod client;
 mod fallback;
 mod judge;
+mod own;
 mod reported;
 mod wait;
 
@@ -17,6 +18,7 @@ use tokio::sync::oneshot;
 
 use self::client::Client;
 use self::judge::Suspect;
+pub(crate) use self::own::OwnTurns;
 use self::reported::Reported;
 use super::hosts::SharedHost;
 use super::shared::Fleet;
@@ -28,7 +30,7 @@ use crate::retry::{self, DEFAULT_RETRIES, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
-/// Tells clients that they may send the fields `wait`, `redirect`, `idempotent` and `robotsTxt`.
+/// Tells clients that they may send the fields `wait`, `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`.
 const PROTOCOL: u32 = 2;
 /// After so many redirects, the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;

@@ -104,6 +104,8 @@ impl Attempts {
         let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
         self.host.lock().rule.has_worked |= has_rate || (grant.host_has_worked && is_own_host);
         let random = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
+        let is_block = response.block.is_some()
+            || tested.is_some_and(|it| is_redirected && it.attempt.is_block);
         let attempt = Attempt {
             exit: if is_gateway {
                 name
@@ -115,8 +117,11 @@ impl Attempts {
             ended: at.as_secs_f64(),
             status,
             retry_after: status.and(response.retry_after).unwrap_or(0).into(),
+            is_block,
+            is_challenge: response.is_challenge,
             is_gateway,
             has_session: self.selection.session.is_some(),
+            has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
             has_rate,
             has_control_page: response.has_control_page,
             has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
@@ -155,6 +160,9 @@ impl Attempts {
         } else {
             exit.count_refusal();
         }
+        if let Some(block) = reported.report.response.block {
+            self.fleet.name_block(exit, &self.to.host, block);
+        }
         if let Some(pacer) = exit.pacer.as_ref().filter(|_| reported.turn.is_some()) {
             pacer.set_counts_pages();
             if reported.report.response.is_of_browser {
@@ -171,7 +179,7 @@ impl Attempts {
             .state
             .record_response(reported.lease, refused_at);
         // A rotating gateway changes its address only with the connection.
-        if !is_ok && attempt.is_gateway && !attempt.has_session && exit.grant().exit_ip.is_none() {
+        if !is_ok && attempt.is_gateway && !attempt.keeps_exit() && exit.grant().exit_ip.is_none() {
             exit.turns.lock().generation += 1;
         }
         if is_ok && reported.report.redirect.is_none() {

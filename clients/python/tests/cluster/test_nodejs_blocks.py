@@ -1,0 +1,167 @@
+"""The npm package meets known and unknown block pages."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import REPOSITORY
+from crawling.node import connect
+from crawling.run import pages
+from crawling.system import cooldowns
+from test_forwarder_blocks import block_page, client, wait_until_named
+from test_nodejs import CHEERIO, FETCH, requests_for, run
+
+#: Each program gets `load(urls, options)`. It returns the mark or the text of each page, or what its error names.
+LOADERS = {
+    "fetch": FETCH
+    + """
+        function load(urls, options) {
+            const fetch = leaseFetch({ tls, ...options });
+            const read = (response) => response.headers.get("px-block") ?? response.text();
+            return Promise.all(urls.map((url) => fetch(url).then(read, (error) => `${error.reason} ${error.block}`)));
+        }""",
+    "crawlee": CHEERIO
+    + """
+        async function load(urls, options = {}, more = {}) {
+            const results = {};
+            await leaseCrawler(CheerioCrawler, options, {
+                minConcurrency: 8,
+                requestHandler: ({ request, response, body }) =>
+                    void (results[request.url] = response.headers["px-block"] ?? `${body}`),
+                failedRequestHandler: ({ request, response }, error) =>
+                    void (results[request.url] = response?.headers["px-block"] ?? `${error.reason} ${error.block}`),
+                ...more,
+            }).run(urls.map((url) => ({ url, uniqueKey: `${Math.random()}` })));
+            return urls.map((url) => results[url]);
+        }""",
+}
+WARNINGS = """
+    const warnings = [];
+    process.on("warning", ({ name, message }) => name === "LeaseWarning" && warnings.push(message));
+    const warned = () => new Promise(setImmediate).then(() => warnings);"""
+each_library = pytest.mark.parametrize("loader", [WARNINGS + it for it in LOADERS.values()], ids=LOADERS)
+
+
+def test_the_block_pages_of_the_table_match_and_its_good_pages_do_not():
+    text = """
+        const { findBlock } = await import("../node_modules/crawl-leases/dist/blocks.js");
+        for (const { name, blockPages, goodPages } of blocks) {
+            for (const page of blockPages) assert.equal(findBlock(page)?.name, name);
+            for (const page of goodPages) assert.equal(findBlock(page), undefined, name);
+        }
+        assert.throws(() => leaseFetch({ knownBlocks: "no" }), /knownBlocks must be true or false/);"""
+    run("", FETCH + text, blocks=json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"])
+
+
+@each_library
+@pytest.mark.parametrize("name", ["aws-waf", "imperva", "google"])
+def test_all_pages_come_although_some_exits_are_blocked(shop, loader, name):
+    shop.ban_first(2, block_page(name))
+    text = """
+        for (const text of await load(urls)) assert.match(text, /^Hello/);
+        assert.equal((await warned()).length, 1);
+        assert(warnings[0].includes(`(${name})`));"""
+    with connect("six") as forwarder:
+        run(forwarder, loader + text, urls=pages(shop.https, 40), name=name)
+        wait_until_named(shop, name)
+    assert cooldowns(shop) <= set(shop.addresses()[:2])
+
+
+@each_library
+def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(shop, loader):
+    shop.policy = lambda _: block_page("kasada")
+    text = """
+        assert.deepEqual(await load(urls), urls.map(() => "kasada"));
+        assert.deepEqual(await load(urls.slice(0, 1), { raiseRefused: true }), ["PageRefused kasada"]);
+        assert.match((await warned()).join("\\n"), /^.*kasada.*every exit.*Only a browser.*$/);"""
+    with connect("six") as forwarder:
+        run(forwarder, loader + text, urls=pages(shop.https, 200))
+    assert len(shop.visits) <= 400 and cooldowns(shop) == set()
+
+
+def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop, capfd):
+    shop.policy = lambda _: block_page("imperva")
+
+    def get(url):
+        with client(forwarder) as session:
+            return session.get(url).headers["Px-Block"]
+
+    with connect("six") as forwarder, ThreadPoolExecutor(16) as threads:
+        assert set(threads.map(get, pages(shop.http, 200))) == {"imperva"}
+    assert len(shop.visits) <= 400 and cooldowns(shop) == set()
+    (warning,) = [line for line in capfd.readouterr().err.splitlines() if shop.host in line]
+    assert "(imperva) through every exit" in warning
+
+
+@each_library
+def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader):
+    shop.policy = lambda visit: block_page("cloudflare-challenge") if "page" in visit.path else None
+    text = """
+        assert.deepEqual(await load(urls, { session: "a" }), urls.map(() => "cloudflare-challenge"));
+        assert.match((await load([site], { session: "a" }))[0], /^Hello/);
+        assert.match((await warned()).join("\\n"), /^.*your program gets this page.*$/);"""
+    with connect("six") as forwarder:
+        run(forwarder, loader + text, urls=pages(shop.https, 8), site=shop.https)
+    assert (len(shop.visits), len(shop.addresses()), cooldowns(shop)) == (9, 1, set())
+
+
+def test_the_rule_and_the_settings_of_the_user_win(shop):
+    shop.page = (202, {"x-amzn-waf-action": "challenge"}, "Answer me")
+    text = """
+        assert.deepEqual(await load(urls, { knownBlocks: false }), ["Answer me"]);
+        assert.deepEqual(await load(urls, { rule: ({ status }) => status === 202 && "OK" }), ["Answer me"]);
+        assert.deepEqual(await load(urls, {}, { ignoreHttpErrorStatusCodes: [202] }), ["Answer me"]);"""
+    with connect("six") as forwarder:
+        run(forwarder, LOADERS["crawlee"] + text, urls=[shop.http])
+    assert len(shop.visits) == 3
+
+
+def test_a_blocked_post_is_not_repeated_and_its_response_stays_readable(shop):
+    status, headers, body = block_page("aws-waf")
+    sorry = {"/order": (status, headers, body), "/search": (302, {"Location": "/sorry/index?continue=a"}, "")}
+    shop.policy = lambda visit: sorry.get(visit.path, (429, {}, "Unusual traffic"))
+    text = """
+        const post = (path) => leaseFetch({ tls })(site + path, { method: "POST", body: "a", stream: true });
+        for (const [path, name, text] of [["/order", "aws-waf", body], ["/search", "google", "Unusual traffic"]]) {
+            const response = await post(path);
+            assert.deepEqual([response.headers.get("px-block"), await response.text()], [name, text]);
+        }"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + text, site=shop.https, body=body)
+    assert len(shop.visits) == 3
+
+
+def test_a_block_page_is_not_taken_for_an_empty_robots_txt(shop):
+    def policy(visit):
+        if visit.path == "/robots.txt":
+            is_blocked = len(requests_for(shop, "/robots.txt")) <= 2
+            return block_page("imperva") if is_blocked else (200, {}, "User-agent: *\nDisallow: /private")
+        return None
+
+    shop.policy = policy
+    with connect("six") as forwarder:
+        text = "await load(urls, {}, { respectRobotsTxtFile: true });"
+        run(forwarder, LOADERS["crawlee"] + text, urls=[f"{shop.https}/private", f"{shop.https}/public"])
+    assert requests_for(shop, "/public") and not requests_for(shop, "/private")
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [(302, {"Location": "/wall?from=1"}, ""), (200, {}, "<title>Go away</title>"), (418, {}, "")],
+    ids=["redirect", "body", "status"],
+)
+def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer):
+    def policy(visit):
+        if visit.path.startswith("/wall"):
+            return 200, {}, "The wall"
+        words = "".join(chr(ord("k") + int(digit)) for digit in visit.path if digit.isdigit())
+        return answer if visit.address == shop.addresses()[0] else (200, {}, f"Hello, {words}.")
+
+    shop.policy, shop.delay = policy, 0.05
+    text = """
+        await load(urls, { concurrency: 4 });
+        assert.equal((await warned()).length, 1);
+        const rule = eval(warnings[0].split("\\nrule: ")[1]);
+        for (const text of await load(urls, { rule })) assert.match(text, /^Hello/);"""
+    with connect("six", "--keep-exits") as forwarder:
+        run(forwarder, WARNINGS + LOADERS["fetch"] + text, urls=pages(shop.https, 80))

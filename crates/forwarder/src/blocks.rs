@@ -1,0 +1,118 @@
+//! Recognises the block pages of known defences, as docs/blocks.md describes. It does no I/O.
+
+use http::{HeaderMap, header};
+use lease_client::BlockName;
+
+use crate::block_table::{Block, Helps, MAX_BODY_BYTES, SEARCHED_BYTES, SIGNS, Sign};
+
+/// This header names the block in a response of plain HTTP.
+pub(crate) const BLOCK_HEADER: &str = "Px-Block";
+
+/// Returns the title of a known block, such as "Vercel's challenge", and a sentence that says what can help against it.
+pub fn describe_block(name: &str) -> Option<(&'static str, &'static str)> {
+    let block = Block::named(name)?;
+    let advice = match block.helps {
+        Helps::Exit => "Exits with other addresses may help.",
+        Helps::Browser => "Only a browser can help, and other exits will not.",
+        Helps::Either => "Other exits or a browser may help.",
+        Helps::Neither => "Neither other exits nor a browser will help.",
+    };
+    Some((block.title, advice))
+}
+
+/// Returns the words that complete "the site answers with". A client may report a name that this version does not know.
+pub(crate) fn title_of(name: BlockName) -> String {
+    let title = Block::named(name.as_str()).map_or("a block page", |block| block.title);
+    format!("{title} ({name})")
+}
+
+pub(crate) fn is_challenge(name: BlockName) -> bool {
+    Block::named(name.as_str()).is_some_and(|block| block.helps == Helps::Browser)
+}
+
+/// Whether the body of this response could show a block.
+pub(crate) fn needs_body(status: u16, headers: &HeaderMap) -> bool {
+    let reads_body = |sign: &Sign| !(sign.attribute.is_empty() && sign.texts.is_empty());
+    let content_type = headers.get(header::CONTENT_TYPE);
+    let is_html = content_type.is_none_or(|it| {
+        let value = it.as_bytes().to_ascii_lowercase();
+        value.starts_with(b"text/html")
+    });
+    (status >= 400 || is_html) && signs_of(status).any(reads_body)
+}
+
+/// `body` is whole and decompressed. If it is empty, only the status and the headers can match.
+pub(crate) fn find_block(status: u16, headers: &HeaderMap, body: &[u8]) -> Option<BlockName> {
+    let counts = body.len() <= MAX_BODY_BYTES && needs_body(status, headers);
+    let body = if counts { body } else { &[] };
+    let start = String::from_utf8_lossy(body.get(..SEARCHED_BYTES).unwrap_or(body));
+    let sign = signs_of(status).find(|sign| {
+        has_header(headers, sign)
+            && sign.texts.iter().all(|text| start.contains(text))
+            && has_tag(&start, sign)
+    })?;
+    BlockName::new(sign.block.name)
+}
+
+fn signs_of(status: u16) -> impl Iterator<Item = &'static Sign> {
+    SIGNS
+        .iter()
+        .filter(move |sign| sign.statuses.contains(&status))
+}
+
+fn has_header(headers: &HeaderMap, sign: &Sign) -> bool {
+    sign.header.is_empty()
+        || headers.get_all(sign.header).iter().any(|value| {
+            let value = String::from_utf8_lossy(value.as_bytes());
+            value.to_ascii_lowercase().contains(sign.value)
+        })
+}
+
+/// An article that quotes the tag does not match, because it has to write `<` as `&lt;`.
+fn has_tag(html: &str, sign: &Sign) -> bool {
+    let mut tags = html.split('<').skip(1).filter_map(|piece| {
+        let rest = piece.strip_prefix(sign.tag)?.strip_prefix(' ')?;
+        rest.split('>').next()
+    });
+    sign.attribute.is_empty()
+        || (html.contains(sign.attribute) && tags.any(|tag| tag.contains(sign.attribute)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn name_of(page: &Value, padding: usize) -> Option<String> {
+        let headers = page["headers"].as_object().unwrap().iter();
+        let headers = headers
+            .map(|(name, value)| {
+                (
+                    name.parse().unwrap(),
+                    value.as_str().unwrap().parse().unwrap(),
+                )
+            })
+            .collect();
+        let body = page["body"].as_str().unwrap().to_owned() + &" ".repeat(padding);
+        let status = page["status"].as_u64().unwrap().try_into().unwrap();
+        find_block(status, &headers, body.as_bytes()).map(|name| name.to_string())
+    }
+
+    #[test]
+    fn the_block_pages_of_the_table_match_and_its_good_pages_do_not() {
+        let table: Value =
+            serde_json::from_str(include_str!("../../../config/known-blocks.json")).unwrap();
+        for block in table["blocks"].as_array().unwrap() {
+            for page in block["blockPages"].as_array().unwrap() {
+                assert_eq!(name_of(page, 0).as_deref(), block["name"].as_str());
+                if block["name"] == "amazon" {
+                    assert_eq!(name_of(page, MAX_BODY_BYTES), None);
+                }
+            }
+            for page in block["goodPages"].as_array().unwrap() {
+                assert_eq!(name_of(page, 0), None, "{page}");
+            }
+        }
+    }
+}

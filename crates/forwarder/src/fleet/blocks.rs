@@ -1,0 +1,59 @@
+//! Tells the user and the server about block pages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lease_client::{BlockName, LeaseReportSpec};
+
+use super::exit::Exit;
+use super::hosts::Extent;
+use super::shared::Fleet;
+use crate::blocks::{describe_block, title_of};
+
+/// The server hears of the same block of an exit again after this time.
+const NOTICE_INTERVAL: Duration = Duration::from_mins(1);
+
+impl Fleet {
+    /// Warns once for each host and block, and again only if the block turns out to reach further.
+    pub(super) fn warn_of_block(&self, host: &str, block: BlockName, extent: Extent) {
+        if !self.hosts.lock().is_news(host, block, extent) {
+            return;
+        }
+        let title = title_of(block);
+        let advice = describe_block(block.as_str()).map_or("", |(_, advice)| advice);
+        let text = match extent {
+            Extent::SomeExits => format!(
+                "{host} answers some exits with {title}. Their pages come through other exits."
+            ),
+            Extent::Page => {
+                format!("{host} answers with {title}, and your program gets this page. {advice}")
+            },
+            Extent::EveryExit => {
+                format!("{host} answers with {title} through every exit that was tried. {advice}")
+            },
+        };
+        self.log.warn(&text, text.trim_end());
+    }
+
+    /// Lets the server show the name of a block. This report counts as no request, and neither pauses nor bans the exit.
+    pub(super) fn name_block(&self, exit: &Arc<Exit>, host: &str, block: BlockName) {
+        let (grant, now) = (exit.grant(), self.clock.elapsed());
+        let mut named = exit.named_blocks.lock();
+        named.retain(|_, at| now < *at + NOTICE_INTERVAL);
+        let key = (host.to_owned(), block);
+        // A server whose leases name no pool is so old that it would count a success.
+        if grant.pool.is_none() || named.contains_key(&key) {
+            return;
+        }
+        named.insert(key, now);
+        let spec = LeaseReportSpec {
+            block: Some(block.to_string()),
+            target: Some(host.to_owned()),
+            in_traffic: Some(true),
+            ..LeaseReportSpec::default()
+        };
+        let exit = Arc::clone(exit);
+        // If this report is lost, a later block page causes another one.
+        tokio::spawn(async move { exit.lease.report(&grant, spec).await });
+    }
+}

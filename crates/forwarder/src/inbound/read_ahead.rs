@@ -1,0 +1,213 @@
+//! Looks for a known block in a response of plain HTTP, without holding up a download or a stream.
+
+use std::collections::VecDeque;
+use std::io::Read;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flate2::read::{GzDecoder, ZlibDecoder};
+use http::{HeaderMap, Response, header};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use lease_client::BlockName;
+
+use crate::block_table::MAX_BODY_BYTES;
+use crate::blocks::{find_block, needs_body};
+
+/// A response is held back for at most this long: if it has announced a small body, and if it may be a stream.
+const SMALL_BODY_TIMEOUT: Duration = Duration::from_secs(2);
+const STREAM_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The body of a response, whose start may have been read already.
+pub(super) struct ReadAhead {
+    pub(super) block: Option<BlockName>,
+    frames: VecDeque<Frame<Bytes>>,
+    error: Option<hyper::Error>,
+    /// Whether hyper has had a chance to send what came before the error.
+    has_yielded: bool,
+    /// It is `None` if the body has ended.
+    rest: Option<Incoming>,
+}
+
+impl ReadAhead {
+    pub(super) fn new(body: Incoming) -> Self {
+        Self {
+            block: None,
+            frames: VecDeque::new(),
+            error: None,
+            has_yielded: false,
+            rest: Some(body),
+        }
+    }
+
+    fn data(&self) -> impl Iterator<Item = &Bytes> {
+        self.frames.iter().filter_map(Frame::data_ref)
+    }
+
+    /// Returns the whole body, unless it is large, slow or broken.
+    async fn read_if_small(&mut self) -> Option<Vec<u8>> {
+        let limit = match self.size_hint().exact().map(usize::try_from) {
+            None => STREAM_TIMEOUT,
+            Some(Ok(1..=MAX_BODY_BYTES)) => SMALL_BODY_TIMEOUT,
+            Some(_) => return None,
+        };
+        let read = async {
+            let mut length = 0;
+            while let Some(frame) = self.rest.as_mut()?.frame().await {
+                let frame = frame.map_err(|error| self.error = Some(error)).ok()?;
+                length += frame.data_ref().map_or(0, Bytes::len);
+                self.frames.push_back(frame);
+                if length > MAX_BODY_BYTES {
+                    return None;
+                }
+            }
+            self.rest = None;
+            Some(())
+        };
+        tokio::time::timeout(limit, read).await.ok()??;
+        Some(self.data().map(Bytes::as_ref).collect::<Vec<_>>().concat())
+    }
+}
+
+/// Sets [`ReadAhead::block`]. The client still gets the body exactly as the site has sent it.
+pub(super) async fn look_for_block(response: Response<ReadAhead>) -> Response<ReadAhead> {
+    let (head, mut body) = response.into_parts();
+    let (status, headers) = (head.status.as_u16(), &head.headers);
+    let mut whole = None;
+    if needs_body(status, headers) {
+        whole = body.read_if_small().await;
+    }
+    let whole = whole.and_then(|whole| decompress(whole, headers));
+    body.block = find_block(status, headers, &whole.unwrap_or_default());
+    Response::from_parts(head, body)
+}
+
+/// It stops just above the size of a block page, so that a small body cannot fill the memory.
+fn decompress(body: Vec<u8>, headers: &HeaderMap) -> Option<Vec<u8>> {
+    let Some(encoding) = headers.get(header::CONTENT_ENCODING) else {
+        return Some(body);
+    };
+    let decoder: Box<dyn Read> = match encoding.as_bytes().to_ascii_lowercase().as_slice() {
+        b"gzip" | b"x-gzip" => Box::new(GzDecoder::new(body.as_slice())),
+        b"deflate" => Box::new(ZlibDecoder::new(body.as_slice())),
+        b"identity" => Box::new(body.as_slice()),
+        _ => return None,
+    };
+    let (mut whole, limit) = (Vec::new(), u64::try_from(MAX_BODY_BYTES + 1).ok()?);
+    decoder.take(limit).read_to_end(&mut whole).ok()?;
+    Some(whole)
+}
+
+impl Body for ReadAhead {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        if let Some(frame) = self.frames.pop_front() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
+        if self.error.is_some() {
+            if std::mem::replace(&mut self.has_yielded, true) {
+                return Poll::Ready(self.error.take().map(Err));
+            }
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let rest = self.rest.as_mut();
+        rest.map_or(Poll::Ready(None), |rest| Pin::new(rest).poll_frame(context))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.frames.is_empty()
+            && self.error.is_none()
+            && self.rest.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let read = u64::try_from(self.data().map(Bytes::len).sum::<usize>()).unwrap_or_default();
+        let mut hint = SizeHint::new();
+        match self.rest.as_ref().and_then(|it| it.size_hint().exact()) {
+            Some(rest) => hint.set_exact(read.saturating_add(rest)),
+            None => hint.set_lower(read),
+        }
+        hint
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::Compression;
+    use flate2::read::GzEncoder;
+    use http_body_util::Empty;
+    use hyper_util::rt::TokioIo;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    use super::*;
+
+    const IMPERVA: &str = r#"<html><iframe src="/_Incapsula_Resource?CWUDNSAI=9"></iframe></html>"#;
+
+    /// Returns the response with these headers and this start of a body, and the site's end of the connection.
+    async fn receive(headers: &str, start: &[u8]) -> (ReadAhead, DuplexStream) {
+        let (ours, mut site) = tokio::io::duplex(4 * MAX_BODY_BYTES);
+        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(ours));
+        let (mut sender, driver) = handshake.await.unwrap();
+        tokio::spawn(driver);
+        let response = sender.send_request(http::Request::new(Empty::<Bytes>::new()));
+        site.read_u8().await.unwrap();
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n{headers}\r\n\r\n");
+        site.write_all(&[head.as_bytes(), start].concat())
+            .await
+            .unwrap();
+        let response = look_for_block(response.await.unwrap().map(ReadAhead::new)).await;
+        (response.into_body(), site)
+    }
+
+    fn chunk(text: &str) -> String {
+        format!("{:x}\r\n{text}\r\n", text.len())
+    }
+
+    #[tokio::test]
+    async fn a_compressed_block_page_is_found_and_passed_on_unchanged() {
+        for (padding, name) in [(0, BlockName::new("imperva")), (MAX_BODY_BYTES, None)] {
+            let (page, mut packed) = (IMPERVA.to_owned() + &" ".repeat(padding), Vec::new());
+            GzEncoder::new(page.as_bytes(), Compression::fast())
+                .read_to_end(&mut packed)
+                .unwrap();
+            let headers = format!("Content-Encoding: gzip\r\nContent-Length: {}", packed.len());
+            let (body, _site) = receive(&headers, &packed).await;
+            assert_eq!(body.block, name);
+            assert_eq!(body.collect().await.unwrap().to_bytes(), packed);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_passed_on_before_its_end_and_is_no_block() {
+        let (mut body, mut site) =
+            receive("Transfer-Encoding: chunked", chunk(IMPERVA).as_bytes()).await;
+        assert_eq!(body.block, None);
+        assert_eq!(
+            body.frame().await.unwrap().unwrap().into_data().unwrap(),
+            IMPERVA
+        );
+        site.write_all((chunk("more") + &chunk("")).as_bytes())
+            .await
+            .unwrap();
+        assert_eq!(body.collect().await.unwrap().to_bytes(), "more");
+    }
+
+    #[tokio::test]
+    async fn a_broken_body_stays_broken() {
+        let broken = chunk(IMPERVA) + "no size\r\n";
+        let (mut body, _site) = receive("Transfer-Encoding: chunked", broken.as_bytes()).await;
+        assert_eq!(
+            body.frame().await.unwrap().unwrap().into_data().unwrap(),
+            IMPERVA
+        );
+        assert!(body.collect().await.is_err());
+    }
+}
