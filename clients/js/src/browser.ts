@@ -1,22 +1,19 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
+import { needsBody } from "./blocks.js";
+import { BrowserCache } from "./browser-cache.js";
+import { type BrowserPage, type BrowserResponse, Documents, POLL_MS } from "./browser-documents.js";
 import { check, type LeaseOptions } from "./options.js";
 import type { Place } from "./places.js";
-import { type Sender, Turns } from "./turns.js";
+import { type Reply, type Sender, Turns } from "./turns.js";
 
 const ERROR_PAGE_MS = 5000;
-const POLL_MS = 20;
+/** A challenge that the browser does not pass may reload itself for ever. */
+const MAX_RELOADS = 3;
 
-type BrowserResponse = { status(): number; headers(): Record<string, string> } | null;
+export type { BrowserPage };
 export type Navigation = { url: string; method: string };
-
-/** What the pages of Playwright and Puppeteer have in common. */
-export interface BrowserPage {
-  goto(url: string, options?: object): Promise<BrowserResponse>;
-  content(): Promise<string>;
-  url(): string;
-  mainFrame(): unknown;
-}
+type GotoOptions = { waitUntil?: unknown; timeout?: number };
 
 /** Browsers name a network error only in its message. They abort a navigation for a download or another navigation. */
 export function isNetworkError(error: unknown): boolean {
@@ -25,54 +22,100 @@ export function isNetworkError(error: unknown): boolean {
 
 interface Hooks extends Pick<Sender<Navigation, unknown>, "defer"> {
   prepare(user: string): unknown;
+  cache: BrowserCache;
+  /** It is set for a session that is no account, and whose program wants no block page, not even a challenge. */
+  anonymous?: { hasPage: boolean };
   /** Only the first navigation leaves this place while it waits, because the later ones belong to a handler. */
   place?: Place;
 }
 
 /** Makes `page.goto` wait for a turn, report the response, and retry. */
-export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, { prepare, defer, place }: Hooks): void {
+export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Hooks): void {
+  let { place, anonymous } = hooks;
   const goto = page.goto.bind(page);
   const closed = new AbortController();
   const events = page as BrowserPage & NodeJS.EventEmitter;
-  // For an error status without a body, Chromium fails the navigation, and only this event has the response.
-  let latest: BrowserResponse = null;
-  events.on("response", (response) => {
-    if (response.request().isNavigationRequest() && response.frame() === page.mainFrame()) latest = response;
-  });
+  const documents = new Documents(events);
+  let exit = "";
+  /** The URL of the last attempt of the present `goto`. */
+  let shown: string | undefined;
+  // Only Chromium offers what the cache needs.
+  const caching = hooks.cache.attach(page, () => exit).catch(() => {});
+  const read = async (value: BrowserResponse | null): Promise<Reply<BrowserResponse | null>> => {
+    const head = { status: value?.status() ?? 304, headers: value?.headers() ?? {} };
+    const body = needsBody(head) ? await documents.source(value) : "";
+    // A page has no content while its script is taking it elsewhere.
+    const rendered = turns.options.rule ? await page.content().catch(() => "") : "";
+    const wasRedirected = page.url() !== new URL(shown ?? "about:blank").href;
+    return { url: page.url(), ...head, body, rendered, value, wasRedirected };
+  };
+  /** If a refused page reloads itself, the response that follows counts. */
+  const follow = async (first: BrowserResponse | null, options?: GotoOptions) => {
+    for (let reloads = 0, value = first; ; reloads++) {
+      const reply = await read(value);
+      const { isGood, block } = turns.judge(reply);
+      const isGone = !reply.body && needsBody(reply) && value !== documents.latest;
+      const mayPass = !isGood && (!block || ["browser", "either"].includes(block.helps));
+      const next =
+        value && (mayPass || isGone) && reloads < MAX_RELOADS && (await documents.next(value, closed.signal));
+      if (!next) {
+        if (anonymous && isGood) anonymous.hasPage = true;
+        return { ...reply, hasFailedChallenge: Boolean(anonymous), isBanned: Boolean(block) || reply.status === 403 };
+      }
+      await waitForLoad(page, options);
+      value = next;
+    }
+  };
   events.once("close", () => closed.abort(new Error("the page was closed")));
   page.goto = async (url, options) => {
     check(URL.canParse(url), "page.goto needs a whole URL, such as https://shop.example.com/");
     if (!/^https?:/i.test(url)) return goto(url, options);
-    let shown: string | undefined;
-    const send = async ({ url }: Navigation, user: string) => {
+    shown = undefined;
+    let bans = 0;
+    const send = async ({ url }: Navigation, user: string, exitName: string) => {
       // Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
       if (shown || page.url().startsWith("chrome-error:")) await goto("about:blank");
-      await prepare(user);
-      shown = url;
-      latest = null;
+      await Promise.all([hooks.prepare(user), caching]);
+      [shown, exit] = [url, exitName];
+      documents.forget();
       const value = await goto(url, options).catch(async (error) => {
         // Chromium shows its error page a moment later, which would interrupt the next navigation.
         for (let waited = 0; isNetworkError(error) && waited < ERROR_PAGE_MS; waited += POLL_MS) {
           if (page.url().startsWith("chrome-error:")) break;
           await sleep(POLL_MS);
         }
+        const { latest } = documents;
         if (`${error}`.includes("ERR_HTTP_RESPONSE_CODE_FAILURE") && latest && latest.status() >= 400) return latest;
         throw error;
       });
-      // A page has no content while its script is taking it elsewhere.
-      const body = turns.options.rule ? await page.content().catch(() => "") : "";
-      return { url: page.url(), status: value?.status() ?? 304, headers: value?.headers() ?? {}, body, value };
+      const reply = await follow(documents.parsed ?? value, options);
+      // The forwarder lets a session leave only one exit for a page, but the next may be blocked too.
+      if (anonymous?.hasPage === false && reply.isBanned && ++bans > 1)
+        await turns.forwarder.rotate(new URL(url).hostname, closed.signal);
+      return reply;
     };
     // If the document has come, a timeout is the fault of something else that the page loads.
     const isLocal = (error: Error) =>
-      error.name === "TimeoutError" ? latest?.status() === 200 : !isNetworkError(error) && error.name !== "LeaseError";
-    const sender = { send, isLocal, defer, place, browser: true, signal: closed.signal };
+      error.name === "TimeoutError"
+        ? documents.latest?.status() === 200
+        : !isNetworkError(error) && error.name !== "LeaseError";
+    const sender = { send, isLocal, defer: hooks.defer, place, browser: true, signal: closed.signal };
     place = undefined;
     const reply = await turns.load({ url, method: "GET" }, sender);
     // The caller must not take the page of a control request for its own.
     if (shown !== url) await goto("about:blank");
-    return reply.value;
+    return reply.value && Object.assign(reply.value, { block: reply.block });
   };
+}
+
+/** After a reload, waits for what the caller of `goto` has asked for. Puppeteer has no method for that. */
+async function waitForLoad(page: object, { waitUntil = "load", timeout }: GotoOptions = {}): Promise<void> {
+  const waiting = page as Partial<
+    Record<"waitForLoadState" | "waitForFunction", (...parameters: unknown[]) => unknown>
+  >;
+  if (waitUntil === "commit" || waitUntil === "domcontentloaded") return;
+  await (waiting.waitForLoadState?.(waitUntil, { timeout }) ??
+    waiting.waitForFunction?.('document.readyState === "complete"', timeout === undefined ? {} : { timeout }));
 }
 
 /** The session of one browser context. Without the option `session`, it gets a random name. */
@@ -80,10 +123,14 @@ export class BrowserSession {
   /** The proxy that the context has to use. */
   readonly proxy: { server: string; username: string; password: string };
   readonly #turns: Turns<Navigation>;
+  readonly #cache = new BrowserCache();
   #isPortChecked = false;
+  readonly #anonymous: Hooks["anonymous"];
 
-  constructor({ session = `browser-${randomUUID()}`, ...options }: LeaseOptions = {}) {
+  constructor(given: LeaseOptions = {}) {
+    const { session = `browser-${randomUUID()}`, ...options } = given;
     this.#turns = new Turns({ session, ...options });
+    this.#anonymous = !given.session && options.raiseRefused ? { hasPage: false } : undefined;
     const { origin, user, password } = this.#turns.forwarder;
     this.proxy = { server: origin, username: user, password };
   }
@@ -94,6 +141,6 @@ export class BrowserSession {
       this.#isPortChecked ||= await this.#turns.forwarder.asksForUserName();
       check(this.#isPortChecked, "forwarder must name the port that asks for a user name, or contexts share exits");
     };
-    takeTurns(page, this.#turns, { prepare });
+    takeTurns(page, this.#turns, { prepare, cache: this.#cache, anonymous: this.#anonymous });
   }
 }

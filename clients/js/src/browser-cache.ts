@@ -1,0 +1,159 @@
+// Contexts cannot share Chromium's cache, and Playwright turns it off if a proxy has a user name. This one takes its place.
+
+const MAX_CACHE_BYTES = 128 * 2 ** 20;
+const MAX_FILE_BYTES = MAX_CACHE_BYTES / 8;
+/** Documents are missing, because one from a cache would say nothing about the exit. */
+const RESOURCE_TYPES = ["Script", "Stylesheet", "Font", "Image"];
+/** A file that names no lifetime stays fresh for this share of its age, as in browsers (RFC 9111, section 4.2.2). */
+const SHARE_OF_AGE = 0.1;
+
+type Header = { name: string; value: string };
+
+/** The event `Fetch.requestPaused` of the DevTools protocol. It comes before a request, and again before its response. */
+interface Paused {
+  requestId: string;
+  request: { url: string; method: string; headers: Record<string, string> };
+  responseStatusCode?: number;
+  responseErrorReason?: string;
+  responseHeaders?: Header[];
+}
+
+interface DevTools {
+  send(method: string, parameters: object): Promise<{ body: string; base64Encoded: boolean }>;
+  on(event: string, listener: (event: Paused) => unknown): unknown;
+}
+
+/** Puppeteer has the first method, and Playwright the second. */
+interface ChromiumPage {
+  createCDPSession?(): Promise<DevTools>;
+  context(): { newCDPSession(page: unknown): Promise<DevTools> };
+}
+
+interface File {
+  headers: Header[];
+  /** In Base64. */
+  body: string;
+  freshUntil: number;
+  /** The values of the request's headers on which the response depends. */
+  variant: string;
+}
+
+/** Scripts, styles, fonts and images that a site allows to be shared. Each exit has its own. */
+export class BrowserCache {
+  /** The file that was used least recently comes first. */
+  readonly #files = new Map<string, File>();
+  #bytes = 0;
+
+  /** Serves the page from the files of its present exit. Browsers other than Chromium go without. */
+  async attach(browserPage: object, exit: () => string): Promise<void> {
+    const page = browserPage as ChromiumPage;
+    const tools = await (page.createCDPSession?.() ?? page.context().newCDPSession(page));
+    /** The stale files about which the site is being asked, by request. */
+    const stale = new Map<string, File>();
+    const answer = async (paused: Paused): Promise<[string, object?]> => {
+      const { requestId, request, responseStatusCode: status, responseHeaders: headers = [] } = paused;
+      const [key, sent, old] = [`${exit()} ${request.url}`, lowerCase(request.headers), stale.get(requestId)];
+      stale.delete(requestId);
+      if (request.method !== "GET" || sent.range || sent.authorization) return ["continueRequest"];
+      if (status === undefined && !paused.responseErrorReason) {
+        const file = this.#files.get(key);
+        if (!file || file.variant !== variantOf(file.headers, sent)) return ["continueRequest"];
+        if (Date.now() < file.freshUntil) return serve(this.#store(key, file));
+        // With an Origin, a further header would need the site's permission.
+        const conditions = sent.origin ? [] : conditionsOf(file.headers);
+        if (conditions.length === 0) return ["continueRequest"];
+        stale.set(requestId, file);
+        const usual = Object.entries(request.headers).map(([name, value]) => ({ name, value }));
+        return ["continueRequest", { headers: [...usual, ...conditions] }];
+      }
+      if (old && status === 304) {
+        const freshUntil = Date.now() + 1000 * lifetime({ ...byName(old.headers), age: "0", ...byName(headers) });
+        return serve(this.#store(key, { ...old, freshUntil }));
+      }
+      if (status !== 200 || !mayShare(byName(headers))) return ["continueRequest"];
+      const { body, base64Encoded } = await tools.send("Fetch.getResponseBody", { requestId });
+      if (base64Encoded && body.length <= MAX_FILE_BYTES) {
+        // The body has been decompressed.
+        const kept = headers.filter(({ name }) => !/^(content-(encoding|length)|transfer-encoding)$/i.test(name));
+        const freshUntil = Date.now() + 1000 * lifetime(byName(headers));
+        this.#store(key, { headers: kept, body, freshUntil, variant: variantOf(headers, sent) });
+      }
+      return ["continueRequest"];
+    };
+    tools.on("Fetch.requestPaused", async (paused) => {
+      // If a transfer breaks off, the browser notices that itself. If the page has left, nobody waits for the answer.
+      const [method, fields] = await answer(paused).catch(() => ["continueRequest", {}] as const);
+      await tools.send(`Fetch.${method}`, { requestId: paused.requestId, ...fields }).catch(() => {});
+    });
+    const stages = (resourceType: string) => [{ resourceType }, { resourceType, requestStage: "Response" }];
+    await tools.send("Fetch.enable", { patterns: RESOURCE_TYPES.flatMap(stages) });
+  }
+
+  #store(key: string, file: File): File {
+    this.#remove(key);
+    this.#files.set(key, file);
+    this.#bytes += sizeOf(key, file);
+    for (const oldest of this.#files.keys()) {
+      if (this.#bytes <= MAX_CACHE_BYTES) break;
+      this.#remove(oldest);
+    }
+    return file;
+  }
+
+  #remove(key: string): void {
+    const file = this.#files.get(key);
+    if (file) this.#bytes -= sizeOf(key, file);
+    this.#files.delete(key);
+  }
+}
+
+type Fields = Record<string, string | undefined>;
+
+function sizeOf(key: string, { body, headers }: File): number {
+  return key.length + body.length + JSON.stringify(headers).length;
+}
+
+function serve({ headers, body }: File): [string, object] {
+  return ["fulfillRequest", { responseCode: 200, responseHeaders: headers, body }];
+}
+
+function lowerCase(headers: Record<string, string>): Fields {
+  return byName(Object.entries(headers).map(([name, value]) => ({ name, value })));
+}
+
+function byName(headers: Header[]): Fields {
+  const fields: Fields = Object.create(null);
+  for (const { name, value } of headers) {
+    const key = name.toLowerCase();
+    fields[key] = fields[key] ? `${fields[key]}, ${value}` : value;
+  }
+  return fields;
+}
+
+/** A file that is meant for one visitor must not reach a page with other cookies. HTML is probably a block page. */
+function mayShare(fields: Fields): boolean {
+  const isPersonal = /private|no-store/i.test(fields["cache-control"] ?? "") || /\*|cookie/i.test(fields.vary ?? "");
+  const isFile = !/^(text\/html|multipart)/i.test(fields["content-type"] ?? "");
+  const isUseful = lifetime(fields) > 0 || Boolean(fields.etag ?? fields["last-modified"]);
+  const isLarge = Number(fields["content-length"]) > MAX_FILE_BYTES;
+  return isFile && isUseful && !(isPersonal || fields["set-cookie"] || isLarge);
+}
+
+/** For how many more seconds a response is fresh. */
+function lifetime({ "cache-control": control = "", date, expires, "last-modified": modified, age }: Fields): number {
+  const sinceDate = (time = "") => (Date.parse(time) - (Date.parse(date ?? "") || Date.now())) / 1000 || 0;
+  const [, maxAge] = /\bmax-age="?(\d+)/i.exec(control) ?? [];
+  const seconds = maxAge ? Number(maxAge) : expires ? sinceDate(expires) : -SHARE_OF_AGE * sinceDate(modified);
+  return /no-cache/i.test(control) ? 0 : seconds - (Number(age) || 0);
+}
+
+function variantOf(headers: Header[], sent: Fields): string {
+  const names = byName(headers).vary?.toLowerCase().split(",") ?? [];
+  return JSON.stringify(["origin", ...names].map((name) => sent[name.trim()]));
+}
+
+function conditionsOf(headers: Header[]): Header[] {
+  const { etag, "last-modified": modified } = byName(headers);
+  if (etag) return [{ name: "If-None-Match", value: etag }];
+  return modified ? [{ name: "If-Modified-Since", value: modified }] : [];
+}

@@ -1,0 +1,72 @@
+import { setTimeout as sleep } from "node:timers/promises";
+
+export const POLL_MS = 20;
+/** A refused page with a script gets so long to ask for its next document, and that gets so long to come. */
+const RELOAD_MS = 8000;
+const LOAD_MS = 30_000;
+/** Without a script or a refresh, a page cannot reload itself. */
+const MAY_RELOAD = /<script|\sonload=|http-equiv=["']?refresh/i;
+
+export interface BrowserResponse {
+  status(): number;
+  headers(): Record<string, string>;
+}
+
+/** What the pages of Playwright and Puppeteer have in common. */
+export interface BrowserPage {
+  goto(url: string, options?: object): Promise<BrowserResponse | null>;
+  content(): Promise<string>;
+  url(): string;
+  mainFrame(): unknown;
+}
+
+/** Follows the documents of a tab, because a page may replace itself after `goto` has got its response. */
+export class Documents {
+  /** The last response to a navigation. For an error status without a body, Chromium fails `goto`, and shows it only here. */
+  latest: BrowserResponse | null = null;
+  /** The last of them that the browser has read to its end. A redirect or a download is never read. */
+  parsed: BrowserResponse | null = null;
+  #loadingUntil = 0;
+
+  constructor(private readonly page: BrowserPage & NodeJS.EventEmitter) {
+    const isOwn = (request: { isNavigationRequest(): boolean; frame(): unknown }) =>
+      request.isNavigationRequest() && request.frame() === page.mainFrame();
+    page.on("request", (request) => {
+      if (isOwn(request)) this.#loadingUntil = performance.now() + LOAD_MS;
+    });
+    page.on("requestfailed", (request) => {
+      if (isOwn(request)) this.#loadingUntil = 0;
+    });
+    page.on("response", (response) => {
+      if (isOwn(response.request())) this.latest = response;
+    });
+    page.on("domcontentloaded", () => {
+      [this.parsed, this.#loadingUntil] = [this.latest, 0];
+    });
+  }
+
+  forget(): void {
+    this.latest = this.parsed = null;
+  }
+
+  /** The text that the site has sent. It is empty while it is still coming, and once the page has been replaced. */
+  async source(response: BrowserResponse | null): Promise<string> {
+    if (!response || response !== this.parsed) return "";
+    return (response as BrowserResponse & { text(): Promise<string> }).text().catch(() => "");
+  }
+
+  /** Returns the document that follows this one, or nothing if the page stays as it is. */
+  async next(shown: BrowserResponse, signal: AbortSignal): Promise<BrowserResponse | undefined> {
+    const isWhole = shown === this.parsed;
+    // A page has no content while its script is taking it elsewhere.
+    const content = await this.page.content().catch(() => undefined);
+    const mayReload = !isWhole || content === undefined || MAY_RELOAD.test(content) || "refresh" in shown.headers();
+    const start = performance.now();
+    while (!this.parsed || this.parsed === shown) {
+      const end = Math.max(start + (mayReload ? RELOAD_MS : 0), Math.min(this.#loadingUntil, start + LOAD_MS));
+      if (performance.now() >= end) return undefined;
+      await sleep(POLL_MS, undefined, { signal });
+    }
+    return this.parsed;
+  }
+}
