@@ -2,6 +2,7 @@
 
 import asyncio
 import atexit
+import logging
 import math
 import os
 import threading
@@ -22,6 +23,8 @@ from ..errors import ConfigurationError, LeaseError
 from .exit import Exit
 from .holding import Holding
 from .wanted import Wanted, session_name, switch, whole_seconds
+
+log = logging.getLogger("crawl_leases")
 
 #: Properties that a thread reads within so many seconds are for the same request.
 SAME_REQUEST_SECONDS = 0.005
@@ -219,6 +222,8 @@ class _Lease:
     def _read(self, name: str | None) -> Exit:
         """`name` is that of the property, if it gives the proxy for a request."""
         caller = self._caller()
+        if name is None and caller.reads[-1:] == ["playwright"]:
+            return self._current()  # A browser keeps its proxy, so reports are still about the exit that it got.
         caller.exit = self._current() if name is None else self._take_turn(caller, name)
         if name is not None:
             caller.reads = [*caller.reads[-8:], name]
@@ -258,7 +263,14 @@ class _Lease:
             return self._current()
 
     def _replace(self, result: str, **details: float | None) -> "Future[Exit]":
-        self._caller().end_request(monotonic())
+        caller = self._caller()
+        if caller.reads[-1:] == ["playwright"] and caller.exit and not self._held().has_exit(caller.exit):
+            log.warning(
+                "the browser still uses %s, which its lease has left. Open a new context with proxy.playwright, or use "
+                "lease_context of crawl_leases.playwright",
+                caller.exit.name,
+            )
+        caller.end_request(monotonic())
         self._open_turns.acquire(blocking=False)
         if result == "OK":
             _background.call(self._held().add_reported, self._used(), {"ok": 1})

@@ -370,7 +370,7 @@ class LeaseManager:
         """`needy` has the sets that need a slot, and whether they are blocked."""
         now = monotonic()
         for leases in self._sets.values():
-            for member in [member for member in leases.members if not member.requests]:
+            for member in [member for member in leases.members if not (member.requests or member.is_held)]:
                 is_in_the_way = leases.is_failing and member.turn > now and member is not leases.kept
                 if is_in_the_way and self._has_working_rival(leases):
                     leases.drop(member)

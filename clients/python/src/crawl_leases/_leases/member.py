@@ -66,6 +66,8 @@ class Member:
     #: The pacer of `exit`.
     pacer: Pacer | None = None
     backoff: LeaseBackoff = field(default_factory=LeaseBackoff)
+    #: Whether an open page of a browser uses its exit, so that it is not idle even without requests.
+    is_held: bool = False
 
     @property
     def turn(self) -> float:

@@ -2,17 +2,19 @@
 
 import asyncio
 import logging
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
 from scrapy import Request
+from scrapy.http import Response
 from scrapy.settings import BaseSettings
 
 from .._leases.exit import Secret
 from .._leases.lease_set import Use
 from ..errors import ConfigurationError
+from .reloads import follow_reloads
 
 log = logging.getLogger("crawl_leases")
 
@@ -20,7 +22,8 @@ CONTEXT, ARGUMENTS, PAGE = "playwright_context", "playwright_context_kwargs", "p
 
 
 class BrowserContexts:
-    def __init__(self, settings: BaseSettings) -> None:
+    def __init__(self, settings: BaseSettings, may_pass: Callable[[Request, Response], bool]) -> None:
+        self._may_pass = may_pass
         #: By name. As in scrapy-playwright, the first arguments of a context count.
         self._arguments: dict[str, dict[str, Any]] = dict(settings.getdict("PLAYWRIGHT_CONTEXTS"))
         self._limit = settings.getint("PLAYWRIGHT_MAX_CONTEXTS")
@@ -43,8 +46,10 @@ class BrowserContexts:
 
     def enter(self, handler: Any, request: Request, use: Use) -> dict[str, Any]:
         """Returns what `meta` needs during the download. `leave` must follow."""
-        if self._limit and handler not in self._requests:
-            _lock_each_context_by_itself(handler)
+        if handler not in self._requests:
+            follow_reloads(handler, self._may_pass)
+            if self._limit:
+                _lock_each_context_by_itself(handler)
         key = f"{request.meta.get(CONTEXT, 'default')} through {use.route}"
         self._count += 1
         name = self._names.setdefault((handler, key), f"{key}#{self._count}")

@@ -1,0 +1,1 @@
+"""What the adapters for Playwright and scrapy-playwright need of a browser."""

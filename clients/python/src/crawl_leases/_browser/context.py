@@ -1,0 +1,194 @@
+"""The session of one context of Playwright: its relay, its leases, and the `goto` of its pages."""
+
+import asyncio
+import uuid
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import wraps
+from typing import Any
+from urllib.parse import urldefrag, urljoin, urlsplit
+
+from .. import _background
+from .._crawling.adapter import Adapter, Options, run_blocking
+from .._crawling.crawl import Crawl, wanted_for
+from .._crawling.outcome import Outcome, Result
+from .._crawling.page import Page
+from .._leases.lease_set import MAX_PACED, Use
+from .._leases.wanted import session_name
+from ..errors import ConfigurationError
+from .documents import MAX_RELOADS, POLL_MILLISECONDS, Documents, may_pass, result_of
+from .navigation import BlockingBrowser, Browser, Navigation, NoResponse, SiteResponse, Tab, running_tab
+from .relay import Relay
+
+#: While a page has a route, Playwright turns its cache off. This one matches no request.
+WITHOUT_CACHE = "https://px.invalid/", lambda route: route.fallback()
+#: The options that a context refuses, with the reason.
+REFUSED_OPTIONS = {
+    "proxy": "the context uses the leased proxy",
+    "rotate": "a context keeps its exit. Open another context for another exit",
+    "max_leases": "a context has one exit. Open more contexts to use more",
+}
+
+
+def _random_session() -> str:
+    return f"browser-{uuid.uuid4()}"
+
+
+class LeasedContext(Adapter[Navigation, SiteResponse, None]):
+    def __init__(self, pool: str | None, arguments: dict[str, Any], *, blocks: bool) -> None:
+        """`arguments` has the options of the adapters, and those of `new_context`."""
+        for name in REFUSED_OPTIONS.keys() & arguments.keys():
+            raise ConfigurationError(f"leave out {name}, because {REFUSED_OPTIONS[name]}")
+        self._context_options = {name: it for name, it in arguments.items() if name not in Options.__annotations__}
+        options = {name: it for name, it in arguments.items() if name in Options.__annotations__}
+        options = {"raise_refused": True, "requests_per_proxy": MAX_PACED, **options}
+        #: Before its first page, a session that is no account loses nothing with its exit.
+        self._may_search = not session_name(options.get("session"))
+        #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
+        self._retries_challenges = self._may_search and bool(options["raise_refused"])
+        options["session"] = session_name(options.get("session")) or _random_session()
+        self._relay = Relay(self._lease_for, lambda use, size: self._crawl().leases.count_soon(use, bytes=size))
+        kind = BlockingBrowser if blocks else Browser
+        super().__init__(kind(self._relay.failures, has_rule=options.get("rule") is not None), pool, **options)
+        #: The number of tabs that are loading a page, and the route that they share.
+        self._loading, self._route = 0, ""
+
+    async def open(self, browser: Any) -> Any:
+        """Returns the context. Its leases end when it closes."""
+        server = await self._result(_background.submit(self._relay.start()))
+        try:
+            context = await result_of(browser.new_context(**self._context_options, proxy={"server": server}))
+        except BaseException:
+            _background.submit(self._relay.close())
+            raise
+        # If Playwright stops while the context is open, only its connection tells of that.
+        connection = getattr(getattr(context, "_impl_obj", None), "_connection", None)
+
+        def end(*_: object) -> None:
+            if connection is not None:
+                connection.remove_listener("close", end)
+            if self._library.blocks:
+                run_blocking(self._end())
+            else:
+                # `asyncio.run` waits for this thread, whereas it would cancel a task.
+                asyncio.get_running_loop().run_in_executor(None, lambda: asyncio.run(self._end()))
+
+        if connection is not None:
+            connection.on("close", end)
+        context.on("close", end)
+        context.on("page", self._attach)
+        return context
+
+    async def _end(self) -> None:
+        await self._result(_background.submit(self._relay.close()))
+        await self.close()
+
+    def _attach(self, page: Any) -> None:
+        goto = page.goto
+
+        @wraps(goto)
+        async def load(url: str, **options: Any) -> Any:
+            return await self._goto(page, goto, urljoin(self._context_options.get("base_url") or "", url), options)
+
+        @wraps(goto)
+        def load_blocking(url: str, **options: Any) -> Any:
+            return run_blocking(load(url, **options))
+
+        page.goto = load_blocking if self._library.blocks else load
+
+    async def _goto(self, page: Any, goto: Callable[..., Any], url: str, options: dict[str, Any]) -> Any:
+        if not urlsplit(url).scheme:
+            raise ConfigurationError("page.goto needs a whole URL, such as https://shop.example.com/, or base_url")
+        only_scrolls = "#" in url and urldefrag(url).url == urldefrag(page.url).url
+        if urlsplit(url).scheme not in ("http", "https") or only_scrolls or page.is_closed():
+            return await result_of(goto(url, **options))
+        self._relay.let_go()
+        navigation = Navigation(url, options)
+        with Documents(page) as documents:
+            tab = Tab(page, goto, documents)
+            token = running_tab.set(tab)
+            try:
+                response = await self.fetch(navigation, "GET", url)
+            except NoResponse as error:
+                # The adapter has added the proxy's answer.
+                error.original.args = error.args
+                raise error.original from None
+            finally:
+                running_tab.reset(token)
+                # The caller must not take the page of a control request for its own.
+                if tab.shown not in (None, navigation):
+                    with suppress(Exception):
+                        await result_of(goto("about:blank"))
+        return response.original
+
+    async def _attempt(
+        self, crawl: Crawl[Navigation], page: Page[Navigation], call: Any
+    ) -> tuple[Use, SiteResponse | Exception, Outcome, bool]:
+        """The rule for failures lets a session leave only one exit for a page, but the next may be blocked too."""
+        use, response, outcome, tries_again = await super()._attempt(crawl, page, call)
+        # After the first 403, the rule has already asked for another exit.
+        is_banned = outcome.result == Result.BANNED and len(page.failures) > 1
+        if self._may_search and outcome.result == Result.OK:
+            self._may_search, self._session = False, page.wanted.session
+        elif self._may_search and (is_banned or outcome.is_proxy_at_fault) and page.wanted.session == self._session:
+            # The server gives a new session an exit that no other session has.
+            self._session = _random_session()
+        if tries_again and page.wanted.session != self._session:
+            self._relay.let_go()
+            page.move(replace(page.wanted, session=self._session))
+            page.key = page.wanted.pool, self._session, page.hostname
+        return use, response, outcome, tries_again
+
+    async def _send(
+        self, crawl: Crawl[Navigation], use: Use, request: Navigation, url: str, *_: Any, **__: Any
+    ) -> tuple[SiteResponse | Exception, Outcome]:
+        page = running_tab.get().page
+        # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
+        while self._loading and self._route != use.route:
+            await result_of(page.wait_for_timeout(POLL_MILLISECONDS))
+        self._loading, self._route = self._loading + 1, use.route
+        # A retry or a control request from the cache would say nothing about the exit.
+        skips_cache = request.was_sent
+        try:
+            await self._result(_background.submit(self._relay.switch(use)))
+            if skips_cache:
+                await result_of(page.route(*WITHOUT_CACHE))
+            response, outcome = await self._send_and_follow(crawl, use, request, url)
+        finally:
+            self._loading -= 1
+            if skips_cache:
+                with suppress(Exception):  # The page may be closed.
+                    await result_of(page.unroute(*WITHOUT_CACHE))
+        return response, replace(outcome, is_challenge=False) if self._retries_challenges else outcome
+
+    async def _send_and_follow(
+        self, crawl: Crawl[Navigation], use: Use, request: Navigation, url: str
+    ) -> tuple[SiteResponse | Exception, Outcome]:
+        """If a refused page reloads itself, the response that follows counts."""
+        tab = running_tab.get()
+        tab.reloaded = None
+        for reloads in range(MAX_RELOADS + 1):
+            response, outcome = await super()._send(crawl, use, request, url)
+            if isinstance(response, Exception) or reloads == MAX_RELOADS:
+                break
+            if not (response.is_gone or may_pass(outcome)):
+                break
+            if (reloaded := await tab.documents.next(response.original)) is None:
+                break
+            tab.reloaded = reloaded
+        return response, outcome
+
+    async def _lease_for(self, host: str) -> Use:
+        """Serves requests from outside of `goto`, which take no turn of their own. It runs in the background loop."""
+        wanted = wanted_for(self._pool, host.strip("[]"), self._session, self._ttl, self._pace)
+        page = Page(self._crawl(), wanted, f"https://{wanted.target}/")
+        taken = page.take(lambda: False)
+        try:
+            use = await asyncio.wrap_future(taken)
+        except BaseException:
+            page.cancel(taken)
+            raise
+        assert use is not None
+        page.abandon(use)
+        return use

@@ -1,0 +1,103 @@
+"""Follows the documents of a tab, because a page may replace itself after `goto` has got its response.
+
+It does not import Playwright, whose forks have classes and exceptions of their own.
+"""
+
+import inspect
+import re
+from collections.abc import Callable
+from time import monotonic
+from typing import Any
+
+from .._crawling.blocks import BLOCKS, Helps
+from .._crawling.outcome import Outcome, Result
+
+POLL_MILLISECONDS = 20
+#: A refused page with a script gets so many seconds to ask for its next document, and that gets so many to come.
+RELOAD_SECONDS, LOAD_SECONDS = 8.0, 30.0
+#: A challenge that the browser does not pass may reload itself for ever.
+MAX_RELOADS = 3
+#: Without a script or a refresh, a page cannot reload itself.
+MAY_RELOAD = re.compile(r"""<script|\sonload=|http-equiv=["']?refresh""", re.IGNORECASE)
+
+
+async def result_of(value: Any) -> Any:
+    """Takes what a method of Playwright has returned, so that the same code serves its sync and its async API."""
+    return await value if inspect.isawaitable(value) else value
+
+
+def may_pass(outcome: Outcome) -> bool:
+    """Whether this is a refusal that the page's own script may end."""
+    helps = BLOCKS[outcome.block].helps if outcome.block else Helps.EITHER
+    return outcome.result != Result.OK and helps in (Helps.BROWSER, Helps.EITHER)
+
+
+class Documents:
+    def __init__(self, page: Any) -> None:
+        self._page = page
+        #: The URL of the last navigation, and the last response to one. If an error status has no body, Chromium fails
+        #: `goto`, and shows the response only here.
+        self.requested_url = ""
+        self.latest: Any = None
+        #: The last response that the browser has read to its end. A redirect or a download is never read.
+        self.parsed: Any = None
+        #: The first response that was no redirect.
+        self.first: Any = None
+        self._loading_until = 0.0
+        self._listeners: dict[str, Callable[[Any], None]] = {
+            "request": self._on_request,
+            "requestfailed": self._on_failure,
+            "response": self._on_response,
+            "domcontentloaded": self._on_parsed,
+        }
+
+    def __enter__(self) -> "Documents":
+        for event, listener in self._listeners.items():
+            self._page.on(event, listener)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for event, listener in self._listeners.items():
+            self._page.remove_listener(event, listener)
+
+    def forget(self) -> None:
+        self.first = self.latest = self.parsed = None
+
+    async def next(self, shown: Any) -> Any:
+        """Returns the document that follows this one, or None if the page stays as it is."""
+        try:
+            may_reload = shown is not self.parsed or "refresh" in shown.headers
+            may_reload = may_reload or bool(MAY_RELOAD.search(await result_of(self._page.content())))
+        except Exception:
+            may_reload = True  # A page has no content while its script is taking it elsewhere.
+        start = monotonic()
+        while self.parsed is None or self.parsed is shown:
+            end = max(start + (RELOAD_SECONDS if may_reload else 0), min(self._loading_until, start + LOAD_SECONDS))
+            if monotonic() >= end:
+                return None
+            # The sync API delivers events only during its own calls.
+            await result_of(self._page.wait_for_timeout(POLL_MILLISECONDS))
+        return self.parsed
+
+    def _is_own(self, request: Any) -> bool:
+        try:
+            return bool(request.is_navigation_request() and request.frame == self._page.main_frame)
+        except Exception:
+            return False  # The first request of a popup has no frame yet.
+
+    def _on_request(self, request: Any) -> None:
+        if self._is_own(request):
+            self.requested_url, self._loading_until = request.url, monotonic() + LOAD_SECONDS
+
+    def _on_failure(self, request: Any) -> None:
+        if self._is_own(request):
+            self._loading_until = 0
+
+    def _on_response(self, response: Any) -> None:
+        if self._is_own(response.request):
+            self.latest = response
+            if self.first is None or response.request.redirected_from == self.first.request:
+                self.first = response
+
+    def _on_parsed(self, _: Any) -> None:
+        self.parsed, self._loading_until = self.latest, 0

@@ -1,0 +1,161 @@
+"""One attempt to load a page in a tab of Playwright, as a `Library` for the retry loop."""
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any
+from urllib.parse import urlsplit
+
+from .._crawling.adapter import Library
+from .._crawling.blocks import needs_body
+from .._crawling.meter import Meter
+from .._leases.lease_set import Use
+from ..errors import ConfigurationError, LeaseError
+from .documents import POLL_MILLISECONDS, Documents, result_of
+
+#: Chromium shows its error page a moment after an error, which would interrupt the next navigation.
+ERROR_PAGE, ERROR_PAGE_SECONDS = "chrome-error:", 5.0
+#: Browsers name a network error only in its message. They abort a navigation for a download or another navigation.
+NETWORK_ERROR = re.compile(r"Page\.goto: (net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_)")
+
+
+@dataclass(eq=False)
+class Navigation:
+    """The arguments of a `goto`. A control request repeats an earlier one."""
+
+    url: str
+    options: dict[str, Any]
+    was_sent: bool = False
+
+
+@dataclass(eq=False)
+class SiteResponse:
+    """A response as a rule sees it."""
+
+    url: str
+    status: int
+    #: Their names are in lower case.
+    headers: Mapping[str, str]
+    #: The HTML of the rendered page.
+    text: str
+    #: The HTML as the site has sent it, if it is small enough for a block page. Otherwise this is empty.
+    body: bytes = field(repr=False)
+    #: Playwright's own response.
+    original: Any = field(repr=False)
+    #: Whether the page has replaced itself before its body was read.
+    is_gone: bool = False
+
+
+class NoResponse(Exception):
+    """Playwright has one class for all its errors, so this stands for those of the network."""
+
+    def __init__(self, original: Exception) -> None:
+        super().__init__(str(original))
+        self.original = original
+
+
+@dataclass
+class Tab:
+    """The page whose `goto` is running."""
+
+    page: Any
+    #: The method of Playwright.
+    goto: Any
+    documents: Documents
+    #: The last navigation of this `goto`.
+    shown: Navigation | None = None
+    #: If this is set, the page has reloaded itself, and `send` only reads the new document.
+    reloaded: Any = None
+
+
+running_tab: ContextVar[Tab] = ContextVar("running_tab")
+
+
+class Browser(Library[Navigation, SiteResponse, None]):
+    network_errors = (NoResponse,)
+    dialect = "playwright"
+
+    def __init__(self, failures: Mapping[str | None, Exception], *, has_rule: bool) -> None:
+        """`failures` are those of the relay."""
+        self._failures, self._has_rule = failures, has_rule
+
+    def open(self, use: Use) -> None:
+        """The relay has the connections."""
+
+    async def close(self, transport: None) -> None:
+        pass
+
+    async def send(self, transport: None, request: Navigation, meter: Meter) -> SiteResponse:
+        tab = running_tab.get()
+        if (response := tab.reloaded) is None:
+            response = await self._navigate(tab, request)
+        elif (state := request.options.get("wait_until")) != "commit":
+            await result_of(tab.page.wait_for_load_state(state, timeout=request.options.get("timeout")))
+        body, text, is_gone = b"", "", False
+        # Neither can be read while the page's script is taking it elsewhere.
+        if response is tab.documents.parsed and needs_body(response.status, response.headers):
+            with suppress(Exception):
+                body = await result_of(response.body())
+            is_gone = not body and response is not tab.documents.latest
+        if self._has_rule:
+            with suppress(Exception):
+                text = await result_of(tab.page.content())
+        return SiteResponse(response.url, response.status, response.headers, text, body, response, is_gone)
+
+    async def _navigate(self, tab: Tab, request: Navigation) -> Any:
+        page, documents = tab.page, tab.documents
+        # Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
+        if tab.shown or page.url.startswith(ERROR_PAGE):
+            await result_of(tab.goto("about:blank"))
+        tab.shown, request.was_sent = request, True
+        documents.forget()
+        try:
+            response = await result_of(tab.goto(request.url, **request.options))
+        except Exception as caught:
+            error = caught
+        else:
+            if not (response := documents.parsed or response):
+                raise LeaseError(f"the browser shows no response for {request.url}")
+            return response
+        status = documents.latest.status if documents.latest else 0
+        is_timeout = type(error).__name__ == "TimeoutError"
+        # If the document has come, a timeout is the fault of something else that the page loads.
+        if not (status != 200 if is_timeout else NETWORK_ERROR.match(str(error))):
+            raise error
+        deadline = monotonic() + (ERROR_PAGE_SECONDS if "net::" in str(error) else 0)
+        while not page.url.startswith(ERROR_PAGE) and monotonic() < deadline:
+            await result_of(page.wait_for_timeout(POLL_MILLISECONDS))
+        if "ERR_HTTP_RESPONSE_CODE_FAILURE" in str(error) and status >= 400:
+            return documents.latest
+        if "ERR_PROXY_CONNECTION_FAILED" in str(error):
+            raise ConfigurationError("the browser cannot reach this program on 127.0.0.1: start it on this machine")
+        raise NoResponse(error) from self._failures.get(urlsplit(documents.requested_url).hostname)
+
+    def request_headers(self, request: Navigation) -> Mapping[str, str]:
+        """A session keeps its exit whatever cookies it sends."""
+        return {}
+
+    def head(self, response: SiteResponse) -> tuple[int, Mapping[str, str]]:
+        return response.status, response.headers
+
+    async def body(self, response: SiteResponse) -> bytes | None:
+        return response.body or None
+
+    def final_url(self, response: SiteResponse) -> str | None:
+        return response.url if response.original.request.redirected_from else None
+
+    def mark(self, response: SiteResponse, block: str | None) -> None:
+        response.original.lease_block = block
+
+    async def discard(self, response: SiteResponse) -> None:
+        pass
+
+    def was_not_sent(self, error: Exception) -> bool:
+        return False
+
+
+class BlockingBrowser(Browser):
+    blocks = True

@@ -1,0 +1,146 @@
+"""A proxy on loopback that passes a browser's connections on to a leased exit. It runs in the background loop.
+
+A context cannot change its proxy, and Playwright turns the cache off if a proxy has a password. The relay also sees the
+bytes on the wire, and what the proxy answers to a CONNECT.
+"""
+
+import asyncio
+import logging
+import re
+from asyncio import StreamReader, StreamWriter
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
+from urllib.parse import urlsplit
+
+from .._crawling.tunnel import TunnelFailure, connect_to_proxy
+from .._leases.lease_set import Use
+from ..errors import LeaseError
+
+log = logging.getLogger("crawl_leases")
+
+CHUNK_BYTES = 65_536
+#: Chromium accepts headers of up to this size.
+MAX_HEAD_BYTES = 256 * 1024
+END_OF_HEAD = b"\r\n\r\n"
+REQUEST_LINE = re.compile(rb"CONNECT (\S+) |[A-Z]+ (?:http|ws)://([^/\s]+)")
+CONTENT_LENGTH = re.compile(rb"(?im)^content-length: *(\d+)")
+#: After a request with one of these headers, the connection is no longer read as HTTP.
+OPEN_ENDED = re.compile(rb"(?im)^(upgrade|transfer-encoding):")
+BROKEN = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
+
+
+class Relay:
+    def __init__(self, lease_for: Callable[[str], Awaitable[Use]], count: Callable[[Use, int], None]) -> None:
+        """`lease_for` finds an exit for a host if the browser connects while the relay has none."""
+        self._lease_for, self._count = lease_for, count
+        self._use: Use | None = None
+        self._connections: dict[StreamWriter, asyncio.Task[None]] = {}
+        #: By host: how far the last connection has got, unless it has passed the proxy.
+        self.failures: dict[str | None, TunnelFailure] = {}
+
+    async def start(self) -> str:
+        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, limit=MAX_HEAD_BYTES)
+        return f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+
+    async def switch(self, use: Use) -> None:
+        """From now on, nothing goes through an earlier exit."""
+        if self._use is not None and self._use.route != use.route:
+            await self._disconnect()
+        self._hold(use)
+        self.failures.clear()
+
+    def let_go(self) -> None:
+        """The next attempt may be for another host or session, which may need the slot of the present lease."""
+        if self._use is not None:
+            self._use.member.is_held = False
+
+    async def close(self) -> None:
+        self._server.close()
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
+        connections, self._connections = self._connections, {}
+        for browser, task in connections.items():
+            browser.transport.abort()
+            task.cancel()
+        await asyncio.gather(*connections.values(), return_exceptions=True)
+
+    def _accept(self, reader: StreamReader, browser: StreamWriter) -> None:
+        async def serve() -> None:
+            # The browser learns of an error from the end of its connection.
+            with closing(browser), suppress(*BROKEN):
+                await self._serve(reader, browser)
+
+        self._connections[browser] = task = asyncio.create_task(serve())
+        task.add_done_callback(lambda _: self._connections.pop(browser, None))
+
+    async def _serve(self, from_browser: StreamReader, browser: StreamWriter) -> None:
+        head = await from_browser.readuntil(END_OF_HEAD)
+        if not (line := REQUEST_LINE.match(head)):
+            return
+        host = urlsplit(f"//{(line[1] or line[2]).decode()}").hostname or ""
+        if (use := await self._exit_for(host)) is None:
+            return
+        self.failures[host] = TunnelFailure(None)
+        exit = use.member.holding.exit  # Its password may be newer.
+        from_proxy, proxy = await connect_to_proxy(exit, limit=MAX_HEAD_BYTES)
+        is_tunnel = line[1] is not None
+        if is_tunnel:
+            self.failures[host] = TunnelFailure(b"")
+        else:
+            self.failures.pop(host, None)
+        with closing(proxy):
+            upload = asyncio.create_task(self._upload(use, exit.authorization, head, from_browser, proxy))
+            try:
+                answer = await from_proxy.readuntil(END_OF_HEAD)
+                status = answer.partition(b" ")[2]
+                # A browser would ask its user for the password.
+                if status.startswith(b"407") or (is_tunnel and not status.startswith(b"2")):
+                    self.failures[host] = TunnelFailure(answer)
+                    browser.write(b"HTTP/1.1 503 No Tunnel" + END_OF_HEAD if is_tunnel else b"")
+                    return
+                self.failures.pop(host, None)
+                await self._send(use, answer, browser)
+                while chunk := await from_proxy.read(CHUNK_BYTES):
+                    await self._send(use, chunk, browser)
+            finally:
+                upload.cancel()
+
+    async def _exit_for(self, host: str) -> Use | None:
+        while (use := self._use) is None or not use.member.holding.has_exit(use.exit):
+            try:
+                new = await self._lease_for(use.leases.wanted.target or host if use else host)
+            except LeaseError as error:
+                log.warning("the browser cannot connect to %s: %s", host, error)
+                return None
+            if self._use is use:
+                self._hold(new)
+        return use
+
+    def _hold(self, use: Use) -> None:
+        self.let_go()
+        self._use, use.member.is_held = use, True
+
+    async def _upload(
+        self, use: Use, authorization: str | None, head: bytes, from_browser: StreamReader, proxy: StreamWriter
+    ) -> None:
+        """Over plain HTTP, each request of a connection needs the proxy's password."""
+        login = f"\r\nProxy-Authorization: {authorization}".encode() if authorization else b""
+        with closing(proxy), suppress(*BROKEN):
+            while (line := REQUEST_LINE.match(head)) is not None:
+                await self._send(use, head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD, proxy)
+                if line[1] or OPEN_ENDED.search(head):
+                    while chunk := await from_browser.read(CHUNK_BYTES):
+                        await self._send(use, chunk, proxy)
+                    return
+                length = int(found[1]) if (found := CONTENT_LENGTH.search(head)) else 0
+                for sent in range(0, length, CHUNK_BYTES):
+                    await self._send(use, await from_browser.readexactly(min(CHUNK_BYTES, length - sent)), proxy)
+                head = await from_browser.readuntil(END_OF_HEAD)
+
+    async def _send(self, use: Use, data: bytes, writer: StreamWriter) -> None:
+        if not use.member.holding.has_exit(use.exit):
+            raise ConnectionAbortedError("the lease has left this exit")
+        self._count(use, len(data))
+        writer.write(data)
+        await writer.drain()

@@ -1,0 +1,64 @@
+"""If a refused page of scrapy-playwright reloads itself, the response that follows counts."""
+
+from collections.abc import Callable
+from typing import Any
+
+from scrapy import Request
+from scrapy.http import Headers, HtmlResponse, Response
+
+from .._browser.documents import MAX_RELOADS, Documents
+
+INCLUDE_PAGE, PAGE = "playwright_include_page", "playwright_page"
+#: Playwright says this if a page replaces itself while it is being read.
+REPLACED = "the page is navigating"
+
+
+def follow_reloads(handler: Any, may_pass: Callable[[Request, Response], bool]) -> None:
+    """`may_pass` says whether a response is a refusal that the page's own script may end."""
+    download = handler._download_request_with_page
+
+    async def download_and_follow(request: Request, page: Any, spider: Any) -> Response:
+        # Otherwise the handler would close the page as soon as it has read it.
+        own = {key: request.meta[key] for key in (INCLUDE_PAGE, PAGE) if key in request.meta}
+        request.meta[INCLUDE_PAGE] = True
+        try:
+            with Documents(page) as documents:
+                response = await follow(request, page, spider, documents)
+        finally:
+            if not own.get(INCLUDE_PAGE):
+                del request.meta[INCLUDE_PAGE], request.meta[PAGE]
+            request.meta.update({**own, PAGE: page} if own.get(INCLUDE_PAGE) else own)
+        if not own.get(INCLUDE_PAGE):
+            await page.close()
+            handler.stats.inc_value("playwright/page_count/closed")
+        return response
+
+    async def follow(request: Request, page: Any, spider: Any, documents: Documents) -> Response:
+        reading, shown, reloads = download(request, page, spider), None, 0
+        while True:
+            result: Response | Exception
+            try:
+                result = await reading
+            except Exception as error:
+                if REPLACED not in str(error):
+                    raise
+                result = error
+            may_follow = reloads < MAX_RELOADS and documents.first is not None and not page.is_closed()
+            if not (may_follow and (isinstance(result, Exception) or may_pass(request, result))):
+                break
+            if (shown := await documents.next(shown or documents.first)) is None:
+                break
+            reading, reloads = _read(request, page, shown), reloads + 1
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    handler._download_request_with_page = download_and_follow
+
+
+async def _read(request: Request, page: Any, document: Any) -> Response:
+    await page.wait_for_load_state()
+    headers = Headers(await document.all_headers())
+    headers.pop("Content-Encoding", None)
+    body = (await page.content()).encode()
+    return HtmlResponse(page.url, document.status, headers, body, ["playwright"], request, encoding="utf-8")

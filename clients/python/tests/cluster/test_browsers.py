@@ -1,0 +1,328 @@
+"""Playwright for Python, and what all our browsers do with challenges and with the files that pages share."""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from base64 import b64encode
+from collections import Counter
+from hashlib import sha256
+
+import pytest
+from conftest import REPOSITORY
+from crawling.node import connect
+from crawling.run import crawl, pages
+from crawling.system import cooldowns, objects, wait_for
+from crawling.usage import usage
+from crawling.web import DIRECT, EXITS, PASSWORD
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from playwright.async_api import async_playwright
+from playwright.sync_api import Error, sync_playwright
+from released_sites import has_cookie, require_login, require_pass
+from test_docs import code_blocks
+from test_forwarder import installed_chromium, with_installed_chromium
+from test_nodejs import CRAWLEE, launch_options, requests_for, run
+
+from crawl_leases import ConfigurationError, PageRefused, lease
+from crawl_leases._leases import lease_manager
+from crawl_leases.playwright import alease_context, lease_context
+
+#: The figure in docs/benchmarks.md is for 200.
+PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
+BLOCKS = {it["name"]: it for it in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
+#: It is not UTF-8, so a cache that decodes it would change it.
+SCRIPT = b"document.title = '\xe9t\xe9'; //" + os.urandom(200_000).hex().encode()
+JAVASCRIPT = {"Content-Type": "text/javascript; charset=iso-8859-1"}
+FOR_A_YEAR = {"Cache-Control": "max-age=31536000"}
+NODE_CONTEXT = """
+    import { leaseContext } from "crawl-leases/playwright";
+    import { chromium } from "playwright";
+    const browser = await chromium.launch(launchOptions);
+    const page = await (await leaseContext(browser, { raiseRefused: true })).newPage();
+    for (const url of urls) await check(page, await page.goto(url));
+    await browser.close();"""
+NODE_CRAWLER = f"""{CRAWLEE}
+    import {{ PlaywrightCrawler }} from "@crawlee/playwright";
+    const crawler = leaseCrawler(PlaywrightCrawler, {{ raiseRefused: true }}, {{
+        launchContext: {{ launchOptions }}, maxConcurrency: 2, maxRequestRetries: 0, persistCookiesPerSession: false,
+        requestHandler: ({{ page, response }}) => check(page, response),
+    }});
+    assert.equal((await crawler.run(urls)).requestsFinished, urls.length);"""
+in_node = pytest.mark.parametrize("program", [NODE_CONTEXT, NODE_CRAWLER], ids=["context", "crawler"])
+
+
+def launch_arguments():
+    chromium, flags = installed_chromium()
+    return {"executable_path": chromium, "args": flags}
+
+
+def trust_flag(web):
+    """Chromium caches nothing from a site whose certificate error it merely ignores."""
+    key = x509.load_pem_x509_certificate(web.certificate).public_key()
+    digest = sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
+    return f"--ignore-certificate-errors-spki-list={b64encode(digest).decode()}"
+
+
+@pytest.fixture
+def browser(web, shop):
+    arguments = launch_arguments()
+    arguments["args"].append(trust_flag(web))
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(**arguments)
+    assert DIRECT not in shop.addresses()
+    assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
+
+
+def run_in_node(program, urls, check):
+    """`check` has assertions about `page` and `response`."""
+    with connect("six") as forwarder:
+        text = f"async function check(page, response) {{ {check} }}\n{program}"
+        run(forwarder, text, urls=urls, launchOptions=launch_options())
+
+
+def block_page(name):
+    page = BLOCKS[name]["blockPages"][0]
+    headers = {name.title(): value for name, value in page["headers"].items()}
+    return page["status"], headers | FOR_A_YEAR, page["body"]
+
+
+def put_up_wall(site, status=503, headers=None, markup=""):
+    """The site refuses every page until its script has set a cookie, and has reloaded it."""
+
+    def policy(visit):
+        script = f"document.cookie = 'pass={visit.address}; path=/'; location.reload()"
+        wall = f"{markup}<script>setTimeout(() => {{ {script} }}, 300)</script>"
+        return None if has_cookie(visit) or visit.path == "/favicon.ico" else (status, headers or {}, wall)
+
+    site.policy = policy
+
+
+def share_files(site, files):
+    """Each page loads these scripts. `files` has their headers by their paths."""
+
+    def policy(visit):
+        if (headers := files.get(visit.path)) is None:
+            return None
+        is_known = "ETag" in headers and visit.headers.get("if-none-match") == headers["ETag"]
+        return (304, headers, "") if is_known else (200, JAVASCRIPT | headers, SCRIPT)
+
+    site.policy = policy
+    site.page = 200, {}, "".join(f'<script src="{path}"></script>' for path in files) + "Hello"
+
+
+def downloads(site, path):
+    """How often each exit has got this file."""
+    return Counter(visit.address for visit in requests_for(site, path) if "if-none-match" not in visit.headers)
+
+
+def page_visits(site):
+    return [visit for visit in site.visits if visit.path != "/favicon.ico"]
+
+
+def test_the_recipe_for_a_browser_works(web, shop):
+    web.name(shop, ["shop.example.com"])
+    ((_, _, recipe),) = code_blocks(REPOSITORY / "docs/browsers.md")
+    command = [sys.executable, "-c", with_installed_chromium(recipe).replace('"eu"', '"six"')]
+    environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "clients/python/src")}
+    output = subprocess.check_output(command, env=environment, text=True, timeout=300)
+    assert output == f"Hello, {shop.addresses()[0]}.\n" and shop.addresses()[0] in EXITS
+
+
+@pytest.mark.parametrize("name", ["imperva", "fastly"])
+def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, shop, name):
+    shop.ban_first(3, block_page(name))
+    page = lease_context(browser, "six").new_page()
+    for url in pages(shop.https, 3):
+        assert (page.goto(f"{url}#top").lease_block, page.inner_text("body")) == (
+            None,
+            f"Hello, {shop.addresses()[3]}.",
+        )
+    page.context.close()
+    refusals = sum(visit.was_refused for visit in shop.visits if visit.path.startswith("/page"))
+    assert (usage(shop)["pages"], usage(shop)["refusals"]) == (3, refusals)
+
+
+@pytest.mark.parametrize("pool", ["one", "six"])
+def test_a_browser_gives_up_if_every_exit_is_redirected_to_a_block_page(browser, shop, pool):
+    shop.policy = lambda visit: (429, {}, "Sorry") if visit.path.startswith("/sorry/") else block_page("google")
+    with lease_context(browser, pool, retries=3) as context, pytest.raises(PageRefused, match="google"):
+        context.new_page().goto(shop.https)
+    assert cooldowns(shop) == set()
+
+
+def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
+    shop.page = 200, FOR_A_YEAR, "Hello"
+    shop.policy = lambda visit: (403, {}, "") if visit.path == "/empty" else None
+    context = lease_context(
+        browser, "six", base_url=shop.http, retries=1, rule=lambda it: "captcha" in it.text and "Banned"
+    )
+    page = context.new_page()
+    page.goto("/good")
+    assert page.goto("/empty").status == 403 and "Hello" not in page.content()
+    assert len(requests_for(shop, "/good")) > 1, "a control request does not come from the cache"
+    with pytest.raises(PageRefused):
+        page.goto("/captcha")
+    assert (len(shop.addresses()), cooldowns(shop)) == (1, set())
+
+
+def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browser, shop):
+    shop.page = block_page("fastly")
+    with lease_context(browser, "six", session="account-7") as context, pytest.raises(PageRefused) as refused:
+        context.new_page().goto(shop.https)
+    with lease_context(browser, "six", session="account-7", raise_refused=False) as context:
+        assert context.new_page().goto(shop.https).lease_block == refused.value.block == "fastly"
+    assert (
+        len(page_visits(shop)) - len(requests_for(shop, "/_fs-ch-1T1w/assets/styles.css")),
+        len(shop.addresses()),
+    ) == (2, 1)
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_browser_leaves_a_broken_proxy_and_quotes_its_answer(browser, shop, scheme):
+    shop.break_first(407)
+    with lease_context(browser, "six") as context:
+        assert context.new_page().goto(getattr(shop, scheme)).ok
+    shop.proxy_error = lambda _: 407
+    with lease_context(browser, "six", retries=0) as context, pytest.raises(Error, match="answered 407") as failed:
+        context.new_page().goto(getattr(shop, scheme))
+    assert PASSWORD not in str(failed.value)
+
+
+def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(web, browser, shop, monkeypatch):
+    monkeypatch.setattr(lease_manager, "IDLE_SECONDS", 0)
+    require_login(shop)
+    other = web.site()
+    with lease_context(browser, "one") as context:
+        assert "Hello" in context.request.get(shop.http).text()
+        page = context.new_page()
+        page.goto(other.http)
+        page.goto(f"{shop.http}/mail")
+        (held,) = objects("proxyleases")
+        page.get_by_role("button").click()
+        page.get_by_text("Hello").wait_for()
+        assert page.evaluate("async () => (await fetch('/up', {method: 'PUT', body: 'x'.repeat(1e5)})).status") == 200
+        assert page.goto(f"{shop.http}/mail#end") is None
+        assert [it["metadata"]["name"] for it in objects("proxyleases")] == [held["metadata"]["name"]]
+    assert len(requests_for(shop, "/up")[0].body) == 100_000 and not objects("proxyleases")
+
+
+def test_the_pages_of_a_browser_share_a_script_and_all_their_bytes_count(browser, shop):
+    share_files(shop, {"/app.js": FOR_A_YEAR})
+    with lease_context(browser, "six") as context:
+        for url in pages(shop.https, PAGES):
+            with context.new_page() as page:
+                page.goto(url)
+                assert page.title() == "été"
+    print("downloads:", downloads(shop, "/app.js"), "bytes:", shop.bytes.total(), "counted:", usage(shop)["bytes"])
+    assert downloads(shop, "/app.js") == {shop.addresses()[0]: 1}
+    assert usage(shop)["bytes"] == pytest.approx(shop.bytes.total(), rel=0.05) and usage(shop)["pages"] == PAGES
+
+
+WALLS = {
+    "unknown": {},
+    "header": {"status": 202, "headers": {"x-amzn-waf-action": "challenge"}},
+    "marker": {"status": 200, "markup": block_page("anubis")[2]},
+}
+
+
+def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web, shop):
+    sites = {kind: web.site() for kind in WALLS}
+    for kind, site in sites.items():
+        put_up_wall(site, **WALLS[kind])
+    require_pass(shop, 403, "cf-mitigated")
+
+    async def load(context, site):
+        page = await context.new_page()
+        response = await page.goto(site.https)
+        assert (response.status, await page.inner_text("body")) == (200, f"Hello, {site.addresses()[0]}.")
+
+    async def main():
+        async with async_playwright() as playwright:
+            browser = await playwright.chromium.launch(**launch_arguments())
+            with pytest.raises(ConfigurationError, match="needs alease_context"):
+                lease_context(browser)
+            context = await alease_context(browser, "six")
+            await asyncio.gather(*(load(context, site) for site in (shop, *sites.values())))
+
+    asyncio.run(main())
+    for site in (shop, *sites.values()):
+        assert (len(requests_for(site, "/")), usage(site)["pages"], usage(site)["refusals"]) == (2, 1, 0)
+
+
+def test_mistakes_with_a_browser_are_named_with_a_remedy(browser, shop):
+    for name, value in {"proxy": {}, "rotate": True, "max_leases": 2}.items():
+        with pytest.raises(ConfigurationError, match=f"leave out {name}"):
+            lease_context(browser, **{name: value})
+    with pytest.raises(TypeError, match="account"):
+        lease_context(browser, account="a")
+    with lease_context(browser, "six") as context:
+        with pytest.raises(ConfigurationError, match="must be the Browser"):
+            lease_context(context)
+        with pytest.raises(ConfigurationError, match="whole URL"):
+            context.new_page().goto("shop.example.com")
+
+
+def test_bans_of_a_browser_that_has_one_proxy_are_all_about_its_exit(shop, caplog):
+    with lease("six", target=shop.host) as proxy:
+        first = proxy.playwright["server"]
+        for _ in range(3):
+            assert proxy.exit_ip
+            proxy.banned(status=403)
+        (banned,) = wait_for("the cooldown", lambda: cooldowns(shop))
+        assert banned in first and proxy.playwright["server"] != first
+    assert "the browser still uses" in caplog.text
+
+
+@pytest.mark.parametrize("include_page", [False, True])
+def test_scrapy_takes_the_response_after_a_reload_in_the_browser(web, shop, tmp_path, include_page):
+    sites = {kind: web.site() for kind in WALLS}
+    for kind, site in sites.items():
+        put_up_wall(site, **WALLS[kind])
+    meta = {"playwright": True, "playwright_include_page": include_page}
+    handlers = {"https": "scrapy_playwright.handler.ScrapyPlaywrightDownloadHandler"}
+    urls = [(site.https, meta) for site in sites.values()]
+    done = crawl(tmp_path, urls, DOWNLOAD_HANDLERS=handlers, PLAYWRIGHT_LAUNCH_OPTIONS=launch_arguments())
+    for site in sites.values():
+        result = done.results[f"{site.https}/"]
+        assert "Hello" in result["text"] and len(requests_for(site, "/")) == 2
+        assert ("playwright_page" in result["meta"]) == include_page
+
+
+@in_node
+def test_a_browser_passes_challenges_that_reload_themselves_in_node(web, shop, program):
+    sites = {kind: web.site() for kind in WALLS}
+    for kind, site in sites.items():
+        put_up_wall(site, **WALLS[kind])
+    check = 'assert.equal(response.status(), 200); assert.match(await page.innerText("body"), /^Hello/);'
+    run_in_node(program, [site.https for site in sites.values()], check)
+    assert [len(requests_for(site, "/")) for site in sites.values()] == [2] * len(sites)
+
+
+@in_node
+def test_a_browser_leaves_exits_that_get_a_block_page_in_node(shop, program):
+    shop.ban_first(2, block_page("fastly"))
+    run_in_node(program, pages(shop.https, 3), 'assert.match(await page.innerText("body"), /^Hello/);')
+
+
+@in_node
+def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node(shop, program):
+    shared = {"/app.js": FOR_A_YEAR, "/checked.js": {"Cache-Control": "no-cache", "ETag": '"1"'}}
+    personal = {
+        "/private.js": {"Cache-Control": "private, max-age=600"},
+        "/cookie.js": FOR_A_YEAR | {"Set-Cookie": "seen=1"},
+        "/vary.js": FOR_A_YEAR | {"Vary": "Cookie"},
+    }
+    share_files(shop, shared | personal)
+    check = 'assert.equal(await page.title(), "été");'
+    if program is NODE_CRAWLER:
+        check += 'assert.equal(await page.evaluate("localStorage.visits = (localStorage.visits ?? ``) + 1"), "1");'
+    run_in_node(program, pages(shop.https, PAGES), check)
+    print("downloads:", downloads(shop, "/app.js"))
+    for path in shared:
+        assert downloads(shop, path) == dict.fromkeys(shop.addresses(), 1), path
+    for path in ["/checked.js", *personal]:
+        assert len(requests_for(shop, path)) == PAGES, path
+    if program is NODE_CRAWLER:
+        assert not any("cookie" in visit.headers for visit in shop.visits if visit.path.startswith("/page"))
