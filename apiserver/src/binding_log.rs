@@ -23,7 +23,7 @@ use serde::Serialize;
 use tokio::sync::Notify;
 
 use crate::allocator::lease::LeaseKey;
-use crate::proxy_traffic::totals_of_report;
+use crate::proxy_traffic::{counted_result, totals_of_report};
 use crate::resources::proxyleases::binding::Binding;
 use crate::resources::proxyleases::{fields, status};
 
@@ -222,7 +222,10 @@ impl BindingLog {
 
     pub(crate) fn count_report(&self, binding: &Binding, report: &LeaseReportSpec) {
         let in_traffic = report.in_traffic == Some(true);
-        self.count_requests(binding, totals_of_report(report.result, in_traffic));
+        self.count_requests(
+            binding,
+            totals_of_report(counted_result(report), in_traffic),
+        );
     }
 
     fn count(&self, id: Id, change: impl FnOnce(&mut Counts)) {

@@ -10,6 +10,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
 use crate::allocator::Allocator;
+use crate::proxy_traffic::counted_result;
 
 #[derive(Debug)]
 pub struct Metrics {
@@ -87,7 +88,10 @@ impl Metrics {
         if is_summed && report.in_traffic == Some(true) {
             return;
         }
-        let labels = [result(report.result), status_class(report.http_status)];
+        let labels = [
+            result(counted_result(report)),
+            status_class(report.http_status),
+        ];
         self.requests.with_label_values(&labels).inc();
     }
 

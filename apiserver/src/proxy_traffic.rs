@@ -2,16 +2,20 @@
 //!
 //! They are only in memory, so they begin again when another replica takes over.
 
+mod blocks;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::lease_report::{ReportResult, RequestCounts};
+use crawl_api::lease_report::{LeaseReportSpec, ReportResult, RequestCounts};
 use crawl_api::proxy_metrics::{RequestTotals, SiteMetrics};
+use crawl_api::target;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use runtime_kit::clock::Clock;
 
+use self::blocks::{Blocks, ReportedBlock};
 use crate::allocator::cooldowns::ALL_TARGETS;
 
 /// The present and the previous period are kept.
@@ -43,6 +47,7 @@ struct Period {
     proxies: HashMap<Arc<str>, Sites>,
     /// Number of sites of all proxies.
     sites: usize,
+    blocks: Blocks,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +78,37 @@ impl ProxyTraffic {
         present.sites += proxy.busiest.len() - before;
     }
 
+    /// Remembers the block page that a lease of `namespace` has got. `host` may be [`ALL_TARGETS`].
+    pub fn add_block(&self, namespace: &Arc<str>, proxy_uid: &Arc<str>, host: &str, name: &str) {
+        // The counts may come much later, and the site needs an entry to show the name.
+        let domain = target::domain_of(host).into();
+        self.add(proxy_uid, &domain, RequestTotals::default());
+        let (name, at) = (name.to_owned(), self.clock.elapsed());
+        let mut periods = self.periods.lock();
+        let [_, present] = periods_at(&mut periods, at);
+        let key = (Arc::clone(proxy_uid), host.into());
+        present
+            .blocks
+            .add(namespace, key, ReportedBlock { name, at });
+    }
+
+    /// The last block that a namespace has reported for `host` within `max_age`, by the uid of the proxy.
+    pub fn blocks(
+        &self,
+        namespace: &str,
+        host: &str,
+        max_age: Duration,
+    ) -> HashMap<Arc<str>, String> {
+        let now = self.clock.elapsed();
+        let periods = self.periods.lock();
+        let all = periods
+            .iter()
+            .flat_map(|it| it.blocks.list(Some(namespace)));
+        all.filter(|((_, of), block)| now < block.at + max_age && target::may_concern(of, host))
+            .map(|((uid, _), block)| (Arc::clone(uid), block.name.clone()))
+            .collect()
+    }
+
     /// All proxies by uid, and the time since when their requests count.
     pub fn all(&self) -> (Timestamp, HashMap<Arc<str>, ReportedTraffic>) {
         let now = self.clock.elapsed();
@@ -88,11 +124,28 @@ impl ProxyTraffic {
         for (uid, sites) in periods.iter().flat_map(|period| &period.proxies) {
             proxies.entry(Arc::clone(uid)).or_default().push(sites);
         }
-        let proxies = proxies.into_iter();
-        (
-            since,
-            proxies.map(|(uid, sites)| (uid, sum(&sites))).collect(),
-        )
+        let proxies = proxies.into_iter().map(|(uid, sites)| (uid, sum(&sites)));
+        let mut proxies: HashMap<_, _> = proxies.collect();
+        for ((uid, host), block) in periods.iter().flat_map(|period| period.blocks.list(None)) {
+            let domain = Some(target::domain_of(host));
+            let sites = proxies.get_mut(uid).into_iter();
+            let mut sites = sites.flat_map(|proxy| &mut proxy.sites);
+            // The entry for all other sites comes last.
+            if let Some(site) =
+                sites.find(|it| it.target.is_none() || it.target.as_deref() == domain)
+            {
+                site.block = Some(block.name.clone());
+            }
+        }
+        (since, proxies)
+    }
+}
+
+/// The result under which a report is counted. A block page is no rate limit, although its exit only pauses.
+pub(crate) fn counted_result(report: &LeaseReportSpec) -> ReportResult {
+    match report.result {
+        ReportResult::RateLimited if report.block.is_some() => ReportResult::Banned,
+        result => result,
     }
 }
 
@@ -137,6 +190,7 @@ impl Period {
             start,
             proxies: HashMap::new(),
             sites: 0,
+            blocks: Blocks::default(),
         }
     }
 }
@@ -180,10 +234,12 @@ fn sum(periods: &[&Sites]) -> ReportedTraffic {
     let sites = sites.into_iter().map(|(target, requests)| SiteMetrics {
         target: Some(target.to_string()),
         requests,
+        block: None,
     });
     let others = (others != RequestTotals::default()).then_some(SiteMetrics {
         target: None,
         requests: others,
+        block: None,
     });
     let mut sites: Vec<_> = sites.chain(others).collect();
     for site in &mut sites {
@@ -211,6 +267,7 @@ mod tests {
         SiteMetrics {
             target: target.map(Into::into),
             requests: ok(requests),
+            block: None,
         }
     }
 

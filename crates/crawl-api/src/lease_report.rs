@@ -134,6 +134,22 @@ pub struct LeaseReportSpec {
     /// cooldown. The result must be OK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
+    /// The name of the block page that this exit has got, such as `aws-waf`. With the result OK, the report only names it.
+    /// RateLimited then counts as a ban, but starts a cooldown only after `pace.evidence.otherExitWorked`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub block: Option<String>,
+}
+
+/// The name of a block has at most this many characters.
+pub const MAX_BLOCK_CHARS: usize = 40;
+
+/// Whether a report may call a block by this name. A name has lower-case letters, digits and hyphens, and does not begin
+/// with a hyphen.
+pub fn is_block_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    (1..=MAX_BLOCK_CHARS).contains(&name.len())
+        && !name.starts_with('-')
+        && name.bytes().all(is_allowed)
 }
 
 /// A [`Failure`] keeps this many characters of an answer.
@@ -152,6 +168,9 @@ pub struct Failure {
     /// What the proxy or the host answered last, or the error if there was no answer. The server keeps 200 characters.
     #[serde(default)]
     pub answer: String,
+    /// The name of the block page that every exit gets, such as `aws-waf`. The owner must be Host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub block: Option<String>,
 }
 
 impl Failure {
@@ -162,7 +181,15 @@ impl Failure {
             owner,
             host: host.into(),
             answer,
+            block: None,
         }
+    }
+
+    /// Sets the name of the block page that every exit gets.
+    #[must_use]
+    pub fn with_block(mut self, block: Option<&str>) -> Self {
+        self.block = block.map(Into::into);
+        self
     }
 }
 
@@ -176,6 +203,9 @@ pub struct ReportedFailure {
     pub host: String,
     /// What the proxy or the host answered, or the error if there was no answer.
     pub answer: String,
+    /// The name of the block page, if the answer was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub block: Option<String>,
     /// When it was reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Time>,

@@ -2,6 +2,8 @@
 //!
 //! Like a `SubjectAccessReview`, it can only be created: the response has the answer, and nothing is stored.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -79,6 +81,16 @@ pub struct LeaseReviewStatus {
     /// minutes. It is missing if a page has come since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_failure: Option<ReportedFailure>,
+    /// The same for a failure of the host of `spec.target`. A subdomain counts unless the host itself works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_failure: Option<ReportedFailure>,
+    /// True if they have reported a success for the host in that time. False if they have not, although a lease that keeps
+    /// pace has a proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_has_worked: Option<bool>,
+    /// The block pages that they have reported for the host in that time, with the number of proxies for each name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub blocks: BTreeMap<String, i32>,
 }
 
 /// Why a lease could not get some proxies.

@@ -98,6 +98,9 @@ pub struct SiteMetrics {
     pub target: Option<String>,
     /// The requests.
     pub requests: RequestTotals,
+    /// The name of the last block page that was reported, such as `aws-waf`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub block: Option<String>,
 }
 
 /// Numbers of requests by result, and their bytes.

@@ -64,6 +64,12 @@ pub fn is_within(host: &str, parent: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
+/// Whether the requests of a lease for `target` may have gone to `host` or to one of its subdomains. A lease for a whole
+/// domain serves all of its hosts.
+pub fn may_concern(target: &str, host: &str) -> bool {
+    is_within(target, host) || target == domain_of(host)
+}
+
 /// Whether the target lists of a proxy permit a [`host`]. An entry includes its subdomains. If there are allowed targets, a
 /// lease without a target is refused.
 pub fn is_allowed(host: Option<&str>, allowed: &[String], denied: &[String]) -> bool {

@@ -78,6 +78,33 @@ impl State {
             .collect()
     }
 
+    /// The failure that a namespace has reported for `host`. Unless that host works, its subdomains count too.
+    pub(crate) fn host_failure(&self, namespace: &str, host: &str) -> Option<LastFailure> {
+        let (records, now) = (&self.host_records, self.now.as_secs_f64());
+        let works = records.last_success(namespace, host, now).is_some();
+        let is_own = |last: &LastFailure| last.failure.host == host;
+        records
+            .failures(namespace, FailureOwner::Host, now)
+            .filter(|it| is_own(it) || (!works && target::is_within(&it.failure.host, host)))
+            .max_by(|a, b| is_own(a).cmp(&is_own(b)).then(a.at.total_cmp(&b.at)))
+            .cloned()
+    }
+
+    /// Whether a namespace has recently had a success with `host`. It is `None` if no lease would have reported one.
+    pub(crate) fn has_any_success(&self, namespace: &str, host: &str) -> Option<bool> {
+        let now = self.now.as_secs_f64();
+        let has_success = self.host_records.has_any_success(namespace, host, now);
+        let would_report = |lease: &TrackedLease| {
+            let is_for_host = (lease.host.as_ref()).is_some_and(|of| target::may_concern(of, host));
+            is_for_host
+                && lease.keeps_pace
+                && lease.proxy.is_some()
+                && *lease.key.namespace == *namespace
+        };
+        let mut leases = self.leases.for_target(target::domain_of(host));
+        (has_success || leases.any(would_report)).then_some(has_success)
+    }
+
     pub(crate) fn note_left_exit(&mut self, lease_uid: &Arc<str>, exit: Arc<str>) {
         let now = self.now;
         self.left_exits

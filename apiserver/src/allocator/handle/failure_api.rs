@@ -29,6 +29,17 @@ impl Allocator {
         self.0.update(|state| state.proxy_failures(namespace, host))
     }
 
+    /// The failure that a namespace has reported for `host`. Unless that host works, its subdomains count too.
+    pub(crate) fn host_failure(&self, namespace: &str, host: &str) -> Option<LastFailure> {
+        self.0.update(|state| state.host_failure(namespace, host))
+    }
+
+    /// Whether a namespace has recently had a success with `host`. It is `None` if no lease would have reported one.
+    pub(crate) fn has_any_success(&self, namespace: &str, host: &str) -> Option<bool> {
+        self.0
+            .update(|state| state.has_any_success(namespace, host))
+    }
+
     /// The lease is about to leave this exit after failures. It gets it back only if no other one is free.
     pub(crate) fn note_left_exit(&self, lease_uid: &Arc<str>, exit: Arc<str>) {
         self.0.update(|state| state.note_left_exit(lease_uid, exit));

@@ -10,7 +10,9 @@ use crawl_api::target;
 use super::sites::SiteKey;
 
 /// A success or a failure is remembered for so many seconds.
-const MEMORY_SECONDS: f64 = 600.0;
+pub(crate) const MEMORY_SECONDS: f64 = 600.0;
+/// Counts that arrive within so many seconds of a failure may be the last ones of a crawl that has ended with it.
+const LAST_COUNTS_SECONDS: f64 = 30.0;
 /// If a namespace has so many records, the older half is forgotten.
 const MAX_RECORDS: usize = 5000;
 
@@ -19,6 +21,8 @@ const MAX_RECORDS: usize = 5000;
 pub enum HostNews {
     /// Somebody has seen a good response.
     Page,
+    /// Counts have more good responses than refusals, but do not say which came last.
+    PagesAndRefusals,
     /// Responses have come through the proxy, but nobody knows whether they were good.
     Unconfirmed,
     /// Requests through the proxy with this uid keep failing.
@@ -46,8 +50,13 @@ struct Record {
 impl Record {
     fn observe(&mut self, news: HostNews, now: f64) {
         self.last_report = now;
+        let has_just_failed = self
+            .failures
+            .iter()
+            .any(|it| it.failure.owner == FailureOwner::Host && now < it.at + LAST_COUNTS_SECONDS);
         match news {
-            HostNews::Page => {
+            HostNews::PagesAndRefusals if has_just_failed => self.last_page = Some(now),
+            HostNews::Page | HostNews::PagesAndRefusals => {
                 (self.last_page, self.last_success) = (Some(now), Some(now));
                 self.failures = Vec::new();
             },
@@ -102,6 +111,15 @@ impl HostRecords {
     pub(crate) fn last_success(&self, namespace: &str, host: &str, now: f64) -> Option<f64> {
         let last_success = self.get(namespace, host)?.last_success;
         last_success.filter(|at| is_recent(*at, now))
+    }
+
+    /// Whether a lease that may have served `host` has recently had a success, even if it fails now.
+    pub(crate) fn has_any_success(&self, namespace: &str, host: &str, now: f64) -> bool {
+        let records = self.0.get(namespace).into_iter().flatten();
+        records
+            .filter(|(of, _)| target::may_concern(of, host))
+            .filter_map(|(_, record)| record.last_success.or(record.last_page))
+            .any(|at| is_recent(at, now))
     }
 
     fn get(&self, namespace: &str, host: &str) -> Option<&Record> {

@@ -1,9 +1,12 @@
-//! `spec.failure` of a report, and the successes that end a failure.
+//! `spec.failure` and `spec.block` of a report, and the successes that end a failure.
 
 use std::sync::Arc;
 
 use aggregated_api::error::FieldError;
-use crawl_api::lease_report::{Failure, LeaseReportSpec, ReportResult, RequestCounts};
+use crawl_api::lease_report::{
+    Failure, FailureOwner, LeaseReportSpec, MAX_BLOCK_CHARS, ReportResult, RequestCounts,
+    is_block_name,
+};
 use crawl_api::target;
 
 use super::binding::Binding;
@@ -11,7 +14,21 @@ use super::{LeaseStrategy, pace};
 use crate::allocator::host_records::HostNews;
 
 pub(super) fn validate_report(report: &LeaseReportSpec) -> Option<FieldError> {
+    if let Some(error) = validate_block("spec.block", report.block.as_deref()) {
+        return Some(error);
+    }
+    if report.block.is_some() && report.result == ReportResult::Error {
+        let detail = "names a response, so the result must be OK, RateLimited or Banned";
+        return Some(FieldError::forbidden("spec.block", detail));
+    }
     let failure = report.failure.as_ref()?;
+    if let Some(error) = validate_block("spec.failure.block", failure.block.as_deref()) {
+        return Some(error);
+    }
+    if failure.block.is_some() && failure.owner != FailureOwner::Host {
+        let detail = "needs the owner Host, because a block page comes from the site";
+        return Some(FieldError::forbidden("spec.failure.block", detail));
+    }
     if report.result != ReportResult::Ok {
         let detail = "needs the result OK, because the exit is not at fault";
         return Some(FieldError::forbidden("spec.failure", detail));
@@ -25,6 +42,17 @@ pub(super) fn validate_report(report: &LeaseReportSpec) -> Option<FieldError> {
         "spec.failure.host",
         &error.to_string(),
     ))
+}
+
+/// The error does not repeat the name, which may be any text.
+fn validate_block(field: &str, name: Option<&str>) -> Option<FieldError> {
+    name.filter(|name| !is_block_name(name)).map(|_| {
+        let detail = format!(
+            "must be a name such as aws-waf: at most {MAX_BLOCK_CHARS} lower-case letters, digits and hyphens, with no \
+             hyphen at the start"
+        );
+        FieldError::forbidden(field, &detail)
+    })
 }
 
 /// What the report itself says of the host. Its `traffic` counts like that of a renewal.
@@ -43,14 +71,25 @@ fn success_in(report: &LeaseReportSpec) -> Option<HostNews> {
 fn success_in_counts(counts: RequestCounts) -> Option<HostNews> {
     let outweighs = |successes: i32| i64::from(successes) > i64::from(counts.refusals);
     if outweighs(counts.seen_successes()) {
-        return Some(HostNews::Page);
+        return Some(if counts.refusals > 0 {
+            HostNews::PagesAndRefusals
+        } else {
+            HostNews::Page
+        });
     }
     outweighs(counts.traffic.ok).then_some(HostNews::Unconfirmed)
 }
 
 impl LeaseStrategy {
-    /// Remembers the failure or the success in a valid report. `site` is the registrable domain that it is about.
+    /// Remembers the block, and the failure or the success, in a valid report. `site` is the registrable domain that it is about.
     pub(super) fn note_report(&self, binding: &Binding, report: &LeaseReportSpec, site: &str) {
+        let of_failure = report.failure.as_ref().and_then(|it| it.block.as_ref());
+        if let Some(name) = report.block.as_ref().or(of_failure) {
+            let host = binding.host.as_deref().filter(|_| site == &*binding.target);
+            let (namespace, host) = (&binding.lease.namespace, host.unwrap_or(site));
+            self.traffic
+                .add_block(namespace, &binding.proxy_uid, host, name);
+        }
         if let Some(failure) = &report.failure {
             self.note_failure(binding, failure);
         } else if site == &*binding.target {
@@ -76,7 +115,8 @@ impl LeaseStrategy {
         // Successes count for the target of the lease, which may be the whole domain. They must be able to end the failure.
         let is_own_site = target::domain_of(&host) == &*binding.target;
         let of_lease = binding.host.as_deref().filter(|_| is_own_site);
-        let failure = Failure::new(failure.owner, &*host, &failure.answer);
+        let failure = Failure::new(failure.owner, &*host, &failure.answer)
+            .with_block(failure.block.as_deref());
         let news = HostNews::Failure(failure, Arc::clone(&binding.proxy_uid));
         self.allocator
             .observe_host(&binding.lease.namespace, of_lease.unwrap_or(&host), news);

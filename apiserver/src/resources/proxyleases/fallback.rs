@@ -46,11 +46,7 @@ fn success_in(report: &LeaseReportSpec) -> Option<Observation> {
 }
 
 fn refusal_in(report: &LeaseReportSpec, exit: Arc<str>) -> Option<Observation> {
-    let evidence = report
-        .pace
-        .as_ref()
-        .and_then(|it| it.evidence)
-        .unwrap_or_default();
+    let evidence = pace::evidence(report).unwrap_or_default();
     match report.result {
         _ if pace::looks_like_rate_limit(report) => None,
         ReportResult::Ok => {

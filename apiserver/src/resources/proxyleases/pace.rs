@@ -6,6 +6,7 @@ use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::RequestCtx;
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
 use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult};
+use crawl_api::pace::Evidence;
 
 use super::binding::Binding;
 use super::{LeaseStrategy, fields, status};
@@ -45,13 +46,16 @@ pub(super) fn validate_report(
     is_other_site.then(|| FieldError::forbidden("spec.pace", detail))
 }
 
-/// Whether a report only carries counts or a failure, or asks for the next pace or exit, and tells of no single request.
+/// Whether a report only carries counts, a failure or the name of a block, or asks for the next pace or exit, and tells of no single request.
 pub(super) fn is_routine(report: &LeaseReportSpec) -> bool {
     if report.failure.is_some() {
         return true;
     }
     let has_only_counts = report.in_traffic == Some(true) && report.then.is_none();
-    (has_only_counts || report.pace.is_some() || report.rotation.is_some())
+    (has_only_counts
+        || report.block.is_some()
+        || report.pace.is_some()
+        || report.rotation.is_some())
         && report.result == ReportResult::Ok
 }
 
@@ -65,19 +69,27 @@ pub(super) fn shows_acceptance(spec: &LeaseReportSpec) -> bool {
 
 /// Whether the response was a rate limit, whatever the report calls it. `Banned` is the default of the forwarder's `/report`.
 pub(super) fn looks_like_rate_limit(spec: &LeaseReportSpec) -> bool {
-    spec.http_status == Some(429)
-        || (spec.http_status == Some(503) && spec.retry_after_seconds.is_some())
+    let is_busy = spec.http_status == Some(503) && spec.retry_after_seconds.is_some();
+    (spec.http_status == Some(429) || is_busy) && spec.block.is_none()
+}
+
+/// What the holder has observed around a refusal. A block page never says that there were too many requests.
+pub(super) fn evidence(report: &LeaseReportSpec) -> Option<Evidence> {
+    let mut evidence = report.pace.as_ref().and_then(|pace| pace.evidence);
+    if report.block.is_some() {
+        evidence.get_or_insert_default().unexplained = true;
+    }
+    evidence
 }
 
 /// Whether the site has refused a request without saying that there were too many.
 pub(super) fn is_unexplained(report: &LeaseReportSpec) -> bool {
-    let evidence = report.pace.as_ref().and_then(|pace| pace.evidence);
-    evidence.is_some_and(|evidence| evidence.unexplained)
+    evidence(report).is_some_and(|evidence| evidence.unexplained)
 }
 
 /// Whether a refusal was a 5xx or no response at all, as from a host that is down.
 fn is_error(report: &LeaseReportSpec) -> bool {
-    report.http_status.is_none_or(|status| status >= 500)
+    report.block.is_none() && report.http_status.is_none_or(|status| status >= 500)
 }
 
 /// Whether a response has come through the proxy.
@@ -88,7 +100,9 @@ pub(super) fn has_response(report: &LeaseReportSpec) -> bool {
             !is_routine(report) || counts.is_some_and(|it| it.traffic.ok > 0)
         },
         ReportResult::Ok => report.pace.as_ref().is_none_or(|pace| pace.successes > 0),
-        ReportResult::RateLimited => !is_unexplained(report) || report.http_status.is_some(),
+        ReportResult::RateLimited => {
+            !is_unexplained(report) || report.http_status.is_some() || report.block.is_some()
+        },
         ReportResult::Banned => true,
         ReportResult::Error => false,
     }
@@ -107,9 +121,10 @@ impl LeaseStrategy {
         };
         let asked = report.retry_after_seconds;
         let refusal = (report.result == ReportResult::RateLimited).then_some(Refusal {
-            evidence: pace.evidence,
+            evidence: evidence(report),
             is_error: is_error(report),
-            status: report.http_status,
+            is_block: report.block.is_some(),
+            status: report.http_status.filter(|_| report.block.is_none()),
             retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
         });
         if ctx.dry_run || binding.ended_at.is_some() {

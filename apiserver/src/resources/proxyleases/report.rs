@@ -32,6 +32,7 @@ use crate::allocator::sites::Verdict;
 use crate::allocator::{Allocator, joined};
 use crate::binding_log::{BindingLog, EndedBinding, ROTATED};
 use crate::metrics::Metrics;
+use crate::proxy_traffic::counted_result;
 use crate::resources::{proxycooldowns, references, target_domain};
 
 pub(super) struct Report(pub(super) Arc<LeaseStrategy>);
@@ -281,17 +282,18 @@ impl LeaseStrategy {
         let result = judged(spec, verdict);
         if !ctx.dry_run && !pace::is_routine(spec) {
             let is_no_request = result == ReportResult::Ok && !pace::shows_acceptance(spec);
+            let counted = spec.block.as_ref().map_or(result, |_| counted_result(spec));
             self.count_request(
                 binding,
                 &target,
-                result,
+                counted,
                 is_no_request || spec.in_traffic == Some(true),
             );
         }
         let is_paused = paced.is_some() && verdict != Verdict::Cooldown;
         let pace = paced.and_then(|paced| paced.pace);
         let refusal = match result {
-            ReportResult::RateLimited if is_paused => None,
+            ReportResult::RateLimited if is_paused || spec.block.is_some() => None,
             ReportResult::RateLimited => Some(BanKind::RateLimited),
             ReportResult::Banned => Some(BanKind::Banned),
             ReportResult::Ok | ReportResult::Error => None,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::{
@@ -16,6 +17,7 @@ use crawl_api::lease_review::{
 use super::holder::token_pod;
 use super::{LeaseStrategy, MIN_TTL, invalid};
 use crate::allocator::constraints::Candidates;
+use crate::allocator::host_records::MEMORY_SECONDS;
 use crate::allocator::quotas::ExceededQuota;
 use crate::allocator::{Exclusion, Verdict, describe_reason};
 use crate::resources::proxycooldowns::fields::wall_time;
@@ -70,21 +72,38 @@ impl ReviewStrategy<LeaseReview> for Review {
         let status = review
             .status
             .insert(status(ctx, verdicts, exceeded.as_ref()));
-        let reviewed: HashSet<_> = status.proxies.iter().map(|it| &*it.proxy.uid).collect();
-        let failures = strategy
-            .allocator
-            .proxy_failures(&ctx.namespace, constraints.target.as_deref());
-        let failures = failures
-            .iter()
-            .filter(|it| reviewed.contains(&*it.proxy_uid));
-        let last = failures.max_by(|a, b| a.at.total_cmp(&b.at));
-        status.proxy_failure = last.map(|it| reported_failure(it, &*ctx.clock));
+        strategy.add_reports(ctx, constraints.target.as_deref(), status);
         if let Candidates::Pool(pool) = &constraints.candidates
             && constraints.pools.first().is_some_and(|own| own != pool)
         {
             status.fallback_pool = Some(pool.name.to_string());
         }
         Ok(review)
+    }
+}
+
+impl LeaseStrategy {
+    /// Adds what the crawlers of the asking namespace have reported about the host and the reviewed proxies.
+    fn add_reports(&self, ctx: &RequestCtx, host: Option<&str>, status: &mut LeaseReviewStatus) {
+        let reviewed: HashSet<_> = status.proxies.iter().map(|it| &*it.proxy.uid).collect();
+        let failures = self.allocator.proxy_failures(&ctx.namespace, host);
+        let failures = failures
+            .iter()
+            .filter(|it| reviewed.contains(&*it.proxy_uid));
+        let last = failures.max_by(|a, b| a.at.total_cmp(&b.at));
+        status.proxy_failure = last.map(|it| reported_failure(it, &*ctx.clock));
+        let Some(host) = host else {
+            return;
+        };
+        let last = self.allocator.host_failure(&ctx.namespace, host);
+        status.host_failure = last.map(|it| reported_failure(&it, &*ctx.clock));
+        status.host_has_worked = self.allocator.has_any_success(&ctx.namespace, host);
+        let max_age = Duration::from_secs_f64(MEMORY_SECONDS);
+        for (uid, name) in self.traffic.blocks(&ctx.namespace, host, max_age) {
+            if reviewed.contains(&*uid) {
+                *status.blocks.entry(name).or_default() += 1;
+            }
+        }
     }
 }
 

@@ -150,6 +150,7 @@ pub(crate) fn reported_failure(last: &LastFailure, clock: &dyn Clock) -> Reporte
     let mut shown = ReportedFailure::default();
     shown.host.clone_from(&last.failure.host);
     shown.answer.clone_from(&last.failure.answer);
+    shown.block.clone_from(&last.failure.block);
     shown.time = to_time(last.at, clock);
     shown
 }

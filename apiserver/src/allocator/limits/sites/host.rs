@@ -42,6 +42,8 @@ pub struct Refusal {
     pub evidence: Option<Evidence>,
     /// Whether it was a 5xx or no response at all, as from a host that is down.
     pub is_error: bool,
+    /// Whether it was a known block page, which every exit may get.
+    pub is_block: bool,
     pub status: Option<u16>,
 }
 
@@ -254,7 +256,8 @@ impl Host {
         }
         // If the host fails, or cures other refusals, a witness from before the outage may be a coincidence.
         let only_bans = !refusal.is_error && self.last_cure < pause.began - REPEATED_SECONDS;
-        only_bans && (visitor.has_witness || (pause.began - self.last_ban).abs() < WAVE_SECONDS)
+        let is_wave = !refusal.is_block && (pause.began - self.last_ban).abs() < WAVE_SECONDS;
+        only_bans && (visitor.has_witness || is_wave)
     }
 
     fn has_tried_enough(&self) -> bool {

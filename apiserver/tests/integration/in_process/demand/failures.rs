@@ -17,13 +17,13 @@ fn failure(owner: &str, answer: &str) -> Value {
     json!({"result": "OK", "inTraffic": true, "failure": failure})
 }
 
-fn of_crawl(name: &str, target: &str) -> Value {
+pub(super) fn of_crawl(name: &str, target: &str) -> Value {
     let spec = json!({"poolRef": {"name": "eu"}, "target": target, "keepsPace": true,
         "ttlSeconds": 3600, "waitSeconds": 3600, "crawl": {"id": "first"}});
     lease(name, &spec)
 }
 
-async fn pool_of(exits: usize) -> Server {
+pub(super) async fn pool_of(exits: usize) -> Server {
     let server = Server::start().await;
     server.pool("eu");
     server.exits(exits);
@@ -31,14 +31,14 @@ async fn pool_of(exits: usize) -> Server {
 }
 
 /// Returns the status of the new lease.
-async fn create(server: &Server, lease: &Value) -> Value {
+pub(super) async fn create(server: &Server, lease: &Value) -> Value {
     let (code, made) = server.create(&CRAWLER, lease).await;
     assert_eq!(code, 201, "{made}");
     made["status"].clone()
 }
 
 /// A pool of two exits. The leases `a` and `b` of a crawl have them, and `c` waits.
-async fn crawled_pool() -> Server {
+pub(super) async fn crawled_pool() -> Server {
     let server = pool_of(2).await;
     for name in ["a", "b", "c"] {
         create(&server, &of_crawl(name, SITE)).await;
@@ -46,7 +46,7 @@ async fn crawled_pool() -> Server {
     server
 }
 
-async fn leases_for_scaling(server: &Server) -> Value {
+pub(super) async fn leases_for_scaling(server: &Server) -> Value {
     server.demand().await["forScaling"]["largestTargetWanted"].clone()
 }
 
@@ -59,6 +59,17 @@ async fn replace_after_failure(server: &Server, name: &str) -> Value {
         (status["phase"] == "Bound").then_some(status)
     };
     server.until("a proxy", bound).await
+}
+
+/// The status of a review of the pool.
+pub(super) async fn review(server: &Server, namespace: &str, target: &str) -> Value {
+    let path = format!("{BASE}/namespaces/{namespace}/leasereviews");
+    let pool = json!({"namespace": "crawlers", "name": "eu"});
+    let body = json!({"spec": {"poolRef": pool, "target": target}});
+    let review = server.call(&CRAWLER, "POST", &path, "application/json", Some(&body));
+    let (code, review) = review.await;
+    assert_eq!(code, 201, "{review}");
+    review["status"].clone()
 }
 
 #[tokio::test]
@@ -159,19 +170,44 @@ async fn a_review_quotes_the_failure_of_a_proxy_only_for_its_namespace_and_its_s
     let server = crawled_pool().await;
     server.report_status("a", &failure("Proxy", "402")).await;
     let answer_in = async |namespace: &str, target: &str| {
-        let path = format!("{BASE}/namespaces/{namespace}/leasereviews");
-        let pool = json!({"namespace": "crawlers", "name": "eu"});
-        let body = json!({"spec": {"poolRef": pool, "target": target}});
-        let review = server.call(&CRAWLER, "POST", &path, "application/json", Some(&body));
-        let (code, review) = review.await;
-        assert_eq!(code, 201, "{review}");
-        review["status"]["proxyFailure"]["answer"].clone()
+        review(&server, namespace, target).await["proxyFailure"]["answer"].clone()
     };
     assert_eq!(answer_in("crawlers", SITE).await, "402");
     assert_eq!(answer_in("crawlers", "other.example").await, Value::Null);
     assert_eq!(answer_in("others", SITE).await, Value::Null);
     server.report_status("b", &json!({"result": "OK"})).await;
     assert_eq!(answer_in("crawlers", SITE).await, Value::Null);
+}
+
+#[tokio::test]
+async fn a_review_has_the_failure_of_its_host_and_not_that_of_a_sibling() {
+    let server = pool_of(2).await;
+    create(&server, &of_crawl("a", HOST)).await;
+    create(&server, &of_crawl("b", SITE)).await;
+    server.report_status("a", &failure("Host", "503")).await;
+    let failing = async |namespace, target| {
+        review(&server, namespace, target).await["hostFailure"]["host"].clone()
+    };
+    assert_eq!(failing("crawlers", SITE).await, HOST);
+    assert_eq!(failing("crawlers", "api.shop.example").await, Value::Null);
+    assert_eq!(failing("others", HOST).await, Value::Null);
+    server.report_status("b", &json!({"result": "OK"})).await;
+    assert_eq!(failing("crawlers", SITE).await, Value::Null);
+    assert_eq!(failing("crawlers", HOST).await, HOST);
+}
+
+#[tokio::test]
+async fn a_review_says_whether_a_crawl_that_has_a_proxy_has_got_a_page() {
+    let server = pool_of(2).await;
+    let has_worked =
+        async |namespace| review(&server, namespace, HOST).await["hostHasWorked"].clone();
+    create(&server, &lease("silent", &json!({"target": HOST}))).await;
+    assert_eq!(has_worked("crawlers").await, Value::Null);
+    create(&server, &of_crawl("a", SITE)).await;
+    assert_eq!(has_worked("crawlers").await, false);
+    server.report_status("a", &json!({"result": "OK"})).await;
+    assert_eq!(has_worked("crawlers").await, true);
+    assert_eq!(has_worked("others").await, Value::Null);
 }
 
 #[tokio::test]
