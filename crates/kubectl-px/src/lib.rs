@@ -21,6 +21,7 @@ mod resume;
 mod secret_bindings;
 mod selection;
 mod session;
+mod site_failures;
 mod site_limits;
 mod table;
 mod terminal;

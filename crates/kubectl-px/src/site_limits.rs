@@ -1,6 +1,6 @@
 //! Says in words what limits the crawl of a site, from its `ProxySite` objects. `why`, `doctor` and the dashboard use it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crawl_api::conditions::HEALTHY;
 use crawl_api::lease::ProxyLease;
@@ -11,7 +11,6 @@ use crawl_api::pace::{OTHER_HOSTS, Rate, RateLimit};
 use crawl_api::proxy::Proxy;
 use crawl_api::site::{self, ClosedPool, HostStatus, LearnedFor, ProxySite};
 use crawl_api::target;
-use crawl_api::text::single_line;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use runtime_kit::plural::{count, count_with};
@@ -20,6 +19,9 @@ use serde::Serialize;
 use crate::doctor::{Finding, Level};
 use crate::error::Error;
 use crate::session::Session;
+use crate::site_failures::{
+    block_advice, describe_block, describe_failing_host, failing_host_verdict, quote_answer,
+};
 
 /// From this share of refusals on, the pauses slow a crawl down.
 const MANY_PERCENT: f64 = 5.0;
@@ -29,11 +31,20 @@ const BUDGET_VERDICT: &str =
 
 const PROXY_VERDICT: &str = "The proxies are at fault, and not the site or the crawler. Check the account and the rules of their vendor.";
 
+const BLOCKED_VERDICT: &str =
+    "No lease is granted while the site is blocked, so more exits would not help.";
+
+const CLOSED_VERDICT: &str = "The site is down, has banned all exits, has closed itself to the crawler, or has no quota left. Each exit tries it again after a pause.";
+
+const NO_PAGE_VERDICT: &str = "Crawlers have proxies for this host, but have reported no page yet. If that lasts, read their logs.";
+
 /// The objects that apply to a lease: that of its own namespace, and that of the namespace of its pool.
 #[derive(Debug, Default)]
 pub(crate) struct SiteLimits {
     /// The registrable domain. It is `None` if the lease has no target, or the server has no `ProxySite` objects yet.
     domain: Option<String>,
+    /// The host in the target of the lease.
+    host: Option<String>,
     sites: Vec<ProxySite>,
     /// A sentence for each object that could not be read, and one about the largest share of a ceiling.
     notes: Vec<String>,
@@ -42,6 +53,12 @@ pub(crate) struct SiteLimits {
     is_budget_spent: bool,
     /// The last failure of a proxy that a crawler has reported, if no page has come since.
     proxy_failure: Option<ReportedFailure>,
+    /// The same for a failure of the host.
+    host_failure: Option<ReportedFailure>,
+    /// Whether crawlers have recently reported a success. It is `None` if that is unknown.
+    host_has_worked: Option<bool>,
+    /// How many proxies have recently got each block page.
+    blocks: BTreeMap<String, i32>,
     /// A sentence that quotes the condition of an unhealthy proxy.
     unhealthy: Option<String>,
     are_all_unhealthy: bool,
@@ -64,24 +81,21 @@ impl SiteLimits {
         review: &LeaseReviewStatus,
     ) -> Self {
         let unhealthy = quote_unhealthy(session, review).await;
-        let reasons: Vec<_> = review.reasons.iter().map(|it| &it.reason).collect();
         let without_sites = || Self {
-            free: review.free,
-            proxy_failure: review.proxy_failure.clone(),
             unhealthy: unhealthy.clone(),
-            are_all_unhealthy: review.free == 0 && reasons == [Reason::Unhealthy.name()],
-            is_budget_spent: review.reasons.iter().any(|it| it.reason == BUDGET_SPENT),
-            ..Self::default()
+            ..Self::of_review(review)
         };
-        let Some(Ok(domain)) = lease.target.as_deref().map(target::registrable) else {
+        let Some(Ok(host)) = lease.target.as_deref().map(target::host) else {
             return without_sites();
         };
+        let domain = target::domain_of(&host).to_owned();
         let name = site::name_of(&domain);
         let pool = lease.pool_ref.as_ref();
         let of_pool = pool.and_then(|pool| pool.namespace.as_ref());
         let namespaces: BTreeSet<_> = of_pool.into_iter().chain([&session.namespace]).collect();
         let mut limits = Self {
             domain: Some(domain.clone()),
+            host: Some(host),
             ..without_sites()
         };
         for namespace in namespaces {
@@ -101,16 +115,55 @@ impl SiteLimits {
         limits
     }
 
+    fn of_review(review: &LeaseReviewStatus) -> Self {
+        let reasons: Vec<_> = review.reasons.iter().map(|it| &it.reason).collect();
+        Self {
+            free: review.free,
+            proxy_failure: review.proxy_failure.clone(),
+            host_failure: review.host_failure.clone(),
+            host_has_worked: review.host_has_worked,
+            blocks: review.blocks.clone(),
+            are_all_unhealthy: review.free == 0 && reasons == [Reason::Unhealthy.name()],
+            is_budget_spent: review.reasons.iter().any(|it| it.reason == BUDGET_SPENT),
+            ..Self::default()
+        }
+    }
+
+    /// The verdict if the host or the proxies fail, so that no rate matters.
+    fn failure_verdict(&self) -> Option<String> {
+        if let Some(failure) = &self.host_failure {
+            return Some(failing_host_verdict(failure));
+        }
+        if self.proxy_failure.is_some() {
+            return Some(PROXY_VERDICT.to_owned());
+        }
+        let is_closed = refuses_every_exit(&self.sites, self.host.as_deref());
+        match self.blocks.iter().max_by_key(|(_, proxies)| **proxies) {
+            Some((name, _)) if is_closed || self.host_has_worked != Some(true) => Some(format!(
+                "No exit is known to get pages now. {}",
+                block_advice(name)
+            )),
+            Some(_) | None => is_closed.then(|| CLOSED_VERDICT.to_owned()),
+        }
+    }
+
+    /// Whether crawlers have reported no page, and no limit for the whole fleet explains that.
+    fn awaits_first_page(&self) -> bool {
+        self.host_has_worked == Some(false)
+            && limit(&self.sites).is_none_or(RateLimit::yields_to_more_exits)
+    }
+
     pub(crate) fn explain(&self) -> Explanation {
+        let failure_verdict = self.failure_verdict();
         let verdict = match &self.domain {
             _ if self.is_budget_spent && self.free == 0 => Some(BUDGET_VERDICT.to_owned()),
             _ if self.are_all_unhealthy => {
                 Some("No proxy is healthy, so the crawl waits.".to_owned())
             },
-            _ if self.proxy_failure.is_some() && !has_failing_host(&self.sites) => {
-                Some(PROXY_VERDICT.to_owned())
-            },
-            Some(_) if !self.sites.is_empty() => Some(verdict(&self.sites, Some(self.free))),
+            _ if self.sites.iter().any(is_blocked) => Some(BLOCKED_VERDICT.to_owned()),
+            _ if failure_verdict.is_some() => failure_verdict,
+            _ if self.awaits_first_page() => Some(NO_PAGE_VERDICT.to_owned()),
+            Some(_) if !self.sites.is_empty() => Some(rate_verdict(&self.sites, Some(self.free))),
             Some(domain) if self.notes.is_empty() => Some(format!(
                 "No rate limit is known for {domain}. If a running crawl is slow, check the crawler's own delay and concurrency."
             )),
@@ -119,7 +172,15 @@ impl SiteLimits {
         let failure = self.proxy_failure.as_ref();
         let failure =
             failure.map(|it| format!("The proxies fail for {}. {}", it.host, quote_answer(it)));
-        let quotes = self.unhealthy.clone().into_iter().chain(failure);
+        // The ProxySite quotes the host, but it is written a little later.
+        let mut statuses = self.sites.iter().filter_map(|site| site.status.as_ref());
+        let is_quoted = statuses.any(|status| !status.failing_hosts.is_empty());
+        let of_host = self.host_failure.as_ref().filter(|_| !is_quoted);
+        let blocks = self.blocks.iter();
+        let quotes = (self.unhealthy.clone().into_iter())
+            .chain(failure)
+            .chain(of_host.map(describe_failing_host))
+            .chain(blocks.map(|(name, proxies)| describe_block(name, *proxies)));
         let sites = self.sites.iter();
         Explanation {
             sites: sites.map(|site| (full_name(site), facts(site))).collect(),
@@ -133,9 +194,14 @@ impl SiteLimits {
         if asks_for_more && self.free > 0 {
             return Some("This needs no remedy while other proxies are free");
         }
-        let is_failing = self.proxy_failure.is_some() || has_failing_host(&self.sites);
-        if is_failing && (asks_for_more || reason == Reason::InCooldown) {
+        let is_reported = self.proxy_failure.is_some() || self.host_failure.is_some();
+        if (asks_for_more && self.failure_verdict().is_some())
+            || (reason == Reason::InCooldown && is_reported)
+        {
             return Some("This is not the cause of the failures below");
+        }
+        if asks_for_more && self.awaits_first_page() {
+            return Some("This needs no remedy before the host has served a page");
         }
         if reason == Reason::AtTargetCapacity && limit(&self.sites).is_none() {
             return Some(
@@ -155,6 +221,15 @@ impl SiteLimits {
             domain: Some("example.com".to_owned()),
             sites,
             ..Self::default()
+        }
+    }
+
+    pub(crate) fn of_host(host: &str, review: &LeaseReviewStatus, sites: Vec<ProxySite>) -> Self {
+        Self {
+            domain: Some(target::domain_of(host).to_owned()),
+            host: Some(host.to_owned()),
+            sites,
+            ..Self::of_review(review)
         }
     }
 }
@@ -180,21 +255,17 @@ async fn quote_unhealthy(session: &Session, review: &LeaseReviewStatus) -> Optio
     ))
 }
 
-fn quote_answer(failure: &ReportedFailure) -> String {
-    let time = failure
-        .time
-        .as_ref()
-        .map(|time| format!(", at {},", time.0));
-    format!(
-        "The last answer{} was: {}",
-        time.unwrap_or_default(),
-        single_line(&failure.answer)
-    )
-}
-
-fn has_failing_host<'a>(sites: impl IntoIterator<Item = &'a ProxySite>) -> bool {
-    let mut statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
-    statuses.any(|status| !status.failing_hosts.is_empty())
+/// Whether the busiest host refuses every exit. With `host`, the other hosts of the site do not count.
+fn refuses_every_exit<'a>(
+    sites: impl IntoIterator<Item = &'a ProxySite>,
+    host: Option<&str>,
+) -> bool {
+    let is_asked = |it: &&HostStatus| {
+        it.name == OTHER_HOSTS || host.is_none_or(|host| target::may_concern(&it.name, host))
+    };
+    let statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
+    let mut busiest = statuses.filter_map(|status| status.hosts.iter().find(is_asked));
+    busiest.any(|host| host.refuses_all_exits_since.is_some())
 }
 
 fn unknown(namespace: &str, name: &str, error: &Error) -> String {
@@ -237,26 +308,26 @@ pub(crate) fn limit<'a>(sites: impl IntoIterator<Item = &'a ProxySite>) -> Optio
     limits.min_by_key(|limit| limit.yields_to_more_exits())
 }
 
-/// Says what holds the crawl back, and whether more exits would help. `free` is the number of proxies that a further lease
-/// could get, if that is known.
-pub(crate) fn verdict<'a>(
+/// Says what holds the crawl of a whole site back, and whether more exits would help.
+pub(crate) fn verdict(site: &ProxySite) -> String {
+    if is_blocked(site) {
+        return BLOCKED_VERDICT.to_owned();
+    }
+    let status = site.status.as_ref();
+    if let Some(failure) = status.and_then(|status| status.failing_hosts.first()) {
+        return failing_host_verdict(failure);
+    }
+    if refuses_every_exit([site], None) {
+        return CLOSED_VERDICT.to_owned();
+    }
+    rate_verdict([site], None)
+}
+
+/// Says which rate holds the crawl back. `free` is the number of proxies that a further lease could get, if that is known.
+fn rate_verdict<'a>(
     sites: impl IntoIterator<Item = &'a ProxySite> + Copy,
     free: Option<i32>,
 ) -> String {
-    if sites.into_iter().any(is_blocked) {
-        return "No lease is granted while the site is blocked, so more exits would not help."
-            .to_owned();
-    }
-    if has_failing_host(sites) {
-        return "The host is down, does not exist, or has closed itself to the crawler. More exits would not help."
-            .to_owned();
-    }
-    let statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
-    let mut busiest = statuses.filter_map(|status| status.hosts.first());
-    if busiest.any(|host| host.refuses_all_exits_since.is_some()) {
-        return "The site is down, has banned all exits, has closed itself to the crawler, or has no quota left. Each exit tries it again after a pause."
-            .to_owned();
-    }
     let Some(limit) = limit(sites) else {
         let mut statuses = sites.into_iter().filter_map(|site| site.status.as_ref());
         let text = if statuses.any(|it| it.leases > 0 && it.refused_percent >= MANY_PERCENT) {
@@ -322,13 +393,7 @@ pub(crate) fn facts(site: &ProxySite) -> Vec<String> {
         .closed_pools
         .iter()
         .map(|pool| describe_closing(site, pool));
-    let failing = status.failing_hosts.iter().map(|failure| {
-        format!(
-            "No exit gets a page from {}. {}",
-            single_line(&failure.host),
-            quote_answer(failure)
-        )
-    });
+    let failing = status.failing_hosts.iter().map(describe_failing_host);
     failing
         .chain(closed)
         .chain(facts.into_iter().chain(of_hosts).flatten())
@@ -482,7 +547,7 @@ pub(crate) mod tests {
                 "The rate of api.example.com last changed at 2026-03-02T09:00:00Z, because a lower rate did not prevent the refusals.",
             ]
         );
-        assert!(verdict([&site], None).starts_with("The site is down"));
+        assert!(verdict(&site).starts_with("The site is down"));
     }
 
     #[test]
@@ -490,7 +555,7 @@ pub(crate) mod tests {
         let limited = |limit: Option<&str>| site("a", &json!({}), &json!({"limitedBy": limit}));
         let set = |spec: Value| site("b", &spec, &Value::Null);
         let refusing = site("a", &json!({}), &json!({"leases": 2, "refusedPercent": 19}));
-        assert!(verdict([&refusing], None).starts_with("The site refuses many requests"));
+        assert!(verdict(&refusing).starts_with("The site refuses many requests"));
         let per_exit = || limited(Some("SitePerExit"));
         for (sites, end, is_in_vain) in [
             (vec![limited(None)], "holds the crawl back now.", false),
@@ -516,9 +581,9 @@ pub(crate) mod tests {
                 false,
             ),
         ] {
-            let verdict = verdict(&sites, Some(0));
-            assert!(verdict.ends_with(end), "{verdict}");
             let limits = SiteLimits::of(sites);
+            let verdict = limits.explain().conclusions.concat();
+            assert!(verdict.ends_with(end), "{verdict}");
             for reason in Reason::ALL {
                 let advice = reason.remedy().to_lowercase();
                 let asks_for_more =
@@ -560,7 +625,7 @@ pub(crate) mod tests {
     #[test]
     fn more_exits_are_not_advised_while_some_may_be_free() {
         let site = site("a", &json!({}), &json!({"limitedBy": "SitePerExit"}));
-        assert!(!verdict([&site], None).contains("More exits"));
+        assert!(!verdict(&site).contains("More exits"));
         let limits = SiteLimits {
             free: 84,
             ..SiteLimits::of(vec![site])

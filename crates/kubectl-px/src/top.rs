@@ -3,7 +3,7 @@
 pub(crate) mod daily;
 mod output;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use crawl_api::lease::PoolRef;
@@ -22,7 +22,7 @@ use crate::terminal::{exit_code, print, print_to_stderr};
 /// Stands for the sites beyond the busiest of a proxy, and for requests whose site was not reported.
 pub(crate) const OTHER_SITES: &str = "(others)";
 
-const NUMBERS: [Column; 7] = [
+const RESULTS: [Column; 8] = [
     ("OK", "ok"),
     ("RATE-LIMITED", "rateLimited"),
     ("BANNED", "banned"),
@@ -30,6 +30,7 @@ const NUMBERS: [Column; 7] = [
     ("SUCCESS", "successPercent"),
     ("BYTES", "bytes"),
     ("REFUSALS", "refusals"),
+    ("BLOCK", "block"),
 ];
 const DAILY_HINT: &str =
     "--since 7d shows earlier days, and what your namespace has used in shared pools.";
@@ -154,36 +155,45 @@ fn keep_only_site(metrics: &mut ProxyMetrics, domain: &str) -> bool {
     site.is_some()
 }
 
+/// What was reported for one row.
+#[derive(Default)]
+struct Reported {
+    total: RequestTotals,
+    blocks: BTreeSet<String>,
+}
+
 /// The busiest rows come first.
 fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
     let has = |key| by.contains(&key) || by.contains(&Key::Both);
     let (by_exit, by_site) = (has(Key::Exit) || by.is_empty(), has(Key::Site));
-    let mut totals: BTreeMap<Vec<String>, RequestTotals> = BTreeMap::new();
+    let mut totals: BTreeMap<Vec<String>, Reported> = BTreeMap::new();
     for metrics in metrics {
         let status = metrics.status.clone().unwrap_or_default();
         let exit = vec![metrics.name_any(), status.exit_ip.unwrap_or_default()];
         if !by_site {
-            totals.entry(exit).or_default().add(status.total);
+            let row = totals.entry(exit).or_default();
+            row.total.add(status.total);
+            row.blocks
+                .extend(status.sites.into_iter().filter_map(|site| site.block));
             continue;
         }
         for site in status.sites {
             let mut key = if by_exit { exit.clone() } else { Vec::new() };
             key.push(site.target.unwrap_or_else(|| OTHER_SITES.to_owned()));
-            totals.entry(key).or_default().add(site.requests);
+            let row = totals.entry(key).or_default();
+            row.total.add(site.requests);
+            row.blocks.extend(site.block);
         }
     }
     let mut rows: Vec<_> = totals.into_iter().collect();
-    rows.sort_by_key(|(_, total)| -total.requests());
+    rows.sort_by_key(|(_, row)| -row.total.requests());
     let exit = [("PROXY", "proxy"), ("EXIT-IP", "exitIP")]
         .into_iter()
         .filter(|_| by_exit);
     let site = by_site.then_some(("SITE", "site"));
     Sheet {
-        columns: exit.chain(site).chain(NUMBERS).collect(),
-        rows: rows
-            .into_iter()
-            .map(|(key, total)| cells(key, total))
-            .collect(),
+        columns: exit.chain(site).chain(RESULTS).collect(),
+        rows: rows.into_iter().map(|(key, row)| cells(key, row)).collect(),
     }
 }
 
@@ -192,7 +202,7 @@ pub(crate) fn success_percent(total: RequestTotals) -> Option<i64> {
     total.ok.saturating_mul(100).checked_div(total.requests())
 }
 
-fn cells(key: Vec<String>, total: RequestTotals) -> Vec<Cell> {
+fn cells(key: Vec<String>, Reported { total, blocks }: Reported) -> Vec<Cell> {
     let success = success_percent(total);
     let percent = success.map(|percent| format!("{percent}%"));
     let mut cells: Vec<_> = key.into_iter().map(Cell::plain).collect();
@@ -200,6 +210,8 @@ fn cells(key: Vec<String>, total: RequestTotals) -> Vec<Cell> {
     cells.push(Cell(percent.unwrap_or_default(), success.into()));
     cells.push(Cell(quantity(total.bytes), total.bytes.into()));
     cells.push(Cell::plain(total.refused()));
+    let blocks: Vec<_> = blocks.into_iter().collect();
+    cells.push(Cell::plain(blocks.join(",")));
     cells
 }
 
@@ -251,7 +263,7 @@ mod tests {
         assert_eq!(
             lines(Key::Exit),
             [
-                "PROXY EXIT-IP OK RATE-LIMITED BANNED ERRORS SUCCESS BYTES REFUSALS",
+                "PROXY EXIT-IP OK RATE-LIMITED BANNED ERRORS SUCCESS BYTES REFUSALS BLOCK",
                 "b 203.0.113.7 7 0 0 0 100% 7Mi 0",
                 "a 203.0.113.7 1 0 1 0 50% 1Mi 1",
             ]
@@ -265,6 +277,21 @@ mod tests {
             lines(Key::Both)[1],
             "b 203.0.113.7 x.example 5 0 0 0 100% 5Mi 0"
         );
+    }
+
+    #[test]
+    fn a_row_names_each_of_its_blocks_once() {
+        let all = [("a", "imperva"), ("b", "aws-waf"), ("c", "aws-waf")].map(|(name, block)| {
+            let mut metrics = metrics(name, &[(Some("x.example"), 0, 1)]);
+            metrics.status.as_mut().unwrap().sites[0].block = Some(block.to_owned());
+            metrics
+        });
+        let blocks = |by| -> Vec<_> {
+            let sheet = sheet(&[by], &all);
+            sheet.objects().map(|row| row["block"].clone()).collect()
+        };
+        assert_eq!(blocks(Key::Exit), ["imperva", "aws-waf", "aws-waf"]);
+        assert_eq!(blocks(Key::Site), ["aws-waf,imperva"]);
     }
 
     #[test]

@@ -182,7 +182,7 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::site_limits::tests::site;
@@ -193,6 +193,17 @@ mod tests {
             pool: Some(Scope::group_of("n", Some("eu"))),
             site: Some("example.com"),
         }
+    }
+
+    /// The answer for www.example.com. `status` is that of its ProxySite, or null if it has none.
+    fn answer_in_full_pool(mut review: Value, status: &Value) -> String {
+        let reasons = ["AtTargetCapacity", "InCooldown"]
+            .map(|reason| json!({"reason": reason, "proxies": 1, "message": "taken"}));
+        (review["free"], review["reasons"]) = (json!(0), json!(reasons));
+        let review = serde_json::from_value(review).unwrap();
+        let sites = status.is_object().then(|| site("n", &json!({}), status));
+        let limits = SiteLimits::of_host("www.example.com", &review, sites.into_iter().collect());
+        render(&review, &limits, &question())
     }
 
     #[test]
@@ -246,21 +257,75 @@ mod tests {
 
     #[test]
     fn a_failing_host_is_quoted_and_gets_no_advice_about_speed_or_exits() {
-        let reasons = ["AtTargetCapacity", "InCooldown"]
-            .map(|reason| json!({"reason": reason, "proxies": 1, "message": "taken"}));
-        let status = serde_json::from_value(json!({"free": 0, "reasons": reasons})).unwrap();
         let failing = json!({"host": "www.example.com", "answer": "403 Forbidden\u{1b}"});
-        let site = site(
-            "n",
-            &json!({}),
-            &json!({"leases": 2, "failingHosts": [failing]}),
-        );
-        let text = render(&status, &SiteLimits::of(vec![site]), &question());
         let quote =
             r"No exit gets a page from www.example.com. The last answer was: 403 Forbidden\u{1b}";
-        assert!(text.contains(quote), "{text}");
-        for advice in ["own delay", "more slowly", "add proxies", "refuses 0%"] {
-            assert!(!text.contains(advice), "{text}");
+        for site in [json!({"leases": 2, "failingHosts": [failing]}), Value::Null] {
+            let text = answer_in_full_pool(json!({"hostFailure": failing}), &site);
+            assert_eq!(text.matches(quote).count(), 1, "{text}");
+            for advice in ["own delay", "more slowly", "add proxies", "refuses 0%"] {
+                assert!(!text.contains(advice), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_host_that_works_does_not_get_the_verdict_of_its_sibling() {
+        let closed =
+            json!({"name": "old.example.com", "refusesAllExitsSince": "2030-01-01T00:00:00Z"});
+        let failing = json!({"host": "dead.example.com", "answer": "503"});
+        let site = json!({"leases": 2, "hosts": [closed], "failingHosts": [failing]});
+        let text = answer_in_full_pool(json!({"hostHasWorked": true}), &site);
+        assert!(
+            text.ends_with("No limit holds the crawl back now.\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn more_proxies_are_advised_only_for_a_host_that_has_served_a_page() {
+        for site in [
+            Value::Null,
+            json!({"leases": 2, "limitedBy": "SitePerExit"}),
+        ] {
+            for has_worked in [false, true] {
+                let text = answer_in_full_pool(json!({"hostHasWorked": has_worked}), &site);
+                let advises = text.contains("add proxies") || text.contains("exits would help");
+                assert_eq!(advises, has_worked, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_block_is_named_and_gets_advice_only_if_no_exit_works() {
+        let failure = |name| json!({"hostFailure": {"host": "www.example.com", "answer": "202", "block": name}});
+        let some_exits = json!({"blocks": {"aws-waf": 3}, "hostHasWorked": true});
+        for (review, named, needs_browser) in [
+            (
+                some_exits,
+                "3 proxies have got the challenge of AWS WAF (aws-waf).",
+                false,
+            ),
+            (
+                json!({"blocks": {"aws-waf": 1}}),
+                "1 proxy has got the challenge",
+                true,
+            ),
+            (failure("aws-waf"), "was tried with the challenge", true),
+            (
+                failure("shopify"),
+                "(shopify). Exits with other addresses",
+                false,
+            ),
+            (
+                failure("new"),
+                "a block page (new). This plugin does not know",
+                false,
+            ),
+        ] {
+            let text = answer_in_full_pool(review, &Value::Null);
+            assert!(text.contains(named), "{text}");
+            assert_eq!(text.contains("Only a browser"), needs_browser, "{text}");
         }
     }
 

@@ -175,6 +175,17 @@ def test_a_site_bans_most_exits(page, url, cleanup):
 
 
 @pytest.mark.alone
+def test_a_block_page_is_named(page, url, cleanup):
+    create(lease("walled", "eu", target="walled.example"))
+    report("walled", "OK", failure={"owner": "Host", "host": "walled.example", "answer": "202", "block": "aws-waf"})
+    page.goto(url)
+    expect(problem(page, "walled.example blocks the crawlers")).to_contain_text("(aws-waf). Only a browser can help")
+    page.goto(f"{url}#sites?q=walled.example")
+    expect(page.locator(".matrix td")).to_have_text("block page aws-waf")
+    expect(row(page, "aws-waf 1 exit")).to_contain_text("walled.example")
+
+
+@pytest.mark.alone
 def test_a_pool_is_too_small(page, url, cleanup):
     metadata, pool = {"name": "small"}, {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool"}
     metric = {"name": "leases", "type": "LeaseDemand", "poolRef": metadata, "targetPerReplica": 1}

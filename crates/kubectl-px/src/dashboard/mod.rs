@@ -4,6 +4,7 @@
 //! in `page` only display that data: what counts as a problem is decided in [`problems`], and [`causes`] leaves one
 //! problem for each cause.
 
+mod block_pages;
 mod causes;
 mod closed_pools;
 mod cluster;

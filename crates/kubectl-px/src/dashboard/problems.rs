@@ -13,7 +13,7 @@ use super::pools::PoolRow;
 use super::rates::{self, RateRow};
 use super::sites::{self, SiteRow};
 use super::source::Access;
-use super::{closed_pools, count, key, shortage};
+use super::{block_pages, closed_pools, count, key, shortage};
 use crate::autoscaler::why::describe_problem;
 use crate::doctor::{
     Finding, Level, Remedy, Scope, Topic, check_fleet, check_leasing, unreadable_object,
@@ -98,6 +98,7 @@ pub(super) fn find(
         &snapshot.sites.objects,
         snapshot.now,
     ));
+    problems.extend(block_pages::problems(&snapshot.sites.objects));
     problems.extend(rates::problems(&snapshot.sites.objects));
     let groups = waiters.iter().filter_map(|group| uncounted(group, pools));
     problems.extend(groups.take(MAX_WAITING_GROUPS));

@@ -87,6 +87,8 @@ impl Requests {
 pub(super) struct Cell {
     #[serde(flatten)]
     pub(super) requests: Requests,
+    /// The name of the last block page.
+    pub(super) block: Option<String>,
     /// The one that ends last.
     pub(super) cooldown: Option<Cooldown>,
 }
@@ -134,6 +136,7 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
             let name = site.target.as_deref().unwrap_or(OTHER_SITES);
             let cell = row.sites.entry(name.to_owned()).or_default();
             cell.requests.add(site.requests);
+            cell.block.clone_from(&site.block);
         }
     }
     let cooldowns = cooldowns_by_exit(snapshot);

@@ -52,7 +52,7 @@ pub(super) fn rows(sites: &[ProxySite]) -> Vec<RateRow> {
             limited_by: site_limits::limit([site]),
             escapes_ceiling: site_limits::escaped_ceiling(site).is_some(),
             has_leases: site.status.as_ref().is_some_and(|status| status.leases > 0),
-            verdict: site_limits::verdict([site], None),
+            verdict: site_limits::verdict(site),
             facts: site_limits::facts(site),
         }
     });

@@ -27,6 +27,8 @@ pub(super) struct SiteRow {
     pub(super) pool: Option<String>,
     #[serde(flatten)]
     requests: Requests,
+    /// How many exits have got each block page.
+    blocks: BTreeMap<String, i32>,
     /// All exits of the pool.
     pub(super) exits: i32,
     pub(super) in_cooldown: i32,
@@ -49,6 +51,9 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
         for (site, cell) in &proxy.sites {
             let row = rows.entry((pool, site)).or_default();
             row.requests.add(cell.requests.totals);
+            if let Some(block) = &cell.block {
+                *row.blocks.entry(block.clone()).or_default() += 1;
+            }
             let Some(cooldown) = &cell.cooldown else {
                 continue;
             };

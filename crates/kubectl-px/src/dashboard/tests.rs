@@ -105,6 +105,33 @@ fn problems(snapshot: &Snapshot) -> Vec<String> {
 }
 
 #[test]
+fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
+    let mut snapshot = fleet();
+    let requests = json!({"ok": 0, "rateLimited": 0, "banned": 1, "errors": 0, "bytes": 0});
+    let site = json!({"target": "shop.example", "requests": requests, "block": "aws-waf"});
+    let status = json!({"total": requests, "sites": [site]});
+    snapshot.metrics =
+        part(["eu-1", "eu-2"].map(|name| object(name, &json!({"proxyUID": "u"}), &status)));
+    let page = overview::render(&snapshot, &History::default());
+    assert_eq!(page["sites"][0]["blocks"], json!({"aws-waf": 2}));
+    assert_eq!(
+        page["proxies"][0]["sites"]["shop.example"]["block"],
+        "aws-waf"
+    );
+    assert_eq!(problems(&snapshot), [""; 0]);
+
+    let failure = json!({"host": "www.shop.example", "answer": "202", "block": "aws-waf"});
+    snapshot.sites = part([object(
+        "shop.example",
+        &json!({}),
+        &json!({"failingHosts": [failure]}),
+    )]);
+    let found = problems(&snapshot).concat();
+    assert!(found.starts_with("www.shop.example blocks"), "{found}");
+    assert!(found.contains("(aws-waf). Only a browser"), "{found}");
+}
+
+#[test]
 fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
     let mut snapshot = fleet();
     snapshot.cooldowns = part((1..=2).map(|exit| ban(exit, "fleet", true)));

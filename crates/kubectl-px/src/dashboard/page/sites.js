@@ -1,7 +1,7 @@
 // The matrix of exits by site, and the sums for each site and pool.
 
 import { h } from "./dom.js";
-import { bar, card, count, covers, empty, exitName, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
+import { badge, bar, card, count, covers, empty, exitName, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
 
 const MAX_COLUMNS = 10;
 const MAX_SUMS = 10;
@@ -26,6 +26,7 @@ export function sites(data) {
     total("Bans", "banned"),
     total("Rate limits", "rateLimited"),
     total("Errors", "errors"),
+    { title: "Block pages", cell: (row) => Object.entries(row.blocks).map(([name, exits]) => h("div", badge("bad", name), ` ${count(exits, "exit")}`)) },
     { title: "Ask", kind: "action", cell: (row) => whyLink(row.why) },
   ];
   const more = sums.length > MAX_SUMS && h("p.more", `The filter finds ${count(sums.length - MAX_SUMS, "more row")}.`);
@@ -66,7 +67,7 @@ export function matrix(data, limit) {
   if (!rows.length) return [failed, h("p.empty", "Nothing matches the filter.")];
   const allSites = [...new Set(rows.map((row) => row.site))];
   const names = allSites.slice(0, MAX_COLUMNS);
-  const trouble = (cell) => (cell ? (cell.cooldown ? 1000 : 1) + 100 - (cell.success ?? 100) : 0);
+  const trouble = (cell) => (cell ? (cell.cooldown ? 1000 : cell.block ? 100 : 1) + 100 - (cell.success ?? 100) : 0);
   const scored = exits.map((proxy) => [sum(names, (site) => trouble(cellOf(proxy, site))), proxy]);
   const sorted = scored.sort(([a], [b]) => b - a).map(([, proxy]) => proxy);
   const [shown, pager] = limit ? [sorted.slice(0, limit)] : paged(sorted);
@@ -94,10 +95,11 @@ export function matrix(data, limit) {
 }
 
 function cell(proxy, site, data) {
-  const { ok, banned, rateLimited, refusals, errors, success = null, cooldown: own } = cellOf(proxy, site) ?? {};
+  const { ok, banned, rateLimited, refusals, errors, block, success = null, cooldown: own } = cellOf(proxy, site) ?? {};
   const cooldown = own ?? cellOf(proxy, ALL_SITES)?.cooldown;
-  if (success === null && !cooldown) return h("td.unused", missing(data.access.proxymetrics, proxy.namespace));
+  if (success === null && !cooldown && !block) return h("td.unused", missing(data.access.proxymetrics, proxy.namespace));
   const counts = [
+    block,
     success !== null && `${number(ok)} ok`,
     banned && count(banned, "ban"),
     rateLimited && count(rateLimited, "rate limit"),
@@ -108,7 +110,7 @@ function cell(proxy, site, data) {
   const details = h("span", counts.filter(Boolean).join(" · "));
   if (!cooldown) {
     const tone = success >= 90 ? "good" : success >= 50 ? "warn" : "bad";
-    return h(`td.${tone}`, h("strong", `${success}%`), " ", details);
+    return h(`td.${tone}`, h("strong", success === null ? "block page" : `${success}%`), " ", details);
   }
   const tone = cooldown.reason === "Banned" ? "bad" : "warn";
   const title = `In cooldown until ${cooldown.until}`;
