@@ -166,7 +166,7 @@ export class Turns<R extends { url: string; method: string }> {
     let start = [...(behind?.chain ?? []), first];
     let next = start;
     let refused: (Attempt<T> & { chain: R[] }) | undefined;
-    let failures = 0;
+    let blockPages = 0;
     let earlierBlock: Block | undefined;
     try {
       do {
@@ -177,7 +177,8 @@ export class Turns<R extends { url: string; method: string }> {
         const control = turn.action === "Control" ? this.#nextControl(host) : undefined;
         const attempt = await this.#attempt(control ?? request, turn, sender, behind?.block);
         const { reply, report, block } = attempt;
-        if (attempt.isGood) this.#streaks.end(host);
+        // While the proxies are failing, the exits that are not blocked cannot show it.
+        if (attempt.isGood || !reply) this.#streaks.end(host);
         if (!control && attempt.isGood && reply) {
           if (request.method === "GET" && reply.status === 200 && reply.body !== undefined && !turn.fallback)
             this.#remember(host, request);
@@ -199,7 +200,7 @@ export class Turns<R extends { url: string; method: string }> {
         }
         await reply?.discard?.();
         if (!refused || !control) refused = { ...attempt, chain };
-        if (!control) failures++;
+        if (block && !control) blockPages++;
         earlierBlock = block ?? earlierBlock;
         const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
         const isForProgram = challenge && this.forwarder.hasSession;
@@ -231,7 +232,7 @@ export class Turns<R extends { url: string; method: string }> {
     }
     if (!refused) throw new LeaseError("NoResponse", turn.message ?? `this page of ${asking.target} was given up`);
     const { reply, error, report, chain, block } = refused;
-    if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, failures > 1, sender);
+    if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, blockPages > 1, sender);
     if (reply && (reply.status >= 400 || this.options.raiseRefused === false)) return marked(reply, chain);
     if (reply) {
       const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
@@ -244,12 +245,12 @@ export class Turns<R extends { url: string; method: string }> {
 
   /** The program may answer the challenge itself, so it gets the page that it would get without the table. */
   async #giveUpBlock<T>(page: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>) {
-    const { chain, status } = page;
+    const { chain } = page;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
     if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? "everyExit" : "page");
     if (this.options.raiseRefused) {
-      const text = `${host} answers this page with ${block.title} (${block.name}), whose status is ${status}`;
+      const text = `${host} answers this page with ${block.title} (${block.name})`;
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
     }
     const hop = await sender.follow?.(chain, page);

@@ -59,8 +59,8 @@ function lookOfRedirect(url: string, status: number, to: string): Look {
 }
 
 function lookOf(url: string, { status, headers }: Head, whole?: Buffer | string): Look {
-  if (status >= 400) return { key: `${status}`, status };
-  if (status >= 300) return lookOfRedirect(url, status, `${headers.location ?? ""}`);
+  if (status >= 300 && status < 400) return lookOfRedirect(url, status, `${headers.location ?? ""}`);
+  if (status !== 200) return { key: `${status}`, status };
   const body = smallBody(whole);
   if (!body) return { key: "", status: 0 };
   const { pathname } = new URL(url);
@@ -133,7 +133,7 @@ export class UnknownBlocks {
     process.emitWarning(`${start} If that is a ban, set this option:\nrule: ${rule} && "Banned"`, "LeaseWarning");
   }
 
-  #continueRun(exit: string, url: string, { key, status }: Look): Run {
+  #continueRun(exit: string, url: string, { key, status, target }: Look): Run {
     let run = this.#runs.get(exit);
     if (run?.kind.key !== key) {
       if (run) run.kind.ended++;
@@ -142,11 +142,11 @@ export class UnknownBlocks {
     }
     this.#runs.set(exit, run);
     this.#kinds.set(key, run.kind);
-    if (status < 300) {
+    if (!status || status === 200) {
       this.#pages++;
       run.kind.pages++;
     }
-    if (status >= 400 || !run.urls.includes(url)) {
+    if ((status > 200 && !target) || !run.urls.includes(url)) {
       run.urls = [url, ...run.urls].slice(0, IN_A_ROW);
       run.length++;
     }

@@ -20,12 +20,6 @@ pub fn describe_block(name: &str) -> Option<(&'static str, &'static str)> {
     Some((block.title, advice))
 }
 
-/// Returns the words that complete "the site answers with". A client may report a name that this version does not know.
-pub(crate) fn title_of(name: BlockName) -> String {
-    let title = Block::named(name.as_str()).map_or("a block page", |block| block.title);
-    format!("{title} ({name})")
-}
-
 pub(crate) fn is_challenge(name: BlockName) -> bool {
     Block::named(name.as_str()).is_some_and(|block| block.helps == Helps::Browser)
 }

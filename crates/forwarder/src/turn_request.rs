@@ -2,7 +2,6 @@
 
 use lease_client::{BlockName, RateRefusal, ReportResult};
 
-use crate::blocks::title_of;
 use crate::destination::Destination;
 use crate::retry::Kind;
 
@@ -69,7 +68,7 @@ impl Response {
         match (self.status, self.block) {
             (None, _) => "no complete response came".to_owned(),
             (Some(status), Some(block)) => {
-                format!("the site answers {status} with {}", title_of(block))
+                format!("the site answers {status} with a block page ({block})")
             },
             (Some(status), None) if status < 400 => {
                 format!("the site answers {status} with a refusal")

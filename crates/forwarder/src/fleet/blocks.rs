@@ -8,7 +8,7 @@ use lease_client::{BlockName, LeaseReportSpec};
 use super::exit::Exit;
 use super::hosts::Extent;
 use super::shared::Fleet;
-use crate::blocks::{describe_block, title_of};
+use crate::blocks::describe_block;
 
 /// The server hears of the same block of an exit again after this time.
 const NOTICE_INTERVAL: Duration = Duration::from_mins(1);
@@ -19,8 +19,9 @@ impl Fleet {
         if !self.hosts.lock().is_news(host, block, extent) {
             return;
         }
-        let title = title_of(block);
-        let advice = describe_block(block.as_str()).map_or("", |(_, advice)| advice);
+        // A client may report a name that this version does not know.
+        let (title, advice) = describe_block(block.as_str()).unwrap_or(("a block page", ""));
+        let title = format!("{title} ({block})");
         let text = match extent {
             Extent::SomeExits => format!(
                 "{host} answers some exits with {title}. Their pages come through other exits."

@@ -18,6 +18,8 @@ pub(super) struct HostRecord {
     pub(super) trouble: Option<String>,
     /// The server hears of the host's failures again at this time.
     pub(super) next_report: f64,
+    /// When a request for it last failed at a proxy.
+    pub(super) proxy_failed_at: f64,
 }
 
 /// A record is locked before the table of the fleet, and never after it.
@@ -53,6 +55,7 @@ impl Hosts {
             rule: Host::new(RETRY_DEADLINE),
             trouble: None,
             next_report: 0.0,
+            proxy_failed_at: f64::NEG_INFINITY,
         };
         Arc::clone(
             self.records

@@ -208,7 +208,9 @@ impl Attempts {
         let (name, streak, now) = (&self.to.host, &host.rule.streak, self.now());
         host.trouble = None;
         let is_given_up = decision.delay.is_none() && !self.retries.is_robots_txt;
-        let has_lasted = streak.failures >= IN_A_ROW && streak.seconds() >= BLOCKED_SECONDS;
+        // While the proxies were failing, the exits that are not blocked could not show it.
+        let seconds = streak.seconds().min(now - host.proxy_failed_at);
+        let has_lasted = streak.failures >= IN_A_ROW && seconds >= BLOCKED_SECONDS;
         let was_retried = self.suspects.len() > 1;
         if last.attempt.is_for_program() || !(has_lasted || (is_given_up && was_retried)) {
             if is_given_up {
@@ -229,7 +231,9 @@ impl Attempts {
         self.trouble = Some(format!(
             "pages of {name} are waiting, because they fail at proxy {proxy}: {answer}"
         ));
-        self.host.lock().trouble.clone_from(&self.trouble);
+        let mut host = self.host.lock();
+        host.trouble.clone_from(&self.trouble);
+        host.proxy_failed_at = last.attempt.ended;
         self.proxies_fail_since.get_or_insert(last.at);
         (failures >= IN_A_ROW).then(|| Failure::new(FailureOwner::Proxy, name, answer))
     }
