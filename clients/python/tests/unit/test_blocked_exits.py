@@ -7,7 +7,7 @@ import pytest
 from test_verdicts import SITE, pages, simulate  # noqa: F401
 
 from crawl_leases import ConfigurationError
-from crawl_leases._crawling.outcome import StatusCodes
+from crawl_leases._crawling.outcome import Outcome, Result, StatusCodes
 from crawl_leases._leases.exit import Exit
 
 AWS = 202, {"x-amzn-waf-action": "challenge"}
@@ -64,9 +64,19 @@ def warnings(caplog):
 @each_block
 @pytest.mark.parametrize("workers", [1, 16])
 def test_three_blocked_exits_cost_no_page(simulate, caplog, block, workers):  # noqa: F811
+    caplog.set_level(logging.INFO)
     crawl = simulate(lambda _, exit, path: read(block) if exit < 3 else 200).run(pages(200), workers)
     assert (crawl.lost, warnings(caplog)) == (set(), [])
     assert crawl.reported_paths
+    assert 1 <= caplog.text.count(f"({read(block).block})") <= 3
+
+
+def test_a_block_after_an_outage_does_not_mean_that_every_exit_is_blocked(simulate, caplog):  # noqa: F811
+    def site(crawl, exit, _):
+        return Outcome(Result.ERROR, no_tunnel=True) if 5 < crawl.now < 60 else read(AWS) if exit < 9 else 200
+
+    assert simulate(site).run(pages(300)).lost == set()
+    assert not any("aws-waf" in warning for warning in warnings(caplog))
 
 
 @each_block

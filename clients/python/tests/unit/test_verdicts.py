@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases._crawling import crawl, fallback, paced, page, unpaced
+from crawl_leases._crawling import block_news, crawl, fallback, paced, page, unpaced
 from crawl_leases._crawling.crawl import Crawl, wanted_for
 from crawl_leases._crawling.outcome import Outcome, StatusCodes
 from crawl_leases._crawling.page import Page
@@ -29,7 +29,7 @@ class Simulation:
     def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
         """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After, or
         an Outcome."""
-        for module in (crawl, fallback, paced, page, unpaced):
+        for module in (block_news, crawl, fallback, paced, page, unpaced):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
         self.now, self._site, self._pace, self._is_gateway = 0.0, site, pace, is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)

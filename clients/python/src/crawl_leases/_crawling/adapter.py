@@ -26,7 +26,6 @@ from .._leases.login import LoginSign
 from .._leases.rotation import Policy
 from .._leases.wanted import session_name, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
-from .blocks import needs_body
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, at_least, wanted_for
 from .meter import Meter
 from .outcome import Outcome, Result, StatusCodes
@@ -384,7 +383,7 @@ class Adapter(Generic[Request, Response, Transport]):
             raise
 
     async def _body(self, response: Response) -> bytes | None:
-        if not (self.codes.known_blocks and needs_body(*self._library.head(response))):
+        if not self.codes.wants_body(*self._library.head(response)):
             return None
         try:
             return await self._library.body(response)

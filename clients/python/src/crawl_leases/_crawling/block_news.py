@@ -5,9 +5,13 @@ import math
 from time import monotonic
 
 from .blocks import BLOCKS, Helps
-from .rule.host import MAX_EXITS, MEMORY
+from .rule.attempt import LONGEST_GAP
+from .rule.host import IN_A_ROW, MAX_EXITS, MEMORY
 
 log = logging.getLogger("crawl_leases")
+
+#: Every exit counts as blocked after so many seconds of block pages. They come sooner than good ones.
+BLOCKED_SECONDS = 10.0
 
 _ADVICE = {
     Helps.EXIT: "Exits with other addresses may help",
@@ -30,6 +34,19 @@ class BlockNews:
     def __init__(self) -> None:
         self._warnings: set[tuple[str, str]] = set()
         self._reported_at: dict[tuple[str, str], float] = {}
+        #: When the present row of block pages began, when its last one came, and how many it has.
+        self._since = self._last = -math.inf
+        self._in_a_row = 0
+        #: The start of the last good request before that row.
+        self._worked_from = -math.inf
+
+    def extend_row(self, worked_from: float) -> bool:
+        """Counts a block page, and returns whether no page has come for long. An outage does not count as such time."""
+        now = monotonic()
+        if worked_from != self._worked_from or now > self._last + LONGEST_GAP:
+            self._since, self._in_a_row, self._worked_from = now, 0, worked_from
+        self._last, self._in_a_row = now, self._in_a_row + 1
+        return self._in_a_row >= IN_A_ROW and now >= self._since + BLOCKED_SECONDS
 
     def warn(self, host: str | None, name: str, situation: str, raise_option: str | None) -> None:
         """Logs each warning only once. `raise_option` is the setting that would keep block pages from the program."""
@@ -40,12 +57,13 @@ class BlockNews:
         hint = f". To get PageRefused instead of the block page, set {raise_option}" if raise_option else ""
         log.warning("%s answers with %s (%s) %s. %s%s", host, block.title, name, situation, _ADVICE[block.helps], hint)
 
-    def take_report(self, exit: str, name: str) -> bool:
-        """Whether the server should now hear that this exit gets this block."""
+    def note(self, host: str | None, exit: str, name: str) -> bool:
+        """Logs once a minute that this exit gets this block. Returns whether it has, so that the server is told too."""
         now = monotonic()
         if now < self._reported_at.get((exit, name), -math.inf) + MEMORY:
             return False
         if len(self._reported_at) > MAX_EXITS:
             self._reported_at = {key: at for key, at in self._reported_at.items() if now < at + MEMORY}
         self._reported_at[exit, name] = now
+        log.info("%s answers %s with %s (%s)", host, exit, BLOCKS[name].title, name)
         return True

@@ -12,9 +12,9 @@ from urllib.parse import urljoin, urlsplit
 from .._leases.exit import Exit
 from .._leases.pace import MAX_PAUSE
 from ..errors import ConfigurationError
-from .blocks import Helps, find_block
+from .blocks import Helps, find_block, needs_body
 from .tunnel import PROXY_FAULTS, NetworkError, build_head, names_proxy, quote_answer
-from .unknown_blocks import Look, look_of
+from .unknown_blocks import Look, is_short, look_of
 
 MAX_RETRY_AFTER = 86_400
 REDIRECTS = (301, 302, 303, 307, 308)
@@ -177,6 +177,10 @@ class StatusCodes:
         redirect = host_and_path(url, location) if location and status in REDIRECTS else None
         is_from_site = result == Result.ERROR and has_tls and status != 407 and not ruling
         return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site, answer=f"status {status}")
+
+    def wants_body(self, status: int, headers: Mapping[str, str]) -> bool:
+        """Whether the body of this response could show a known or an unknown block."""
+        return self.known_blocks and (needs_body(status, headers) or is_short(status, headers))
 
     def read_response(
         self,

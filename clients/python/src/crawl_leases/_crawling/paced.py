@@ -24,8 +24,6 @@ from .rule.retry import Decision, Owner, Retries
 REPORTED_FAILURES, REPORT_SECONDS = 16, 10.0
 #: A retry that waits for up to so many seconds still comes before new pages.
 URGENT_SECONDS = 3.0
-#: Every exit counts as blocked after so many seconds without a page. Block pages come sooner than good ones.
-BLOCKED_SECONDS = 10.0
 
 _KINDS = {Result.OK: Kind.OK, Result.BANNED: Kind.FORBIDDEN, Result.RATE_LIMITED: Kind.RATE_LIMITED}
 _VERDICTS = {
@@ -216,7 +214,7 @@ class PacedRule(Generic[R]):
         """Returns whether every exit is blocked."""
         page, host = self._page, self._page.site.host
         is_lost = decision.owner is Owner.HOST and decision.delay is None
-        has_lasted = host.streak.failures >= IN_A_ROW and host.streak.time.seconds >= BLOCKED_SECONDS
+        has_lasted = page.site.blocks.extend_row(host.worked_from)
         if page.is_for_program:
             situation = KEPT_EXIT
         elif decision.owner is Owner.PAGE and not page.is_robots_txt:

@@ -282,7 +282,8 @@ class Page(PageState[R]):
 
     def _report_block(self, use: Use, outcome: Outcome) -> None:
         """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""
-        if outcome.block and use.exit.has_full_counts and self.site.blocks.take_report(use.exit.name, outcome.block):
+        exit = use.exit
+        if outcome.block and self.site.blocks.note(self.hostname, exit.name, outcome.block) and exit.has_full_counts:
             self.crawl.leases.report_soon(use, {"result": "OK", "block": outcome.block})
 
     def _fail(self, use: Use, evidence: Evidence, control: Outcome | None) -> tuple[str | None, bool]:

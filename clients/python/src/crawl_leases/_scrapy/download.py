@@ -17,7 +17,7 @@ from scrapy.http import Response
 from scrapy.utils.misc import load_object
 
 from .._browser.documents import may_pass
-from .._crawling.blocks import decompress, needs_body
+from .._crawling.blocks import decompress
 from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
 from .._crawling.outcome import Evidence, Outcome, Result, StatusCodes
 from .._crawling.page import Page
@@ -128,7 +128,7 @@ class Downloads:
         fields = dict.items(response.headers)
         headers = {name.decode("latin-1").lower(): values[-1].decode("latin-1") for name, values in fields if values}
         body = None
-        if self._codes.known_blocks and needs_body(response.status, headers):
+        if self._codes.wants_body(response.status, headers):
             # Scrapy's own middleware decompresses it only later.
             body = decompress(response.body, headers.get("content-encoding"))
         # A browser follows redirects itself.
