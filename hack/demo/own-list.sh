@@ -88,6 +88,7 @@ step "Your turn: docs/your-list.md goes on from here. Add these lines to the set
 cat <<END
     DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
     CRAWL_LEASES_POOL = "vendor"
+    CRAWL_LEASES_RAISE_PAGE_REFUSED = True
 
     source $(printf %q "$PWD")/.demo/env    # lets scrapy and kubectl in this shell find the pool
     kubectl px connect --pool vendor    # serves other programs at http://-:x@127.0.0.1:3128
