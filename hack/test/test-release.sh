@@ -103,7 +103,7 @@ with lease("eu") as proxy:
 
 step "The wheel fetches a page with its extra for curl_cffi"
 wheel=$(echo target/dist/*.whl)
-"$outside/venv/bin/pip" install --quiet --disable-pip-version-check "${wheel}[curl_cffi]"
+"$outside/venv/bin/pip" install --quiet --disable-pip-version-check "${wheel}[curl-cffi]"
 env --chdir="$outside" venv/bin/python -c '
 import sys
 from crawl_leases.curl_cffi import LeaseSession

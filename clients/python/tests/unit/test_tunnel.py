@@ -102,6 +102,7 @@ def test_a_refused_connect_is_quoted(library, status, is_at_fault):
 def test_an_unreachable_proxy_is_at_fault(library, scheme):
     outcome, _ = fail(library, None, scheme)
     assert outcome.no_tunnel and outcome.is_proxy_at_fault and "unreachable" in outcome.answer
+    assert "Connection refused" in outcome.answer or library == "crawlee"
 
 
 @each_library

@@ -15,7 +15,7 @@ def test_the_extras_ask_for_the_versions_that_are_checked():
         "optional-dependencies"
     ]
     for extra, libraries in _versions.NEEDED.items():
-        assert extras[extra] == [_versions.requirement(*library) for library in libraries.items()]
+        assert extras[extra.replace("_", "-")] == [_versions.requirement(*library) for library in libraries.items()]
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 Each attempt has a session and a handle of its own. They borrow the connections of the exit, and the user's settings.
 """
 
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,6 +21,7 @@ from .._leases.lease_set import Use
 from .request import Request
 
 T = TypeVar("T")
+INFOS = (CurlInfo.COOKIECHANGES, CurlInfo.NUM_CONNECTS, CurlInfo.OS_ERRNO)
 
 
 class _Handle(Curl):
@@ -57,7 +59,7 @@ class CurlLibrary(Library[Request, Response, T]):
         vars(session).update(request.settings, discard_cookies=True, raise_for_status=False)
         # Without NOPROXY, the variable no_proxy could make the request leave directly.
         session.curl_options = session.curl_options | {CurlOpt.PROXY: exit.requests["https"], CurlOpt.NOPROXY: ""}
-        session.curl_infos = [*session.curl_infos, CurlInfo.COOKIECHANGES, CurlInfo.NUM_CONNECTS]
+        session.curl_infos = [*session.curl_infos, *INFOS]
         request.rewind()
         try:
             sent = session.request(request.method, request.url, **request.arguments | {"allow_redirects": False})
@@ -65,6 +67,9 @@ class CurlLibrary(Library[Request, Response, T]):
         except self.network_errors as error:
             meter.body(getattr(error.response, "download_size", 0))
             handle.close()
+            # curl's message does not say why it could not connect.
+            if number := getattr(error.response, "infos", {}).get(CurlInfo.OS_ERRNO):
+                raise error from OSError(number, os.strerror(number))
             raise
         handshakes = response.infos[CurlInfo.NUM_CONNECTS] if request.url.startswith("https:") else 0
         meter.add(FRAMING_BYTES + response.request_size + handshakes * HANDSHAKE_BYTES)
