@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from crawling.failures import answers
-from crawling.failures.cases import CLIENTS, draw
+from crawling.failures.cases import BLOCK_SEEDS, CLIENTS, draw
 from crawling.failures.crawl import with_our_client, with_round_robin
 from crawling.failures.gates import judge
 from crawling.system import objects, wait_for
@@ -47,9 +47,15 @@ def test_a_case_passes_its_gates_in_node(tmp_path: Path) -> None:
     check(seed, tmp_path)
 
 
-@pytest.mark.parametrize("first", [0, 1007, 123456])
-def test_sixty_seeds_cover_each_gate_with_each_client(first: int) -> None:
-    cases = [draw(seed) for seed in range(first, first + 60)]
+def test_twenty_seeds_cover_each_gate_for_blocks_with_each_client() -> None:
+    cases = [draw(seed) for seed in BLOCK_SEEDS[7:27]]
+    for fits in (lambda case: case.unblocked, lambda case: case.closed, lambda case: case.rate_limit):
+        assert {case.client for case in cases if case.block and fits(case)} == set(CLIENTS)
+
+
+@pytest.mark.parametrize(("first", "count", "expected"), [(0, 60, 3), (1007, 60, 3), (123456, 75, len(CLIENTS))])
+def test_a_run_of_seeds_covers_each_gate_with_each_client(first: int, count: int, expected: int) -> None:
+    cases = [draw(seed) for seed in range(first, first + count)]
     rows = {
         "flaky": lambda case: case.flakiness and case.exits >= 4 and not case.site_traits,
         "vendor": lambda case: case.vendor_outage and not case.max_connections,
@@ -62,4 +68,4 @@ def test_sixty_seeds_cover_each_gate_with_each_client(first: int) -> None:
         "forbidden": lambda case: case.forbidden_share == 0.3 and len(case.site_traits) == 1,
     }
     clients = {name: {case.client for case in cases if fits(case)} for name, fits in rows.items()}
-    assert clients == dict.fromkeys(rows, set(CLIENTS))
+    assert clients == dict.fromkeys(rows, set(CLIENTS[:expected]))

@@ -13,16 +13,17 @@ import sys
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from .failures.cases import Case, draw
-from .failures.crawl import Crawl, read_last_status, with_our_client, with_round_robin
+from .failures.crawl import SOURCE, Crawl, read_last_status, with_our_client, with_round_robin
 from .failures.gates import judge
 from .limiters import REPOSITORY
 
 FOLDER = REPOSITORY / (os.environ.get("FAILURES_BENCH_DIR") or "target/bench/failures")
-DEFAULT_SEEDS, DEFAULT_JOBS = "0-59", "6"
+DEFAULT_SEEDS, DEFAULT_JOBS = "0-59,10000-10019", "6"
 #: The variables that name the last release, by the variables that they replace in its run.
 RELEASE = {"BENCH_PROGRAMS": "BENCH_RELEASE_PROGRAMS", "BENCH_CLIENT_SOURCE": "BENCH_RELEASE_CLIENT_SOURCE"}
 #: Round robin counts as better only if it needs less than this share of our time or our requests.
@@ -51,7 +52,8 @@ def _measure(case: Case) -> Row:
     ours = with_our_client(case, folder / "ours", case.time_limit)
     read_last_status(case, ours)
     round_robin = with_round_robin(case, folder / "round-robin", case.time_limit)
-    findings = judge(case, ours, round_robin)
+    unblocked = case.unblocked and with_our_client(case.unblocked, folder / "unblocked", case.time_limit)
+    findings = judge(case, ours, round_robin, unblocked)
     return {
         "ours": _figures(ours),
         "round robin": _figures(round_robin),
@@ -61,6 +63,9 @@ def _measure(case: Case) -> Row:
 
 
 def _measure_release(case: Case) -> Row:
+    """Releases before 0.5.0 have no adapter for curl_cffi, so that for requests stands in."""
+    if "curl_cffi" in case.client and not (SOURCE / "crawl_leases/curl_cffi.py").exists():
+        case = replace(case, client="requests")
     return {"release": _figures(with_our_client(case, FOLDER / str(case.seed) / "release", case.time_limit))}
 
 

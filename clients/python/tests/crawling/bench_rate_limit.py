@@ -16,7 +16,7 @@ from pathlib import Path
 from subprocess import CalledProcessError
 
 from .bench import RESULTS
-from .endless import NODE_LIBRARIES, Crawler
+from .endless import ADAPTERS, NODE_LIBRARIES, Crawler
 from .limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
 from .limits import (
     BanningBucket,
@@ -36,6 +36,7 @@ from .node import connect
 from .proxy_sites import apply_site, site_status
 from .run import MIDDLEWARE
 from .system import cooldowns, killed, pod, pools, wait_for
+from .usage import usage
 from .web import Site, Web
 
 EXITS = [f"127.1.{number // 100}.{101 + number % 100}" for number in range(1000)]
@@ -57,6 +58,7 @@ DEFAULT_CASES = (
     r"^(?!real-|tls-.*scrapy).*/(scrapy|requests|mixed)$|^(bans|nginx)/peer"
     r"|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
     r"|^tls-.*/(fetch.*|cheerio|crawlee-list)$|^list-.*-100/(fetch|cheerio|crawlee-list)$"
+    r"|^(bans|nginx|tls-.*|list-.*)/curl_cffi$"
 )
 
 
@@ -183,7 +185,9 @@ PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal"
 PEERS |= {"crawlee-list": "Crawlee, its own list"}
 #: Each has a forwarder of its own, whose processor time is not counted.
 FORWARDED = {"fetch": "our `fetch`", "cheerio": "our `CheerioCrawler`", "fetch-no-reports": "undici, no reports"}
-CLIENTS = OURS | FORWARDED | PEERS
+CLIENTS = OURS | {"curl_cffi": "our curl_cffi adapter"} | FORWARDED | PEERS
+#: curl_cffi may get so much less of the allowed pages than requests, and miscount so much of the bytes on the wire.
+CURL_SHORTFALL, BYTES_ERROR = 0.03, 0.15
 
 
 @dataclass
@@ -249,6 +253,10 @@ class Bench(Web):
                 result.extras.append(("healthy exits in cooldown", len(cooldowns(site) - limit.banned), None))
             if case.kind.exits == len(EXITS):
                 result.extras.append(("MiB of memory", crawler.peak_mebibytes, 200))
+            if case.client == "curl_cffi" and site.bytes:
+                crawler.stop()  # It then reports its last bytes.
+                error = abs(usage(site)["bytes"] / site.bytes.total() - 1)
+                result.extras.append(("error of the counted bytes", error, BYTES_ERROR))
             return result if case.client in PEERS else _with_status(result, site)
 
     def second_crawl(self, case: Case) -> Result:
@@ -289,7 +297,7 @@ class Bench(Web):
 
     @contextmanager
     def _crawler(self, client: str, kind: Kind, url: str) -> Iterator[Crawler]:
-        library = client if client in ("requests", "crawlee-tiers", *NODE_LIBRARIES) else "scrapy"
+        library = client if client in (*ADAPTERS, "crawlee-tiers", *NODE_LIBRARIES) else "scrapy"
         with pod() as kubeconfig, ExitStack() as stack:
             if client in FORWARDED:
                 options = {"forwarder": stack.enter_context(connect(kind.pool, kubeconfig=kubeconfig))}
@@ -298,8 +306,9 @@ class Bench(Web):
             yield stack.enter_context(Crawler(library, url, kubeconfig, **options))
 
     def _options(self, client: str, kind: Kind) -> dict[str, object]:
-        if client == "requests":
-            return {"pool": kind.pool}
+        if client in ADAPTERS:
+            # Its users impersonate a browser, which has larger handshakes.
+            return {"pool": kind.pool} | ({"impersonate": "chrome"} if client == "curl_cffi" else {})
         if client == "crawlee-list":
             return {"proxyUrls": self.proxies[: kind.exits]}
         if client == "scrapy":
@@ -368,7 +377,7 @@ def all_cases() -> Iterator[Case]:
                 if kind.allowed and client not in ("peer", "crawlee-list", "fetch-no-reports")
                 else min(100, 16 / kind.page_seconds)
             )
-            load = 0.02 + rate * (0.004 if client in ("requests", "fetch") else 0.009)
+            load = 0.02 + rate * (0.004 if client in (*ADAPTERS, "fetch") else 0.009)
             if kind.exits >= 100 and client not in PEERS:
                 load += LARGE_LIST_LOAD
             yield Case(site, client, kind, Bench.one_crawl, load)
@@ -484,6 +493,9 @@ class Report:
         yield row("pages a second", result.rate, self._allowed(case), reference, ">=", least)
         yield row("refused requests", result.refused, len(result.hits), "all requests", "<=", most)
         yield row("pages lost", result.lost, len(result.hits), "all requests", "<=", 0)
+        if case.client == "curl_cffi" and (other := self._results.get(f"{case.site}/requests")):
+            least = round(1 - CURL_SHORTFALL * (case.kind.allowed or other.rate) / other.rate, 3)
+            yield row("pages a second, against requests", result.rate, other.rate, OURS["requests"], ">=", least)
         yield from (row(name, value, limit, "upper limit", "<=", 1) for name, value, limit in result.extras if limit)
 
 

@@ -4,6 +4,7 @@ They know nothing about limits. For each page that they give up, they print a li
 """
 
 import asyncio
+import importlib
 import itertools
 import json
 import os
@@ -14,6 +15,7 @@ import sys
 import tempfile
 import threading
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -22,13 +24,15 @@ THREADS = 20
 BACKLOG = 200
 #: The usual limit on open files.
 OPEN_FILES = 1024
+#: Each of these has a `LeaseSession` for threads.
+ADAPTERS = ("requests", "curl_cffi")
 #: These are in endless.mjs.
 NODE_LIBRARIES = ("fetch", "fetch-no-reports", "cheerio", "crawlee-list")
 
 
 class Crawler:
     def __init__(self, library: str, url: str, kubeconfig: str | None = None, **options: object) -> None:
-        """`library` is `scrapy`, `requests`, `crawlee-tiers` or in NODE_LIBRARIES. `options` are its settings."""
+        """`library` is `scrapy`, `crawlee-tiers`, or in ADAPTERS or NODE_LIBRARIES. `options` are its settings."""
         self._folder = tempfile.TemporaryDirectory()
         self._lost, self._log = Path(self._folder.name, "lost"), Path(self._folder.name, "log")
         tests = Path(__file__).resolve().parents[1]
@@ -118,9 +122,8 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
     process.start()
 
 
-def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
-    from crawl_leases.requests import LeaseSession
-
+def _crawl_with_threads(library: str, url: str, options: dict[str, Any]) -> None:
+    adapter = importlib.import_module(f"crawl_leases.{library}")
     numbers, stopped = itertools.count(), threading.Event()
 
     def work() -> None:
@@ -132,7 +135,7 @@ def _crawl_with_requests(url: str, options: dict[str, Any]) -> None:
 
     signals = {signal.SIGINT, signal.SIGTERM}
     signal.pthread_sigmask(signal.SIG_BLOCK, signals)
-    with LeaseSession(**options) as session:
+    with adapter.LeaseSession(**options) as session:
         for _ in range(THREADS):
             threading.Thread(target=work, daemon=True).start()
         signal.sigwait(signals)
@@ -167,5 +170,6 @@ def _crawl_with_crawlee(url: str, options: dict[str, Any]) -> None:
 
 if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, OPEN_FILES))
-    crawls = {"scrapy": _crawl_with_scrapy, "requests": _crawl_with_requests, "crawlee-tiers": _crawl_with_crawlee}
+    crawls = {"scrapy": _crawl_with_scrapy, "crawlee-tiers": _crawl_with_crawlee}
+    crawls |= {library: partial(_crawl_with_threads, library) for library in ADAPTERS}
     crawls[sys.argv[1]](sys.argv[2], json.loads(sys.argv[3]))

@@ -1,6 +1,11 @@
 """How sites and proxies refuse. The proxies' answers imitate those of squid, tinyproxy and vendors."""
 
+import json
+from functools import cache
+from pathlib import Path
 from typing import NamedTuple
+
+KNOWN_BLOCKS = Path(__file__).resolve().parents[5] / "config/known-blocks.json"
 
 
 class Answer(NamedTuple):
@@ -9,6 +14,10 @@ class Answer(NamedTuple):
     headers: dict[str, str] = {}
     #: The part of the headers that tells a user what is wrong.
     code: str = ""
+    #: Only a page from the table of known blocks has these. Its `code` is the name of the block.
+    body: str | None = None
+    title: str = ""
+    helps: str = ""
 
     def __str__(self) -> str:
         return f"{self.status or ''} {self.reason} {self.code}".strip()
@@ -35,6 +44,16 @@ BAD_GATEWAY = Answer(502, "Bad Gateway")
 UNAVAILABLE = Answer(503, "Service Unavailable")
 UNAVAILABLE_FOR_NOW = Answer(503, "Service Unavailable", {"Retry-After": "10"}, "Retry-After")
 GATEWAY_TIMEOUT = Answer(504, "Gateway Timeout")
+
+
+@cache
+def block_pages() -> list[Answer]:
+    """The examples of the table of known blocks."""
+    return [
+        Answer(page["status"], "Blocked", page["headers"], block["name"], page["body"], block["title"], block["helps"])
+        for block in json.loads(KNOWN_BLOCKS.read_text())["blocks"]
+        for page in block["blockPages"]
+    ]
 
 
 def _squid(status: int, reason: str, error: str) -> Answer:

@@ -1,14 +1,16 @@
-"""Draws a case from a seed. The seed's remainder chooses a theme, so that any 15 seeds in a row cover all of them."""
+"""Draws a case from a seed. The seed's remainder chooses a theme, so that a few seeds in a row cover all of them."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import NamedTuple
 
 from . import answers
 from .answers import Answer, Software
 
-CLIENTS = ("scrapy", "requests", "fetch")
+CLIENTS = ("scrapy", "requests", "fetch", "curl_cffi", "async curl_cffi")
+#: These seeds draw known blocks, and the others draw THEMES. Lower seeds have only the first three clients.
+BLOCK_SEEDS = range(10_000, 20_000)
 LISTS, GATEWAYS = ("1", "4", "20", "100"), ("rotating", "sessions")
 PAGES, BROAD_HOSTS = 200, 300
 LONGEST_OUTAGE = 240
@@ -43,6 +45,8 @@ class RateLimit(NamedTuple):
     rate: float
     burst: int | None
     answer: Answer
+    #: An address that exceeds its window is refused for so many seconds.
+    penalty: float = 0
 
 
 class Flakiness(NamedTuple):
@@ -75,6 +79,8 @@ class Case:
     capacity: float | None = None
     random_errors: Share | None = None
     is_broad: bool = False
+    #: The known block that is the answer of `closed`, `banned` or `rate_limit`.
+    block: Answer | None = None
 
     flakiness: Flakiness | None = None
     dead_proxies: Share | None = None
@@ -96,6 +102,14 @@ class Case:
     def exits(self) -> int:
         """A gateway counts as one."""
         return 1 if self.is_gateway else int(self.pool)
+
+    @property
+    def unblocked(self) -> "Case | None":
+        """If a known block of some exits is all that is wrong, this is the same crawl through the other exits."""
+        if not (self.block and self.banned) or self.is_gateway or self.proxy_trait or len(self.site_traits) > 1:
+            return None
+        exits = self.exits - round(self.banned.share * self.exits)
+        return replace(self, pool=str(exits), banned=None, block=None)
 
     @property
     def time_limit(self) -> int:
@@ -163,6 +177,29 @@ def block_page(case: Case, chance: Random) -> str | None:
         return None
     case.banned = Share(chance.uniform(0.25, 0.6), answers.REDIRECT)
     return f"{case.banned} of the exits"
+
+
+def _challenge(chance: Random, statuses: Sequence[int]) -> Answer:
+    """Each status is equally likely, however many examples the table has for it."""
+    status, pages = chance.choice(statuses), answers.block_pages()
+    return chance.choice([page for page in pages if page.status == status and page.helps in ("browser", "either")])
+
+
+def blocked_exits(case: Case, chance: Random) -> str:
+    case.block = chance.choice(answers.block_pages())
+    case.banned = Share(0.3, case.block)
+    return f"{case.banned} of the exits"
+
+
+def challenged_exits(case: Case, chance: Random) -> str:
+    case.closed = case.block = _challenge(chance, [200, 403, 429])
+    return f"closed with {case.closed}"
+
+
+def challenge_after_ten(case: Case, chance: Random) -> str:
+    case.block = _challenge(chance, [200, 202, 403, 429])
+    case.rate_limit = RateLimit(1, None, case.block, penalty=60)
+    return f"{case.block} for a minute after ten requests in 10 s"
 
 
 def forbidden_pages(case: Case, chance: Random) -> str:
@@ -257,16 +294,24 @@ THEMES = [
     Theme([*REFUSALS, early_outage, later_outage], NOTHING, [vendor_outage]),
     Theme([block_page], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
 ]
+BLOCK_THEMES = [
+    Theme([blocked_exits], NOTHING, NOTHING, ["10"]),
+    Theme([challenged_exits], NOTHING, NOTHING, ["10"]),
+    Theme([challenge_after_ten], NOTHING, NOTHING, ["10"]),
+    Theme([blocked_exits], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
+]
 
 
 def draw(seed: int) -> Case:
     chance = Random(seed)
-    turn, number = divmod(seed, len(THEMES))
-    theme, scheme = THEMES[number], "https" if chance.random() < 0.8 else "http"
+    themes = BLOCK_THEMES if seed in BLOCK_SEEDS else THEMES
+    clients = CLIENTS[:3] if seed < BLOCK_SEEDS.start else CLIENTS
+    turn, number = divmod(seed, len(themes))
+    theme, scheme = themes[number], "https" if chance.random() < 0.8 else "http"
     software = [one for one in answers.SOFTWARE if scheme == "https" or one.no_name.shows_its_author]
     case = Case(
         seed,
-        client=CLIENTS[(turn + number) % len(CLIENTS)],
+        client=clients[(turn + number) % len(clients)],
         pool=chance.choice(theme.pools),
         scheme=scheme,
         page_seconds=chance.uniform(0.2, 0.6),

@@ -65,6 +65,11 @@ class Crawl:
         return sum(url not in site.served or texts.get(url) != text_of(url) for url in site.good)
 
     @property
+    def false_pages(self) -> int:
+        """How often the program has got something else than its page, with a status that looks like a success."""
+        return sum(got.get("status", 400) < 400 and got["text"] != text_of(url) for url, got in self.results.items())
+
+    @property
     def requests(self) -> int:
         """The attempts that have reached the site, or that a proxy has answered."""
         site = self.network.site

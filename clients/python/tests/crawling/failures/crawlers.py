@@ -4,6 +4,8 @@ A crawler prints an empty line when it is ready, and begins when it reads one. I
 page, with what the program got. crawlers.mjs does the same for Node.js.
 """
 
+import asyncio
+import importlib
 import itertools
 import json
 import logging
@@ -69,8 +71,9 @@ def _crawl_with_scrapy(job: dict[str, Any]) -> None:
     process.start()
 
 
-def _crawl_with_requests(job: dict[str, Any]) -> None:
-    from crawl_leases.requests import LeaseSession
+def _crawl_with_threads(job: dict[str, Any]) -> None:
+    """The adapters for requests and curl_cffi are used in the same way."""
+    adapter = importlib.import_module(f"crawl_leases.{job['client']}")
 
     def fetch(url: str) -> None:
         try:
@@ -81,11 +84,33 @@ def _crawl_with_requests(job: dict[str, Any]) -> None:
 
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT, datefmt=TIME_FORMAT)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")
-    with LeaseSession(job["pool"]) as session, ThreadPoolExecutor(THREADS) as threads:
+    with adapter.LeaseSession(job["pool"]) as session, ThreadPoolExecutor(THREADS) as threads:
         _wait_for_start()
         threads.map(fetch, job["urls"])
 
 
+async def _crawl_with_async_curl(job: dict[str, Any]) -> None:
+    from crawl_leases.curl_cffi import AsyncLeaseSession
+
+    async def fetch(url: str) -> None:
+        try:
+            response = await session.get(url, verify=False)
+            _hand_over(url, status=response.status_code, text=response.text)
+        except Exception as error:
+            _hand_over(url, error=repr(error))
+
+    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT, datefmt=TIME_FORMAT)
+    async with AsyncLeaseSession(job["pool"]) as session:
+        _wait_for_start()
+        await asyncio.gather(*map(fetch, job["urls"]))
+
+
 if __name__ == "__main__":
     job = json.loads(Path(sys.argv[1]).read_text())
-    (_crawl_with_requests if job["client"] == "requests" else _crawl_with_scrapy)(job)
+    match job["client"]:
+        case "requests" | "curl_cffi":
+            _crawl_with_threads(job)
+        case "async curl_cffi":
+            asyncio.run(_crawl_with_async_curl(job))
+        case _:
+            _crawl_with_scrapy(job)

@@ -24,7 +24,7 @@ class Finding(NamedTuple):
     is_about_time: bool = False
 
 
-def judge(case: Case, ours: Crawl, round_robin: Crawl) -> list[Finding]:
+def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None = None) -> list[Finding]:
     """Returns what is wrong. The comparison with the last release comes later, because it needs another system."""
     findings = [*_every_case(case, ours, round_robin)]
     if not case.site_traits:
@@ -33,6 +33,8 @@ def judge(case: Case, ours: Crawl, round_robin: Crawl) -> list[Finding]:
         findings += _vendor_outage(case, ours)
     if case.closed:
         findings += _closed_host(case, ours)
+    if case.block:
+        findings += _known_block(case, ours, unblocked)
     if case.is_broad and not case.vendor_outage and ours.seconds > 1.5 * round_robin.seconds:
         findings.append(Finding(f"{ours.seconds / round_robin.seconds:.1f} times the time of round robin", False, True))
     if case.forbidden_share and len(case.site_traits) == 1:
@@ -47,7 +49,8 @@ def _every_case(case: Case, ours: Crawl, round_robin: Crawl) -> Iterator[Finding
     if ours.lost > round_robin.lost:
         yield Finding(f"pages lost: {ours.lost}, more than with round robin")
     elif ours.lost:
-        yield Finding(f"pages lost: {ours.lost}", is_gate=bool(case.vendor_outage or case.outage or case.is_broad))
+        is_gate = bool(case.vendor_outage or case.outage or case.is_broad or case.block)
+        yield Finding(f"pages lost: {ours.lost}", is_gate)
     if ours.was_stopped and not case.closed:
         yield Finding("stopped at the time limit", is_gate=False, is_about_time=True)
     for name, crawl in (("our crawler", ours), ("round robin", round_robin)):
@@ -88,17 +91,30 @@ def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
         yield Finding(f"full speed only {delay:.0f} s after the outage", is_gate=False, is_about_time=True)
 
 
+def _known_block(case: Case, ours: Crawl, unblocked: Crawl | None) -> Iterator[Finding]:
+    site, block = ours.network.site, case.block
+    if any(entry.answer == block for entry in site.log) and block.code not in ours.log and block.title not in ours.log:
+        yield Finding(f"the log does not name {block.code}")
+    # If every exit is blocked, most clients hand over the last response, so that a program can answer it.
+    if ours.false_pages and not case.closed:
+        yield Finding(f"block pages as data: {ours.false_pages}")
+    if unblocked and (speed := unblocked.seconds / ours.seconds) < 0.9:
+        yield Finding(f"{speed:.0%} of the speed through the other exits", is_gate=False, is_about_time=True)
+    if case.rate_limit and case.rate_limit.answer == block and (attempts := len(site.log) / len(site.urls)) > 2:
+        yield Finding(f"{attempts:.2f} attempts a page", is_gate=False)
+
+
 def _closed_host(case: Case, ours: Crawl) -> Iterator[Finding]:
-    site, is_gate = ours.network.site, case.closed != answers.CHALLENGE_429
+    site = ours.network.site
     if ours.was_stopped or ours.seconds > CLOSED_SECONDS:
         text = f"{len(ours.results)} of {len(site.urls)} pages ended in {ours.seconds:.0f} s"
-        yield Finding(text, is_gate, is_about_time=True)
+        yield Finding(text, is_about_time=True)
     # What a proxy has failed to deliver is no attempt at the host.
     if (attempts := len(site.log) / len(site.urls)) > 1.2:
-        yield Finding(f"{attempts:.2f} attempts a page", is_gate and attempts > 2)
+        yield Finding(f"{attempts:.2f} attempts a page", attempts > 2)
     if cooldowns := ours.cooldowns - ours.network.dead:
-        yield Finding(f"{len(cooldowns)} exits in cooldown", is_gate)
+        yield Finding(f"{len(cooldowns)} exits in cooldown")
     if times := ours.demand_times:
         # An AutoScaler may rightly replace dead proxies.
         text = f"demand for a machine between {times[0]:.0f} and {times[-1]:.0f} s"
-        yield Finding(text, is_gate and not case.dead_proxies)
+        yield Finding(text, not case.dead_proxies)

@@ -39,7 +39,7 @@ def text_of(url: str) -> str:
 
 
 def send(writer: asyncio.StreamWriter, answer: Answer, text: str = "", **headers: str) -> None:
-    headers |= {"Content-Type": "text/html", **answer.headers}
+    headers |= answer.headers if answer.body is not None else {"Content-Type": "text/html", **answer.headers}
     _write(writer, f"HTTP/1.1 {answer.status} {answer.reason}", headers, text.encode())
 
 
@@ -68,7 +68,7 @@ class Site:
             return Limit()
         if limit.burst:
             return Bucket(limit.rate, limit.burst)
-        return Window(round(limit.rate * WINDOW_SECONDS), WINDOW_SECONDS)
+        return Window(round(limit.rate * WINDOW_SECONDS), WINDOW_SECONDS, penalty=limit.penalty)
 
     @property
     def now(self) -> float:
@@ -141,4 +141,4 @@ class Site:
                 self.served.setdefault(url, self.now)
                 send(writer, answer, text_of(url))
             else:
-                send(writer, answer, answer.reason)
+                send(writer, answer, answer.reason if answer.body is None else answer.body)
