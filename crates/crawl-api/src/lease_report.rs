@@ -135,7 +135,7 @@ pub struct LeaseReportSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
     /// The name of the block page that this exit has got, such as `aws-waf`. With the result OK, the report only names it.
-    /// RateLimited then counts as a ban, but starts a cooldown only after `pace.evidence.otherExitWorked`.
+    /// RateLimited counts as a ban with it, but starts a cooldown only after `pace.evidence.otherExitWorked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<String>,
 }

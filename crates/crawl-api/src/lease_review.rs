@@ -81,14 +81,14 @@ pub struct LeaseReviewStatus {
     /// minutes. It is missing if a page has come since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_failure: Option<ReportedFailure>,
-    /// The same for a failure of the host of `spec.target`. A subdomain counts unless the host itself works.
+    /// Like `proxyFailure`, but for the host of `spec.target`. A subdomain counts unless the host itself works.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_failure: Option<ReportedFailure>,
-    /// True if they have reported a success for the host in that time. False if they have not, although a lease that keeps
-    /// pace has a proxy.
+    /// Whether this namespace has reported a success for the host in the last ten minutes. It is false only while a lease
+    /// that keeps pace has a proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_has_worked: Option<bool>,
-    /// The block pages that they have reported for the host in that time, with the number of proxies for each name.
+    /// How many proxies have got each block page from the host, as this namespace has reported in the last ten minutes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub blocks: BTreeMap<String, i32>,
 }
