@@ -4,7 +4,7 @@
 
 /// What gets a crawl past a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Helps {
+pub(crate) enum Helps {
     /// Another exit does.
     Exit,
     /// A browser does, and another exit alone rarely does.
@@ -17,18 +17,18 @@ pub enum Helps {
 
 /// A kind of block page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block {
+pub(crate) struct Block {
     /// Its name in logs and reports.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The words that complete "the site answers with".
-    pub title: &'static str,
+    pub(crate) title: &'static str,
     /// What gets a crawl past it.
-    pub helps: Helps,
+    pub(crate) helps: Helps,
 }
 
 impl Block {
     /// Returns the block with this name, if this version knows it.
-    pub fn named(name: &str) -> Option<Self> {
+    pub(crate) fn named(name: &str) -> Option<Self> {
         let mut blocks = SIGNS.iter().map(|sign| sign.block);
         blocks.find(|block| block.name == name)
     }
