@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import curl_cffi
 import pytest
+from conftest import wait_for_async
 from crawling.failures.answers import block_pages
 from crawling.run import crawl, pages
 from crawling.system import kubectl, wait_for
@@ -190,6 +191,18 @@ def test_cancelled_requests_give_their_places_back(shop):
             return await asyncio.wait_for(session.get(shop.https), 60)
 
     assert asyncio.run(main()).ok
+
+
+def test_a_request_fails_if_its_session_is_closed_meanwhile(shop):
+    async def main():
+        async with AsyncLeaseSession("six") as session:
+            request = asyncio.create_task(session.get(shop.http, timeout=None))
+            await wait_for_async("the request", lambda: shop.visits)
+        await request
+
+    shop.delay = 3600
+    with pytest.raises(exceptions.SessionClosed):
+        asyncio.run(main())
 
 
 def test_scrapy_impersonate_gets_all_pages_through_the_leases(shop, tmp_path, monkeypatch):

@@ -71,6 +71,8 @@ class CurlLibrary(Library[Request, Response, T]):
             if number := getattr(error.response, "infos", {}).get(CurlInfo.OS_ERRNO):
                 raise error from OSError(number, os.strerror(number))
             raise
+        # If the session is closed meanwhile, curl_cffi returns what has come so far as if it were the whole response.
+        session._check_session_closed()
         handshakes = response.infos[CurlInfo.NUM_CONNECTS] if request.url.startswith("https:") else 0
         meter.add(FRAMING_BYTES + response.request_size + handshakes * HANDSHAKE_BYTES)
         meter.response(request.method, *self.head(response))
