@@ -2,6 +2,8 @@
 //!
 //! Like a `SubjectAccessReview`, it can only be created: the response has the answer, and nothing is stored.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, Time};
 use kube::CustomResource;
 use schemars::JsonSchema;
@@ -79,6 +81,16 @@ pub struct LeaseReviewStatus {
     /// minutes. It is missing if a page has come since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_failure: Option<ReportedFailure>,
+    /// Like `proxyFailure`, but for the host of `spec.target`. A subdomain counts unless the host itself works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_failure: Option<ReportedFailure>,
+    /// Whether this namespace has reported a success for the host in the last ten minutes. It is false only while a lease
+    /// that keeps pace has a proxy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_has_worked: Option<bool>,
+    /// How many proxies have got each block page from the host, as this namespace has reported in the last ten minutes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub blocks: BTreeMap<String, i32>,
 }
 
 /// Why a lease could not get some proxies.

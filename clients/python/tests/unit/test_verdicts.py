@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases._crawling import crawl, fallback, paced, page, unpaced
+from crawl_leases._crawling import block_news, crawl, fallback, paced, page, unpaced
 from crawl_leases._crawling.crawl import Crawl, wanted_for
 from crawl_leases._crawling.outcome import Outcome, StatusCodes
 from crawl_leases._crawling.page import Page
@@ -29,7 +29,7 @@ class Simulation:
     def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
         """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After, or
         an Outcome."""
-        for module in (crawl, fallback, paced, page, unpaced):
+        for module in (block_news, crawl, fallback, paced, page, unpaced):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
         self.now, self._site, self._pace, self._is_gateway = 0.0, site, pace, is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
@@ -79,7 +79,11 @@ class Simulation:
         status, retry_after = response if isinstance(response, tuple) else (response, None)
         self.requests[path] += 1
         yield LATENCY * random.uniform(0.5, 1.5)
-        return status if isinstance(status, Outcome) else self._codes.read(SITE + path, status, retry_after)
+        if isinstance(status, Outcome):
+            return status
+        if status == 200:
+            return self._codes.read(SITE + path, status, retry_after)  # This is quicker.
+        return self._codes.read_response(SITE + path, status, {"retry-after": retry_after}, None, use.exit)
 
     def _take(self, tried):
         members = [member for member in self._members if member.number not in self.resting]
