@@ -8,7 +8,7 @@ class PagesSpider(scrapy.Spider):
     custom_settings = {
         "DOWNLOADER_MIDDLEWARES": {"crawl_leases.scrapy.LeaseMiddleware": 740},
         "CRAWL_LEASES_POOL": "eu",
-        "CRAWL_LEASES_RAISE_PAGE_REFUSED": True,
+        "CRAWL_LEASES_RAISE_REFUSED": True,
     }
 
     def __init__(self, start):

@@ -40,7 +40,7 @@ export const SIGNS: Sign[] = [
   {"block": {"name": "imperva", "title": "Imperva's block page", "helps": "either"}, "statuses": [200], "header": "", "value": "", "tag": "script", "attribute": "src=\"/_Incapsula_Resource?", "texts": ["</script>\r\n<body>\r\n</body></html>"]},
   {"block": {"name": "perimeterx", "title": "the challenge of HUMAN (PerimeterX)", "helps": "browser"}, "statuses": [307, 403], "header": "", "value": "", "tag": "meta", "attribute": "content=\"px-captcha\"", "texts": []},
   {"block": {"name": "perimeterx", "title": "the challenge of HUMAN (PerimeterX)", "helps": "browser"}, "statuses": [403], "header": "", "value": "", "tag": "div", "attribute": "id=\"px-captcha\"", "texts": []},
-  {"block": {"name": "kasada", "title": "Kasada's challenge", "helps": "browser"}, "statuses": [429], "header": "x-kpsdk-ct", "value": "", "tag": "", "attribute": "", "texts": []},
+  {"block": {"name": "kasada", "title": "Kasada's challenge", "helps": "browser"}, "statuses": [429], "header": "x-kpsdk-ct", "value": "", "tag": "", "attribute": "", "texts": ["KPSDK"]},
   {"block": {"name": "fastly", "title": "Fastly's challenge", "helps": "browser"}, "statuses": [200], "header": "", "value": "", "tag": "", "attribute": "", "texts": ["<title>Client Challenge</title>", "/_fs-ch-"]},
   {"block": {"name": "anubis", "title": "the challenge of Anubis", "helps": "browser"}, "statuses": [200, 401, 403], "header": "", "value": "", "tag": "script", "attribute": "id=\"anubis_challenge\"", "texts": []},
   {"block": {"name": "siteground", "title": "SiteGround's challenge", "helps": "either"}, "statuses": [202], "header": "sg-captcha", "value": "challenge", "tag": "", "attribute": "", "texts": []},

@@ -67,7 +67,7 @@ pub(crate) const SIGNS: &[Sign] = &[
     Sign { block: Block { name: "imperva", title: "Imperva's block page", helps: Helps::Either }, statuses: &[200], header: "", value: "", tag: "script", attribute: "src=\"/_Incapsula_Resource?", texts: &["</script>\r\n<body>\r\n</body></html>"] },
     Sign { block: Block { name: "perimeterx", title: "the challenge of HUMAN (PerimeterX)", helps: Helps::Browser }, statuses: &[307, 403], header: "", value: "", tag: "meta", attribute: "content=\"px-captcha\"", texts: &[] },
     Sign { block: Block { name: "perimeterx", title: "the challenge of HUMAN (PerimeterX)", helps: Helps::Browser }, statuses: &[403], header: "", value: "", tag: "div", attribute: "id=\"px-captcha\"", texts: &[] },
-    Sign { block: Block { name: "kasada", title: "Kasada's challenge", helps: Helps::Browser }, statuses: &[429], header: "x-kpsdk-ct", value: "", tag: "", attribute: "", texts: &[] },
+    Sign { block: Block { name: "kasada", title: "Kasada's challenge", helps: Helps::Browser }, statuses: &[429], header: "x-kpsdk-ct", value: "", tag: "", attribute: "", texts: &["KPSDK"] },
     Sign { block: Block { name: "fastly", title: "Fastly's challenge", helps: Helps::Browser }, statuses: &[200], header: "", value: "", tag: "", attribute: "", texts: &["<title>Client Challenge</title>", "/_fs-ch-"] },
     Sign { block: Block { name: "anubis", title: "the challenge of Anubis", helps: Helps::Browser }, statuses: &[200, 401, 403], header: "", value: "", tag: "script", attribute: "id=\"anubis_challenge\"", texts: &[] },
     Sign { block: Block { name: "siteground", title: "SiteGround's challenge", helps: Helps::Either }, statuses: &[202], header: "sg-captcha", value: "challenge", tag: "", attribute: "", texts: &[] },

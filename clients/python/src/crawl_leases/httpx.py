@@ -7,9 +7,10 @@ with httpx.Client(transport=LeaseTransport("eu")) as client:
 import inspect
 import ssl
 from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import aclosing, closing
 from datetime import timedelta
 from time import monotonic
-from typing import Any, NoReturn, TypeVar, Unpack
+from typing import Any, NoReturn, TypeVar, Unpack, cast
 
 from . import _versions
 
@@ -18,6 +19,7 @@ _versions.require("httpx")
 import httpx
 
 from ._crawling.adapter import Adapter, Library, Options, run_blocking
+from ._crawling.blocks import decompress
 from ._crawling.meter import Meter
 from ._leases.lease_set import Use
 from .errors import ConfigurationError
@@ -67,6 +69,12 @@ def _is_streamed() -> bool:
     return frame is None or bool(frame.f_locals.get("stream", True))
 
 
+def _replay(response: httpx.Response, raw: bytes) -> bytes | None:
+    """Returns the decompressed body. A transport around ours, such as a cache, can still read the raw one."""
+    response.stream = httpx.ByteStream(raw)
+    return decompress(raw, response.headers.get("content-encoding"))
+
+
 class _Httpx(Library[httpx.Request, httpx.Response, T]):
     dialect = "httpx"
     network_errors = (httpx.NetworkError, httpx.TimeoutException, httpx.ProxyError, httpx.RemoteProtocolError)
@@ -107,15 +115,16 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
         _measure(request, response, meter)
         if self._reads_body:
             response.read()
-        response.elapsed = timedelta(seconds=monotonic() - started)
+            response.elapsed = timedelta(seconds=monotonic() - started)
         return response
 
     async def body(self, response: httpx.Response) -> bytes | None:
-        if not response.is_closed and _is_streamed():
+        if self._reads_body:
+            return response.content
+        if _is_streamed():
             return None
-        started, body = monotonic(), response.read()
-        response.elapsed += timedelta(seconds=monotonic() - started)
-        return body
+        with closing(cast(_MeteredStream, response.stream)) as stream:
+            return _replay(response, b"".join(stream))
 
     async def discard(self, response: httpx.Response) -> None:
         response.close()
@@ -134,15 +143,16 @@ class _Async(_Httpx[httpx.AsyncHTTPTransport]):
         _measure(request, response, meter)
         if self._reads_body:
             await response.aread()
-        response.elapsed = timedelta(seconds=monotonic() - started)
+            response.elapsed = timedelta(seconds=monotonic() - started)
         return response
 
     async def body(self, response: httpx.Response) -> bytes | None:
-        if not response.is_closed and _is_streamed():
+        if self._reads_body:
+            return response.content
+        if _is_streamed():
             return None
-        started, body = monotonic(), await response.aread()
-        response.elapsed += timedelta(seconds=monotonic() - started)
-        return body
+        async with aclosing(cast(_MeteredStream, response.stream)) as stream:
+            return _replay(response, b"".join([chunk async for chunk in stream]))
 
     async def discard(self, response: httpx.Response) -> None:
         await response.aclose()

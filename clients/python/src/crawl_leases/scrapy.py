@@ -48,7 +48,7 @@ from ._scrapy.advice import Advice
 from ._scrapy.browser import is_navigation_error, without_actions
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.redirects import Redirects
-from ._scrapy.refused import SETTING, RefusedPages
+from ._scrapy.refused import OWN_BANS_SETTING, SETTING, RefusedPages
 from ._scrapy.slots import Place
 from ._scrapy.targets import Targets, UnusableProxies
 from ._scrapy.waiting import PRIORITY, Waiting
@@ -463,7 +463,8 @@ class LeaseMiddleware:
                 return None
             if self._refused_pages.raises_for(request):
                 raise _IgnoredPage(page.url, outcome.status or 0)
-            log.warning("the spider gets the refused page %s. To call the errback instead, set %s", page.url, SETTING)
+            message = "the spider gets the refused page %s. To call the errback instead, set %s"
+            log.warning(message, page.url, OWN_BANS_SETTING)
         if self._may_have_effect(request, outcome):
             return None
         if outcome.result == Result.ERROR and not (outcome.is_proxy_failure or outcome.no_tunnel):

@@ -160,7 +160,9 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
     block_first(shop, name, len(EXITS))
     blocked = shop.policy
     shop.policy = lambda visit: (200, {}, "User-agent: *") if visit.path == "/robots.txt" else blocked(visit)
-    settings = UNCHANGED | {"CRAWL_LEASES_RAISE_PAGE_REFUSED": raises, "ROBOTSTXT_OBEY": True}
+    settings = UNCHANGED | {"CRAWL_LEASES_RAISE_REFUSED": raises, "ROBOTSTXT_OBEY": True}
+    # The older setting concerns only the spider's own bans.
+    settings["CRAWL_LEASES_RAISE_PAGE_REFUSED"] = True
     run = crawl(tmp_path, pages(shop.https, 200), **settings)
     assert {result["meta"]["lease_block"] for result in run.results.values()} == {name}
     assert len((tmp_path / "results.jsonl").read_text().splitlines()) == 200
@@ -237,6 +239,40 @@ def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
     with client("requests") as fetch:
         assert fetch(shop.https, "POST")[0] == "aws-waf"
         assert all(is_good(fetch(url)) for url in pages(shop.https, 5))
+
+
+@pytest.mark.parametrize(("raises", "marked"), [(False, 2), (True, 0)])
+def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_ignores(raises, marked, shop):
+    cookie = {"Cookie": "visitor=1"}
+    with client("requests", raise_refused=raises) as fetch:
+        assert all(is_good(fetch(url, headers=cookie)) for url in pages(shop.https, 2))
+        block_first(shop, "cloudflare-challenge", 1)
+        results = [is_good(fetch(url, headers=cookie)) for url in pages(shop.https, 6)]
+    assert results == [False] * marked + [True] * (6 - marked)
+
+
+def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
+    cookie = {"Cookie": "user=1"}
+    with client("requests") as fetch:
+        assert is_good(fetch(shop.https, "POST")) and is_good(fetch(shop.https, headers=cookie))
+        block_first(shop, "aws-waf", 1)
+        assert [fetch(url, headers=cookie)[0] for url in pages(shop.https, 5)] == ["aws-waf"] * 5
+    assert len(shop.addresses()) == 1
+
+
+def test_a_transport_around_that_for_httpx_can_still_read_the_raw_body(shop):
+    packed = gzip.compress(b"Hello")
+    shop.page = 200, {"Content-Type": "text/html", "Content-Encoding": "gzip"}, packed
+    stored = []
+
+    class Cache(LeaseTransport):
+        def handle_request(self, request):
+            response = super().handle_request(request)
+            stored.append(b"".join(response.iter_raw()))
+            return httpx.Response(200, headers=response.headers, content=stored[-1])
+
+    with httpx.Client(transport=Cache("six", verify=False)) as session:
+        assert (session.get(shop.https).text, stored) == ("Hello", [packed])
 
 
 @pytest.mark.parametrize("robots", [None, (200, {"Set-Cookie": "visitor=1"}, "")], ids=["challenged", "cookie"])

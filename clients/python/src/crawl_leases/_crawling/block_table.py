@@ -29,7 +29,7 @@ ROWS: list[tuple[str, str, str, list[int], str, str, str, str, list[str]]] = [
     ("imperva", "Imperva's block page", "either", [200], "", "", "script", "src=\"/_Incapsula_Resource?", ["</script>\r\n<body>\r\n</body></html>"]),
     ("perimeterx", "the challenge of HUMAN (PerimeterX)", "browser", [307, 403], "", "", "meta", "content=\"px-captcha\"", []),
     ("perimeterx", "the challenge of HUMAN (PerimeterX)", "browser", [403], "", "", "div", "id=\"px-captcha\"", []),
-    ("kasada", "Kasada's challenge", "browser", [429], "x-kpsdk-ct", "", "", "", []),
+    ("kasada", "Kasada's challenge", "browser", [429], "x-kpsdk-ct", "", "", "", ["KPSDK"]),
     ("fastly", "Fastly's challenge", "browser", [200], "", "", "", "", ["<title>Client Challenge</title>", "/_fs-ch-"]),
     ("anubis", "the challenge of Anubis", "browser", [200, 401, 403], "", "", "script", "id=\"anubis_challenge\"", []),
     ("siteground", "SiteGround's challenge", "either", [202], "sg-captcha", "challenge", "", "", []),

@@ -199,6 +199,9 @@ class Page(PageState[R]):
         self.lacks_control = False
         use.leases.login.has_posted |= method == "POST"
         with self.crawl.lock:
+            is_raised = self.crawl.raise_option is None
+            if outcome.is_challenge and use.has_login and not use.leases.login.count_challenge(is_raised=is_raised):
+                outcome = replace(outcome, is_challenge=False)
             may_be_ban = method in SAFE_METHODS and self.crawl.redirects_to_refusal(outcome)
             evidence = Evidence(outcome, is_last_attempt=not may_retry, redirects_to_refusal=may_be_ban)
             if use.pacer is None and (outcome.result != Result.OK or may_be_ban):

@@ -21,6 +21,8 @@ log = logging.getLogger("crawl_leases")
 PATIENCE, OVERLOAD_PATIENCE = 5.0, MAX_PAUSE
 #: A program that has got a challenge has so many seconds to answer it through the same exit.
 ANSWER_SECONDS = 120.0
+#: A program that has sent no POST, and has got so many challenges without a success, does not answer them.
+IGNORED_CHALLENGES = 2
 
 
 class LoginSign(Enum):
@@ -50,6 +52,7 @@ class Login:
         self._own: tuple[Member, Exit] | None = None
         self._failing_since = math.inf
         self._answers_until = -math.inf
+        self._challenges = 0
 
     @property
     def member(self) -> Member | None:
@@ -61,10 +64,15 @@ class Login:
 
     def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
         if self.member in (None, member):
-            self._own, self._failing_since = (member, exit), math.inf
+            self._own, self._failing_since, self._challenges = (member, exit), math.inf, 0
         if self.sign is not LoginSign.SENT:
             self._was_ignored |= self.sign is LoginSign.POSSIBLE
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
+
+    def count_challenge(self, *, is_raised: bool) -> bool:
+        """Returns whether the crawl stays on its exit for this challenge. The cookies of a mere visitor are no reason."""
+        self._challenges += 1
+        return self.has_posted or not (is_raised or self._challenges > IGNORED_CHALLENGES)
 
     def await_answer(self, member: Member, exit: Exit) -> None:
         """The program gets the challenge of this exit. A pass works like a login, but has no cookie yet."""

@@ -151,14 +151,14 @@ class Handlers:
 
 
 def curl_meta(request: Request, exit: Exit) -> dict[str, Any]:
-    """The keys of `meta` that take a request of scrapy-impersonate through this exit. The spider's own values win."""
+    """The keys of `meta` that take a request of scrapy-impersonate through this exit, beside the spider's own."""
     ours: dict[str, dict[Any, Any]] = {
         # Before 1.7.1, it would send a header Proxy-Authorization on to the site.
         "impersonate_args": {"proxy": Secret(exit.requests["https"])},
         # Without NOPROXY, the variable no_proxy could make the request leave directly.
         "impersonate_curl_options": {"NOPROXY": ""},
     }
-    return {key: values | request.meta.get(key, {}) for key, values in ours.items()}
+    return {key: request.meta.get(key, {}) | values for key, values in ours.items()}
 
 
 def curl_bytes(request: Request, response: Response) -> int:

@@ -16,23 +16,23 @@ from ..errors import PageRefused
 
 log = logging.getLogger("crawl_leases")
 
-SETTING = "CRAWL_LEASES_RAISE_PAGE_REFUSED"
+#: The second setting is older, and concerns only the bans that the spider's own settings describe.
+SETTING, OWN_BANS_SETTING = "CRAWL_LEASES_RAISE_REFUSED", "CRAWL_LEASES_RAISE_PAGE_REFUSED"
 
 
 class RefusedPages:
     def __init__(self, crawler: Crawler) -> None:
         self._crawler = crawler
-        self._setting = None if crawler.settings.get(SETTING) is None else crawler.settings.getbool(SETTING)
+        settings = crawler.settings
+        self.raises_for_blocks = settings.get(SETTING) is not None and settings.getbool(SETTING)
+        chosen = [settings.getbool(name) for name in (OWN_BANS_SETTING, SETTING) if settings.get(name) is not None]
+        self._setting = chosen[0] if chosen else None
         self._has_warned = False
-
-    @property
-    def raises_for_blocks(self) -> bool:
-        return bool(self._setting)
 
     def raises_for_block(self, request: Request, outcome: Outcome) -> bool:
         """A spider from before the table of known blocks may answer challenges, so only the setting keeps them away."""
         if outcome.looks_like_success and request.callback is NO_CALLBACK:
-            return self.raises_for(request)
+            return self.raises_for_blocks or self.raises_for(request)
         return self.raises_for_blocks
 
     def raises_for(self, request: Request) -> bool:
@@ -49,7 +49,7 @@ class RefusedPages:
             log.warning(
                 "refused pages go to the %s, because the spider %s PageRefused. Set %s = %s to make that certain",
                 *(("errback", "uses") if is_used else ("callback", "does not use")),
-                *(SETTING, is_used),
+                *(OWN_BANS_SETTING, is_used),
             )
         return is_used
 
