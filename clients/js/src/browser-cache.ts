@@ -8,10 +8,13 @@ const RESOURCE_TYPES = ["Script", "Stylesheet", "Font", "Image"];
 const SHARE_OF_AGE = 0.1;
 
 type Header = { name: string; value: string };
+type Received = { requestId: string; headers: Record<string, string> };
 
 /** The event `Fetch.requestPaused` of the DevTools protocol. It comes before a request, and again before its response. */
 interface Paused {
   requestId: string;
+  /** The `requestId` of the request's other events. */
+  networkId: string;
   request: { url: string; method: string; headers: Record<string, string> };
   responseStatusCode?: number;
   responseErrorReason?: string;
@@ -20,7 +23,7 @@ interface Paused {
 
 interface DevTools {
   send(method: string, parameters: object): Promise<{ body: string; base64Encoded: boolean }>;
-  on(event: string, listener: (event: Paused) => unknown): unknown;
+  on<Event>(name: string, listener: (event: Event) => unknown): unknown;
 }
 
 /** Puppeteer has the first method, and Playwright the second. */
@@ -50,6 +53,13 @@ export class BrowserCache {
     const tools = await (page.createCDPSession?.() ?? page.context().newCDPSession(page));
     /** The stale files about which the site is being asked, by request. */
     const stale = new Map<string, File>();
+    // Only this event shows the header Set-Cookie.
+    const withCookie = new Set<string>();
+    tools.on("Network.responseReceivedExtraInfo", ({ requestId, headers }: Received) => {
+      if (lowerCase(headers)["set-cookie"]) withCookie.add(requestId);
+    });
+    for (const end of ["Network.loadingFinished", "Network.loadingFailed"])
+      tools.on(end, ({ requestId }: Received) => withCookie.delete(requestId));
     const answer = async (paused: Paused): Promise<[string, object?]> => {
       const { requestId, request, responseStatusCode: status, responseHeaders: headers = [] } = paused;
       const [key, sent, old] = [`${exit()} ${request.url}`, lowerCase(request.headers), stale.get(requestId)];
@@ -72,7 +82,7 @@ export class BrowserCache {
       }
       if (status !== 200 || !mayShare(byName(headers))) return ["continueRequest"];
       const { body, base64Encoded } = await tools.send("Fetch.getResponseBody", { requestId });
-      if (base64Encoded && body.length <= MAX_FILE_BYTES) {
+      if (base64Encoded && body.length <= MAX_FILE_BYTES && !withCookie.has(paused.networkId)) {
         // The body has been decompressed.
         const kept = headers.filter(({ name }) => !/^(content-(encoding|length)|transfer-encoding)$/i.test(name));
         const freshUntil = Date.now() + 1000 * lifetime(byName(headers));
@@ -80,12 +90,13 @@ export class BrowserCache {
       }
       return ["continueRequest"];
     };
-    tools.on("Fetch.requestPaused", async (paused) => {
+    tools.on("Fetch.requestPaused", async (paused: Paused) => {
       // If a transfer breaks off, the browser notices that itself. If the page has left, nobody waits for the answer.
       const [method, fields] = await answer(paused).catch(() => ["continueRequest", {}] as const);
       await tools.send(`Fetch.${method}`, { requestId: paused.requestId, ...fields }).catch(() => {});
     });
     const stages = (resourceType: string) => [{ resourceType }, { resourceType, requestStage: "Response" }];
+    await tools.send("Network.enable", { maxTotalBufferSize: 0, maxResourceBufferSize: 0 });
     await tools.send("Fetch.enable", { patterns: RESOURCE_TYPES.flatMap(stages) });
   }
 
@@ -136,7 +147,7 @@ function mayShare(fields: Fields): boolean {
   const isFile = !/^(text\/html|multipart)/i.test(fields["content-type"] ?? "");
   const isUseful = lifetime(fields) > 0 || Boolean(fields.etag ?? fields["last-modified"]);
   const isLarge = Number(fields["content-length"]) > MAX_FILE_BYTES;
-  return isFile && isUseful && !(isPersonal || fields["set-cookie"] || isLarge);
+  return isFile && isUseful && !(isPersonal || isLarge);
 }
 
 /** For how many more seconds a response is fresh. */

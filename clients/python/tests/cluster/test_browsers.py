@@ -13,7 +13,7 @@ import pytest
 from conftest import REPOSITORY
 from crawling.node import connect
 from crawling.run import crawl, pages
-from crawling.system import cooldowns, objects, wait_for
+from crawling.system import cooldowns, kubectl, objects, wait_for
 from crawling.usage import usage
 from crawling.web import DIRECT, EXITS, PASSWORD
 from cryptography import x509
@@ -29,7 +29,7 @@ from crawl_leases import ConfigurationError, PageRefused, lease
 from crawl_leases._leases import lease_manager
 from crawl_leases.playwright import alease_context, lease_context
 
-#: The figure in docs/benchmarks.md is for 200.
+#: For the figure in docs/benchmarks.md, this variable is 200, and the pages load only one script.
 PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
 BLOCKS = {it["name"]: it for it in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
 #: It is not UTF-8, so a cache that decodes it would change it.
@@ -40,8 +40,12 @@ NODE_CONTEXT = """
     import { leaseContext } from "crawl-leases/playwright";
     import { chromium } from "playwright";
     const browser = await chromium.launch(launchOptions);
-    const page = await (await leaseContext(browser, { raiseRefused: true })).newPage();
-    for (const url of urls) await check(page, await page.goto(url));
+    const tabs = {};
+    for (const url of urls) {
+        const site = new URL(url).hostname;
+        tabs[site] ??= await (await leaseContext(browser, { site, raiseRefused: true })).newPage();
+        await check(tabs[site], await tabs[site].goto(url));
+    }
     await browser.close();"""
 NODE_CRAWLER = f"""{CRAWLEE}
     import {{ PlaywrightCrawler }} from "@crawlee/playwright";
@@ -142,6 +146,7 @@ def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, s
     page.context.close()
     refusals = sum(visit.was_refused for visit in shop.visits if visit.path.startswith("/page"))
     assert (usage(shop)["pages"], usage(shop)["refusals"]) == (3, refusals)
+    assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
 
 
 @pytest.mark.parametrize("pool", ["one", "six"])
@@ -314,6 +319,8 @@ def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node
         "/cookie.js": FOR_A_YEAR | {"Set-Cookie": "seen=1"},
         "/vary.js": FOR_A_YEAR | {"Vary": "Cookie"},
     }
+    if "BROWSER_PAGES" in os.environ:
+        shared, personal = {"/app.js": FOR_A_YEAR}, {}
     share_files(shop, shared | personal)
     check = 'assert.equal(await page.title(), "été");'
     if program is NODE_CRAWLER:
@@ -322,7 +329,7 @@ def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node
     print("downloads:", downloads(shop, "/app.js"))
     for path in shared:
         assert downloads(shop, path) == dict.fromkeys(shop.addresses(), 1), path
-    for path in ["/checked.js", *personal]:
+    for path in (shared | personal).keys() - {"/app.js"}:
         assert len(requests_for(shop, path)) == PAGES, path
     if program is NODE_CRAWLER:
         assert not any("cookie" in visit.headers for visit in shop.visits if visit.path.startswith("/page"))
