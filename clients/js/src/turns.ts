@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Block } from "./block-table.js";
 import { BlockStreaks, warnOfBlock } from "./block-warnings.js";
-import { BLOCK_HEADER, findBlock, type Head, isChallenge, needsBody } from "./blocks.js";
+import { BLOCK_HEADER, findBlock, type Head, isChallenge } from "./blocks.js";
 import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
 import type { Place } from "./places.js";
@@ -130,11 +130,6 @@ export class Turns<R extends { url: string; method: string }> {
   ) {
     checkOptions(options);
     this.forwarder = new Forwarder(options);
-  }
-
-  /** Whether the user's rule or the table of blocks wants to see the body of this response. */
-  needsBody(head: Head): boolean {
-    return Boolean(this.options.rule) || (this.options.knownBlocks !== false && needsBody(head));
   }
 
   findBlock(response: Head & Pick<Reply<unknown>, "body">): Block | undefined {
