@@ -6,6 +6,8 @@ const MAX_FILE_BYTES = MAX_CACHE_BYTES / 8;
 const RESOURCE_TYPES = ["Script", "Stylesheet", "Font", "Image"];
 /** A file that names no lifetime stays fresh for this share of its age, as in browsers (RFC 9111, section 4.2.2). */
 const SHARE_OF_AGE = 0.1;
+/** A stored body has been decompressed, and no other page may get a cookie. */
+const DROPPED_HEADERS = /^(content-(encoding|length)|transfer-encoding|set-cookie)$/i;
 
 type Header = { name: string; value: string };
 type Received = { requestId: string; headers: Record<string, string> };
@@ -83,8 +85,7 @@ export class BrowserCache {
       if (status !== 200 || !mayShare(byName(headers))) return ["continueRequest"];
       const { body, base64Encoded } = await tools.send("Fetch.getResponseBody", { requestId });
       if (base64Encoded && body.length <= MAX_FILE_BYTES && !withCookie.has(paused.networkId)) {
-        // The body has been decompressed.
-        const kept = headers.filter(({ name }) => !/^(content-(encoding|length)|transfer-encoding)$/i.test(name));
+        const kept = headers.filter(({ name }) => !DROPPED_HEADERS.test(name));
         const freshUntil = Date.now() + 1000 * lifetime(byName(headers));
         this.#store(key, { headers: kept, body, freshUntil, variant: variantOf(headers, sent) });
       }

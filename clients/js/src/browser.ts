@@ -55,7 +55,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
       const reply = await read(value);
       const { isGood, block } = turns.judge(reply);
       const isGone = !reply.body && needsBody(reply) && value !== documents.latest;
-      const mayPass = !isGood && (!block || ["browser", "either"].includes(block.helps));
+      const mayPass = !isGood && (block ? ["browser", "either"].includes(block.helps) : !asksToWait(reply));
       const next =
         value && (mayPass || isGone) && reloads < MAX_RELOADS && (await documents.next(value, closed.signal));
       if (!next) {
@@ -106,6 +106,11 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
     if (shown !== url) await goto("about:blank");
     return reply.value && Object.assign(reply.value, { block: reply.block });
   };
+}
+
+/** Many ordinary error pages have a script, but no challenge comes in this way. */
+function asksToWait({ status, headers }: Reply<unknown>): boolean {
+  return [500, 502, 504].includes(status) || "retry-after" in headers;
 }
 
 /** After a reload, waits for what the caller of `goto` has asked for. Puppeteer has no method for that. */

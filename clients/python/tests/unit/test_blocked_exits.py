@@ -7,6 +7,7 @@ import pytest
 from test_verdicts import SITE, pages, simulate  # noqa: F401
 
 from crawl_leases import ConfigurationError
+from crawl_leases._browser.documents import may_pass
 from crawl_leases._crawling.outcome import Outcome, Result, StatusCodes
 from crawl_leases._leases.exit import Exit
 
@@ -109,3 +110,19 @@ def test_pages_wait_for_a_challenge_that_passes_after_a_minute(simulate, caplog,
     crawl = simulate(site).run(pages(300), workers)
     assert (crawl.lost, crawl.resting) == (set(), set())
     assert len(warnings(caplog)) <= 1
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "waits"),
+    [
+        (403, {}, True),
+        (503, {}, True),
+        (429, {"retry-after": "5", "cf-mitigated": "challenge"}, True),
+        (429, {"retry-after": "5"}, False),
+        (502, {}, False),
+        (999, {}, False),
+        (200, {}, False),
+    ],
+)
+def test_a_browser_waits_for_a_reload_only_after_what_may_be_a_challenge(status, headers, waits):
+    assert may_pass(read((status, headers))) == waits

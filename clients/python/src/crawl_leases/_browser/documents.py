@@ -28,8 +28,11 @@ async def result_of(value: Any) -> Any:
 
 def may_pass(outcome: Outcome) -> bool:
     """Whether this is a refusal that the page's own script may end."""
-    helps = BLOCKS[outcome.block].helps if outcome.block else Helps.EITHER
-    return outcome.result != Result.OK and helps in (Helps.BROWSER, Helps.EITHER)
+    if outcome.block:
+        return BLOCKS[outcome.block].helps in (Helps.BROWSER, Helps.EITHER)
+    # Many ordinary error pages have a script, but no challenge comes in this way.
+    asks_to_wait = outcome.status in (500, 502, 504) or outcome.retry_after is not None
+    return outcome.result != Result.OK and not asks_to_wait
 
 
 class Documents:
