@@ -163,8 +163,8 @@ impl Host {
         self.exits.entry(name.to_owned()).or_insert(ExitRecord::NEW)
     }
 
-    /// Counts an attempt or a control request that is not certainly the proxy's failure.
-    pub(crate) fn record(&mut self, attempt: &Attempt, is_new_page: bool) {
+    /// Counts a request that is not certainly the proxy's failure. `tries` are the earlier ones of its page.
+    pub(crate) fn record(&mut self, attempt: &Attempt, tries: u32) {
         let now = attempt.ended;
         if self.exits.len() > MAX_EXITS {
             self.exits.retain(|_, it| now < it.seen_at + MEMORY);
@@ -173,9 +173,12 @@ impl Host {
             self.parallel_at = now;
         }
         (self.last_end, self.dead_hosts) = (now, attempt.dead_hosts);
-        self.attempts = (self.attempts + 1).min(SHARE_ATTEMPTS);
-        self.refused_share +=
-            (f64::from(attempt.is_refusal()) - self.refused_share) / f64::from(self.attempts);
+        // Otherwise a forbidden page would earn more attempts with each one.
+        if tries <= DEFAULT_RETRIES {
+            self.attempts = (self.attempts + 1).min(SHARE_ATTEMPTS);
+            self.refused_share +=
+                (f64::from(attempt.is_refusal()) - self.refused_share) / f64::from(self.attempts);
+        }
         let exit = self.exit_mut(&attempt.exit);
         exit.seen_at = now;
         if attempt.kind == Kind::Ok {
@@ -194,7 +197,7 @@ impl Host {
         if exit.cuts >= IN_A_ROW {
             exit.cut_off_at = now;
         }
-        self.fail(attempt, is_new_page);
+        self.fail(attempt, tries == 0);
     }
 
     fn succeed(&mut self, attempt: &Attempt) {

@@ -20,6 +20,8 @@ const MAX_FORGIVEN: u32 = 10;
 /// Through a gateway, a strike is free while `min(refused_share, MAX_REFUSED_SHARE) ** strikes > BAD_LUCK`.
 const BAD_LUCK: f64 = 1e-4;
 const MAX_REFUSED_SHARE: f64 = 0.9;
+/// Through a gateway, so many failures in a row are worth a control request.
+const GATEWAY_IN_A_ROW: u32 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
@@ -117,7 +119,8 @@ impl Retries {
             return !self.is_confirmed(host, attempt);
         }
         if attempt.is_gateway && !attempt.keeps_exit() {
-            return false;
+            // Forbidden pages alone must not open the circuit breaker, nor be its only probes.
+            return host.streak.failures >= GATEWAY_IN_A_ROW;
         }
         let exit = host.exit(&attempt.exit);
         exit.failures + 1 >= IN_A_ROW || exit.blamed_at > exit.worked_from
@@ -130,7 +133,7 @@ impl Retries {
         lease: &mut LeaseBackoff,
         attempt: &Attempt,
     ) -> Vec<&Attempt> {
-        host.record(attempt, false);
+        host.record(attempt, self.tries);
         host.has_served_page |= !self.is_robots_txt;
         lease.reset();
         let (now, mut blamed) = (attempt.ended, Vec::new());
@@ -215,7 +218,7 @@ impl Retries {
         self.was_blocked = attempt.is_block;
         self.time.add(attempt);
         if attempt.kind != Kind::ProxyError {
-            host.record(attempt, self.tries == 0);
+            host.record(attempt, self.tries);
             let is_slow =
                 attempt.status.is_none() && attempt.ended > attempt.started + SLOW_SECONDS;
             self.tries += if is_slow && attempt.dead_hosts > 0 {
@@ -225,7 +228,7 @@ impl Retries {
             };
         }
         if let Some(control) = control {
-            host.record(control, false);
+            host.record(control, 1);
         }
         if !matches!(
             attempt.kind,

@@ -80,7 +80,7 @@ impl Attempts {
             step.record_success();
             self.fleet.with_backoff(step.lease, LeaseBackoff::reset);
             if !last.is_of_fallback {
-                step.host.lock().rule.record(&step.attempt, false);
+                step.host.lock().rule.record(&step.attempt, 1);
             }
         }
         if last.report.redirect.is_some() {

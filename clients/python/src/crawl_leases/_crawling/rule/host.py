@@ -110,16 +110,18 @@ class Host:
     def exit(self, name: str) -> ExitRecord:
         return self._exits.setdefault(name, ExitRecord())
 
-    def record(self, attempt: Attempt, *, is_new_page: bool = False) -> None:
-        """Counts an attempt or a control request that is not certainly the proxy's failure."""
+    def record(self, attempt: Attempt, tries: int = 1) -> None:
+        """Counts a request that is not certainly the proxy's failure. `tries` are the earlier ones of its page."""
         now = attempt.ended
         if len(self._exits) > MAX_EXITS:
             self._exits = {name: it for name, it in self._exits.items() if now < it.seen_at + MEMORY}
         if attempt.started < self._last_end:
             self.parallel_at = now
         self._last_end, self._dead_hosts = now, attempt.dead_hosts
-        self._attempts = min(self._attempts + 1, SHARE_ATTEMPTS)
-        self.refused_share += (attempt.is_refusal - self.refused_share) / self._attempts
+        # Otherwise a forbidden page would earn more attempts with each one.
+        if tries <= DEFAULT_RETRIES:
+            self._attempts = min(self._attempts + 1, SHARE_ATTEMPTS)
+            self.refused_share += (attempt.is_refusal - self.refused_share) / self._attempts
         exit = self.exit(attempt.exit)
         exit.seen_at = now
         if attempt.kind is Kind.OK:
@@ -131,7 +133,7 @@ class Host:
             exit.cuts = exit.cuts + 1 if attempt.kind is Kind.NO_RESPONSE else 0
         if exit.cuts >= IN_A_ROW:
             exit.cut_off_at = now
-        self._fail(attempt, is_new_page)
+        self._fail(attempt, is_new_page=not tries)
 
     def _succeed(self, attempt: Attempt) -> None:
         if self.is_open:
@@ -141,7 +143,7 @@ class Host:
             self.streak = Streak()
         self.has_worked, self.worked_from = True, max(self.worked_from, attempt.started)
 
-    def _fail(self, attempt: Attempt, is_new_page: bool) -> None:
+    def _fail(self, attempt: Attempt, *, is_new_page: bool) -> None:
         if (last := self.streak.time.last_failure) is not None and attempt.started > last + RETRY_DEADLINE:
             self.streak = Streak()
         streak = self.streak

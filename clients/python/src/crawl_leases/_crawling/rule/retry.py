@@ -19,6 +19,8 @@ ROBOTS_TXT_STRIKES, ROBOTS_TXT_RATE_LIMITED_STRIKES = 2, 3
 MAX_FORGIVEN = 10
 #: Through a gateway, a strike is free while `min(refused_share, MAX_REFUSED_SHARE) ** strikes > BAD_LUCK`.
 BAD_LUCK, MAX_REFUSED_SHARE = 1e-4, 0.9
+#: Through a gateway, so many failures in a row are worth a control request.
+GATEWAY_IN_A_ROW = 16
 
 
 class Owner(StrEnum):
@@ -80,13 +82,14 @@ class Retries:
         if self._is_last_strike(host, attempt):
             return not self._is_confirmed(host, attempt)
         if attempt.is_gateway and not attempt.keeps_exit:
-            return False
+            # Forbidden pages alone must not open the circuit breaker, nor be its only probes.
+            return host.streak.failures >= GATEWAY_IN_A_ROW
         exit = host.exit(attempt.exit)
         return exit.failures + 1 >= IN_A_ROW or exit.blamed_at > exit.worked_from
 
     def succeed(self, host: Host, lease: LeaseBackoff, attempt: Attempt) -> list[Attempt]:
         """The page has come. Returns its strikes that are now reported against their exits."""
-        host.record(attempt)
+        host.record(attempt, self._tries)
         host.has_served_page |= not self._is_robots_txt
         lease.reset()
         now, blamed = attempt.ended, []
@@ -141,7 +144,7 @@ class Retries:
         self._was_blocked = attempt.is_block
         self._time.add(attempt)
         if attempt.kind is not Kind.PROXY_ERROR:
-            host.record(attempt, is_new_page=not self._tries)
+            host.record(attempt, self._tries)
             is_slow = attempt.status is None and attempt.ended > attempt.started + SLOW_SECONDS
             self._tries += 2 if is_slow and attempt.dead_hosts else 1
         if control is not None:
