@@ -126,3 +126,15 @@ def test_the_leases_of_a_process_together_keep_the_ceiling(rates):
     most = max(bisect.bisect(starts, start + 10) - index for index, start in enumerate(starts))
     assert most <= 1.05 * 10 * ceiling + 1
     assert len(starts) >= 0.85 * (now - stopped) * ceiling
+
+
+def test_after_a_pause_a_crawl_sends_one_request_at_a_time_until_one_has_worked():
+    """The first one may be for a forbidden page. If all others followed it at once, the exit would pause again."""
+    keeper = keeper_with(None)
+    keeper.refuse(Refusal(0, 0.5, 429), 0.5)
+    for now in (1.5, 2.5):
+        assert keeper.turn == now
+        keeper.start(now, counts_pages=True)
+    assert keeper.turn == 3.5
+    keeper.succeed(2.5, 2.75)
+    assert keeper.turn <= 2.75

@@ -95,7 +95,7 @@ def short_pauses(monkeypatch):
 def turns(monkeypatch):
     """The times at which requests have taken a turn."""
     times, start = [], Timekeeper.start
-    monkeypatch.setattr(Timekeeper, "start", lambda keeper, now: (times.append(now), start(keeper, now)))
+    monkeypatch.setattr(Timekeeper, "start", lambda it, now, **flags: (times.append(now), start(it, now, **flags)))
     return times
 
 

@@ -103,7 +103,7 @@ class LeaseManager:
         """Waits until a lease that is in use may start one more request. Returns False if its exit pauses instead."""
         if use.pacer is None:
             return True
-        waiting = asyncio.ensure_future(use.pacer.wait_turn(use.host, outwaits_pause=False))
+        waiting = asyncio.ensure_future(use.pacer.wait_turn(use.host, is_control=True))
         try:
             while not (await asyncio.wait([waiting], timeout=TICK_SECONDS))[0]:
                 if gives_up():

@@ -70,7 +70,7 @@ class Login:
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
 
     def count_challenge(self, *, is_raised: bool) -> bool:
-        """Returns whether the crawl stays on its exit for this challenge. The cookies of a mere visitor are no reason."""
+        """Returns whether the crawl keeps its exit for this challenge. A mere visitor's cookies are no reason."""
         self._challenges += 1
         return self.has_posted or not (is_raised or self._challenges > IGNORED_CHALLENGES)
 

@@ -175,9 +175,9 @@ class Timekeeper:
         turn = max(self._last_turn + interval, self.last_sent + (1 - CATCH_UP) * interval, free_at)
         return max(turn, self.granted + interval, self._gate.turn) if pace.under_ceiling else turn
 
-    def start(self, now: float) -> None:
-        """A request takes its turn."""
-        if self.is_doubtful and self._last_turn < self._refused_until:
+    def start(self, now: float, *, counts_pages: bool = False) -> None:
+        """A request takes its turn. A program that counts pages may need a second request to judge the first."""
+        if self.is_doubtful and (counts_pages or self._last_turn < self._refused_until):
             self._probed_until = now + PROBE_SECONDS
         self._last_turn = now
         if self.pace is not None and self.pace.under_ceiling:

@@ -82,18 +82,18 @@ class Pacer:
         """A gateway has no exit that could pause."""
         return self._exit.is_fixed
 
-    async def wait_turn(self, host: str | None = None, *, outwaits_pause: bool = True) -> bool:
-        """Takes the next turn. Returns False if the lease has lost this exit before it came."""
+    async def wait_turn(self, host: str | None = None, *, is_control: bool = False) -> bool:
+        """Takes the next turn. Returns False if the lease loses its exit first, or a control request meets a pause."""
         self.waiting += 1
         try:
             async with self._queue:
                 while not self._has_stopped and (turn := self.turns.turn(host)) > monotonic():
-                    if not outwaits_pause and self.is_pausing(host):
+                    if is_control and self.is_pausing(host):
                         return False
                     self.hold_back(host)
                     await self._wait_for_change(turn)
                 if not self._has_stopped:
-                    self.turns.start(host, monotonic())
+                    self.turns.start(host, monotonic(), counts_pages=is_control)
                 return not self._has_stopped
         finally:
             self.waiting -= 1

@@ -50,9 +50,9 @@ class Turns:
     def turn(self, host: str | None) -> float:
         return max(keeper.turn for keeper in self.binding(host))
 
-    def start(self, host: str | None, now: float) -> None:
+    def start(self, host: str | None, now: float, *, counts_pages: bool = True) -> None:
         for keeper in self.binding(host):
-            keeper.start(now)
+            keeper.start(now, counts_pages=counts_pages)
 
     def hold_back(self, host: str | None, now: float) -> None:
         for keeper in {self.own, self.of(host)}:
