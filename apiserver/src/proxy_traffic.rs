@@ -143,10 +143,10 @@ impl ProxyTraffic {
 
 /// The result under which a report is counted. A block page is no rate limit, although its exit only pauses.
 pub(crate) fn counted_result(report: &LeaseReportSpec) -> ReportResult {
-    match report.result {
-        ReportResult::RateLimited if report.block.is_some() => ReportResult::Banned,
-        result => result,
+    if report.result == ReportResult::RateLimited && report.block.is_some() {
+        return ReportResult::Banned;
     }
+    report.result
 }
 
 /// What a report of one request adds. With `in_traffic`, the holder's sums contain the request, so the report only tells

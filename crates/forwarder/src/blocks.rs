@@ -78,6 +78,10 @@ mod tests {
 
     use super::*;
 
+    #[expect(
+        clippy::unwrap_in_result,
+        reason = "a faulty example must not look like a good page"
+    )]
     fn name_of(page: &Value, padding: usize) -> Option<String> {
         let headers = page["headers"].as_object().unwrap().iter();
         let headers = headers
