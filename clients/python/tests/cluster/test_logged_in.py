@@ -10,7 +10,7 @@ import pytest
 from crawling.logged_in import LIBRARIES, Worker
 from crawling.proxy_sites import apply_site
 from crawling.run import pages
-from crawling.system import administer, cooldowns, objects, wait_for
+from crawling.system import administer, cooldowns, kubectl, objects, wait_for
 from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
@@ -95,6 +95,31 @@ def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
     with Worker("requests", shop.http, "six", retries=1) as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
     assert shop.proxy_errors == count
+
+
+def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):
+    mail, cuts = Mail(shop), iter([ConnectionResetError()] * 2)
+
+    def respond(visit):
+        if visit.path == "/page/3" and (cut := next(cuts, None)):
+            raise cut
+        return mail._respond(visit)
+
+    shop.policy = respond
+    with Worker("requests", shop.https, "six") as worker:
+        assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
+    assert next(cuts, None) is None
+
+
+def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
+    shop.proxy_error = lambda _: 402
+    with LeaseSession("six") as session, ThreadPoolExecutor(1) as thread:
+        page = thread.submit(session.get, shop.http)
+        try:
+            wait_for("the answer", lambda: "answered 402" in kubectl("px", "why", "--pool=six", f"--site={shop.host}"))
+        finally:
+            shop.proxy_error = lambda _: None
+        assert page.result().ok
 
 
 def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):

@@ -144,7 +144,8 @@ class PacedRule(Generic[R]):
     def _keep_login(self, use: Use, outcome: Outcome, decision: Decision) -> Decision:
         """Another exit would get the login form. So a crawl that has logged in stays, unless it may be banned."""
         page = self._page
-        may_recover = outcome.result == Result.ERROR and (decision.owner is not Owner.UNKNOWN or not page.failures)
+        may_be_page = decision.owner is Owner.UNKNOWN and outcome.status is not None and bool(page.failures)
+        may_recover = outcome.result == Result.ERROR and not may_be_page
         has_stayed, page.may_stay = page.may_stay, use.has_login and (outcome.is_overload or may_recover)
         if decision.delay is not None or decision.owner is Owner.PAGE or not (has_stayed and page.may_repeat):
             return decision
@@ -186,7 +187,8 @@ class PacedRule(Generic[R]):
         page.log(verdict, use, outcome, reason, gives_up=decision.delay is None)
         is_reported = is_blocked = False
         if decision.owner is Owner.PROXY:
-            is_reported = use.member.backoff.is_failing
+            # In a crawl with one thread, the page fails long before any lease does.
+            is_reported = use.member.backoff.is_failing or len(page.failures) + 1 >= IN_A_ROW
             if is_reported or outcome.is_proxy_at_fault:
                 message = "requests for %s fail at a proxy, such as %s: %s"
                 page.crawl.warnings.warn(message, page.hostname, use.exit.name, outcome.answer)
