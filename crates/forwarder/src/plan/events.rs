@@ -302,6 +302,7 @@ impl State {
             pace: None,
             is_detour: request.purpose == Purpose::Detour && !serves_all,
             backoff: request.backoff,
+            replaces: request.replaces,
             has_worked: false,
             refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,
@@ -471,6 +472,7 @@ impl State {
             refusal: None,
             wanted_until: now + LINGER,
             backoff: lease.backoff,
+            replaces: Some(id),
             wait: Wait::new(now, None),
         };
         Some(self.add_request(request))

@@ -97,6 +97,8 @@ pub(super) struct Lease {
     pub(super) has_failed: bool,
     /// Only clients that take turns start it and wait for it.
     pub(super) backoff: LeaseBackoff,
+    /// The lease whose backoff it has taken over.
+    pub(super) replaces: Option<LeaseId>,
     /// Whether a page of a turn has come through it.
     pub(super) has_worked: bool,
     /// When a client has reported a refusal, if that was its last report.

@@ -63,6 +63,21 @@ impl State {
         (pause < MAX_PAUSE).then_some(Obstacle::Pause(pause))
     }
 
+    /// A page has come through a lease, which may have given up its exit meanwhile. That ends the backoff of its successor.
+    pub(crate) fn end_inherited_backoff(&mut self, id: LeaseId) {
+        let leases = self
+            .leases
+            .values_mut()
+            .map(|(_, it)| (it.replaces, &mut it.backoff));
+        let requests = self
+            .requests
+            .values_mut()
+            .map(|it| (it.replaces, &mut it.backoff));
+        if let Some((_, backoff)) = leases.chain(requests).find(|it| it.0 == Some(id)) {
+            backoff.reset();
+        }
+    }
+
     pub(crate) fn backoff_mut(&mut self, id: LeaseId) -> Option<&mut LeaseBackoff> {
         Some(&mut self.lease_mut(id)?.backoff)
     }

@@ -81,6 +81,7 @@ pub(super) struct Request {
     pub(super) wanted_until: Duration,
     /// The backoff of the lease that has given up its exit, which goes on with the next one.
     pub(super) backoff: LeaseBackoff,
+    pub(super) replaces: Option<LeaseId>,
     pub(super) wait: Wait,
 }
 

@@ -231,6 +231,7 @@ impl State {
         let has_fallback = choose(self, route, &to, now).is_some();
         let request = Request {
             backoff: LeaseBackoff::default(),
+            replaces: None,
             route: route_id,
             purpose,
             spec: self.build_spec(route, purpose, &to),

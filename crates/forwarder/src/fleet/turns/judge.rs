@@ -32,6 +32,11 @@ impl Attempts {
     pub(super) async fn succeed(&mut self, last: &Reported) {
         self.last_answer = None;
         self.confirm_redirects(last);
+        self.fleet
+            .table
+            .lock()
+            .state
+            .end_inherited_backoff(last.lease);
         let mut blamed = Vec::new();
         for Suspect {
             redirects,

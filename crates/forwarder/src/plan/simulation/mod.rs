@@ -441,3 +441,17 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     assert_eq!(choose(&[own]), other);
     assert!(![own, other].contains(&choose(&[])), "a new page waits");
 }
+
+#[test]
+fn a_page_that_comes_after_its_lease_has_left_the_exit_ends_the_backoff() {
+    let mut world = paced_crawl(true);
+    let (state, now) = (&mut world.forwarders[0].state, world.now);
+    let id = *state.leases.keys().next().unwrap();
+    state.backoff_mut(id).unwrap().fail(now.as_secs_f64());
+    let request = state
+        .record_replacement(id, ProxyLeaseSpec::default(), now)
+        .unwrap();
+    assert_eq!(state.requests[&request].backoff.failures, 1);
+    state.end_inherited_backoff(id);
+    assert_eq!(state.requests[&request].backoff.failures, 0);
+}
