@@ -72,7 +72,8 @@ async fn crawl_until_it_fits(
         }
     };
     let crawl = join_all((0..6).map(|_| work()));
-    timeout(2 * TIMEOUT, crawl).await.unwrap();
+    // Learning the rate takes about a minute, and twice as long on busy cores.
+    timeout(5 * TIMEOUT, crawl).await.unwrap();
     assert_eq!(exits.lock().len(), wanted_exits);
 }
 

@@ -328,7 +328,9 @@ def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node
     run_in_node(program, pages(shop.https, PAGES), check)
     print("downloads:", downloads(shop, "/app.js"))
     for path in shared:
-        assert downloads(shop, path) == dict.fromkeys(shop.addresses(), 1), path
+        # The crawler loads two pages at a time, which may both miss the file.
+        counts, most = downloads(shop, path), 2 if program is NODE_CRAWLER else 1
+        assert set(counts) == set(shop.addresses()) and max(counts.values()) <= most, path
     for path in (shared | personal).keys() - {"/app.js"}:
         assert len(requests_for(shop, path)) == PAGES, path
     if program is NODE_CRAWLER:
