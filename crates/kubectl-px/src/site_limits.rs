@@ -172,7 +172,7 @@ impl SiteLimits {
         let failure = self.proxy_failure.as_ref();
         let failure =
             failure.map(|it| format!("The proxies fail for {}. {}", it.host, quote_answer(it)));
-        // The ProxySite quotes the host, but it is written a little later.
+        // The status of a ProxySite has the host's answer too, but gets it a little later than the review.
         let mut statuses = self.sites.iter().filter_map(|site| site.status.as_ref());
         let is_quoted = statuses.any(|status| !status.failing_hosts.is_empty());
         let of_host = self.host_failure.as_ref().filter(|_| !is_quoted);

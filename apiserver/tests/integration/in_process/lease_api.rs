@@ -704,7 +704,7 @@ async fn an_expired_lease_with_finalizers_is_marked_as_deleted() {
     let mut kept = lease("x", &json!({"ttlSeconds": 60}));
     kept["metadata"]["finalizers"] = json!(["example.com/audit"]);
     server.create(&CRAWLER, &kept).await;
-    // Its minute of retention starts only after the write that ends it, so one step of the clock may come too early.
+    // An expired lease is kept for a minute. That timer starts just after its status is written, so the clock keeps moving.
     let marked = server
         .until("the lease to be marked", async || {
             server.clock.advance(Duration::from_secs(10));

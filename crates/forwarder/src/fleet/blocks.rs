@@ -42,7 +42,7 @@ impl Fleet {
         let mut named = exit.named_blocks.lock();
         named.retain(|_, at| now < *at + NOTICE_INTERVAL);
         let key = (host.to_owned(), block);
-        // A server whose leases name no pool is so old that it would count a success.
+        // Servers before 0.4.0 name no pool in a lease, and would count this report as a success.
         if grant.pool.is_none() || named.contains_key(&key) {
             return;
         }

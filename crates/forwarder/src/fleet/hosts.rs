@@ -25,7 +25,7 @@ pub(super) struct HostRecord {
 /// A record is locked before the table of the fleet, and never after it.
 pub(super) type SharedHost = Arc<Mutex<HostRecord>>;
 
-/// How far a block is known to reach, from the least to the most.
+/// How much of a crawl a block is known to affect. The variants go from the smallest part to the largest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Extent {
     SomeExits,

@@ -111,7 +111,7 @@ pub(crate) struct Host {
     refuses_by_cuts: bool,
     /// When a page last came through a fallback pool.
     pub(super) rescued_at: f64,
-    /// The blocked pages that have failed in the fallback pools since then, and when the next one may try them.
+    /// How many blocked pages have failed in the fallback pools in a row, and when the next one may try them.
     pub(super) blocked_fallbacks: u32,
     next_blocked_fallback: f64,
     /// When several pages last showed that it is overloaded. Strikes through a gateway from before do not count.

@@ -92,7 +92,7 @@ class Host:
         self._refuses_by_cuts = False
         #: When a page last came through a fallback pool.
         self.rescued_at = -math.inf
-        #: The blocked pages that have failed in the fallback pools since then, and when the next one may try them.
+        #: How many blocked pages have failed in the fallback pools in a row, and when the next one may try them.
         self.blocked_fallbacks, self._next_blocked_fallback = 0, -math.inf
         #: When several pages last showed that it is overloaded. Strikes through a gateway from before do not count.
         self.overloaded_at = -math.inf
