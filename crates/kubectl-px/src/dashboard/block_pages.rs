@@ -2,16 +2,13 @@
 
 use crawl_api::site::ProxySite;
 
-use super::problems::Problem;
+use super::problems::{Problem, first_few};
 use super::{count, key};
 use crate::doctor::Level;
 use crate::site_failures::failing_host_verdict;
 
-/// A broad crawl can be blocked by hundreds of hosts, which must not hide other problems.
-const MAX_PROBLEMS: usize = 3;
-
 pub(super) fn problems(sites: &[ProxySite]) -> Vec<Problem> {
-    let mut blocked = sites.iter().flat_map(|site| {
+    let blocked = sites.iter().flat_map(|site| {
         let failures = site.status.iter().flat_map(|status| &status.failing_hosts);
         let failures = failures.filter(|failure| failure.block.is_some());
         failures.map(move |failure| {
@@ -24,12 +21,9 @@ pub(super) fn problems(sites: &[ProxySite]) -> Vec<Problem> {
             problem.view("rates", format!("{namespace}/{name}"))
         })
     });
-    let mut problems: Vec<_> = blocked.by_ref().take(MAX_PROBLEMS).collect();
-    let more = blocked.count();
-    if more > 0 {
+    first_few(blocked, std::convert::identity, |more| {
         let title = format!("Crawlers are blocked by {}", count(more, "more host"));
         let problem = Problem::new(Level::Warn, title, "Every exit gets a block page there.");
-        problems.push(problem.view("rates", ""));
-    }
-    problems
+        problem.view("rates", "")
+    })
 }

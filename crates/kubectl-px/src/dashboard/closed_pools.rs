@@ -4,19 +4,16 @@ use crawl_api::site::{self, ClosedPool, ProxySite};
 use jiff::Timestamp;
 
 use super::leases::Question;
-use super::problems::Problem;
+use super::problems::{Problem, first_few};
 use super::{count, key};
 use crate::doctor::{Level, Remedy};
 use crate::site_limits::describe_closing;
-
-/// A broad crawl can be refused by hundreds of sites, which must not hide other problems.
-const MAX_PROBLEMS: usize = 3;
 
 pub(super) fn problems(sites: &[ProxySite], now: Timestamp) -> Vec<Problem> {
     let statuses = sites
         .iter()
         .filter_map(|site| Some((site, site.status.as_ref()?)));
-    let mut closed = statuses.flat_map(|(site, status)| {
+    let closed = statuses.flat_map(|(site, status)| {
         // After a crawl has ended, no lease comes for the trial, and the pool stays closed at no cost.
         let pools = status.closed_pools.iter().filter(move |pool| {
             status.leases > 0
@@ -27,15 +24,15 @@ pub(super) fn problems(sites: &[ProxySite], now: Timestamp) -> Vec<Problem> {
         });
         pools.map(move |pool| (site, pool))
     });
-    let first = closed.by_ref().take(MAX_PROBLEMS);
-    let mut problems: Vec<_> = first.map(|(site, pool)| problem(site, pool)).collect();
-    let more = closed.count();
-    if more > 0 {
-        let title = format!("Sites refuse a pool in {}", count(more, "more case"));
-        let problem = Problem::new(Level::Warn, title, "Their crawlers use fallback pools.");
-        problems.push(problem.view("rates", ""));
-    }
-    problems
+    first_few(
+        closed,
+        |(site, pool)| problem(site, pool),
+        |more| {
+            let title = format!("Sites refuse a pool in {}", count(more, "more case"));
+            let problem = Problem::new(Level::Warn, title, "Their crawlers use fallback pools.");
+            problem.view("rates", "")
+        },
+    )
 }
 
 fn problem(site: &ProxySite, pool: &ClosedPool) -> Problem {

@@ -37,6 +37,23 @@ pub(super) struct Problem {
     pub(super) why: Option<Question>,
 }
 
+/// A broad crawl can have the same problem with hundreds of sites, which must not hide other problems.
+const MAX_OF_ONE_KIND: usize = 3;
+
+/// Returns a card for each of the first few items, and a summary that gets the number of the others.
+pub(super) fn first_few<T>(
+    mut items: impl Iterator<Item = T>,
+    card: impl FnMut(T) -> Problem,
+    summary: impl FnOnce(usize) -> Problem,
+) -> Vec<Problem> {
+    let mut problems: Vec<_> = items.by_ref().take(MAX_OF_ONE_KIND).map(card).collect();
+    let more = items.count();
+    if more > 0 {
+        problems.push(summary(more));
+    }
+    problems
+}
+
 impl Problem {
     pub(super) fn new(level: Level, title: impl Into<String>, cause: impl Into<String>) -> Self {
         Self {

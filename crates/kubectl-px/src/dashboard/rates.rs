@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use serde::Serialize;
 
 use super::history::MAX_SAMPLES;
-use super::problems::Problem;
+use super::problems::{Problem, first_few};
 use super::{count, key};
 use crate::doctor::Level;
 use crate::site_limits::{self, rounded};
@@ -20,9 +20,6 @@ const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// The server writes the counters only every 2 to 10 seconds, so a shorter average would jump up and down.
 const AVERAGE_OVER: SignedDuration = SignedDuration::from_mins(1);
-
-/// One outdated crawler can escape the ceilings of many sites, which must not hide other problems.
-const MAX_PROBLEMS: usize = 3;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -63,22 +60,19 @@ pub(super) fn rows(sites: &[ProxySite]) -> Vec<RateRow> {
 
 /// The ceilings that some leases escape.
 pub(super) fn problems(sites: &[ProxySite]) -> Vec<Problem> {
-    let mut escaped = sites.iter().filter_map(|site| {
+    let escaped = sites.iter().filter_map(|site| {
         let finding = site_limits::escaped_ceiling(site)?;
         let (namespace, name) = key(site);
         let title = format!("Leases escape the ceiling of {}", site::domain_of(&name));
         Some(Problem::of_finding(title, finding).view("rates", format!("{namespace}/{name}")))
     });
-    let mut problems: Vec<_> = escaped.by_ref().take(MAX_PROBLEMS).collect();
-    let more = escaped.count();
-    if more > 0 {
+    first_few(escaped, std::convert::identity, |more| {
         let title = format!("Leases escape the ceilings of {}", count(more, "more site"));
         let cause = "Their holders keep no pace.";
         let problem = Problem::new(Level::Warn, title, cause);
         let problem = problem.remedy("Upgrade their clients, or switch their pacing on");
-        problems.push(problem.view("rates", "unpaced"));
-    }
-    problems
+        problem.view("rates", "unpaced")
+    })
 }
 
 /// The counters of requests at one time.

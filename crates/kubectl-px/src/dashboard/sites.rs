@@ -10,13 +10,10 @@ use serde::Serialize;
 use super::causes::{Family, Link, Role};
 use super::count;
 use super::leases::Question;
-use super::problems::Problem;
+use super::problems::{Problem, first_few};
 use super::proxies::{ALL_SITES, ProxyRow, Requests, time_left};
 use crate::doctor::{Level, Remedy, Scope};
 use crate::top::OTHER_SITES;
-
-/// A broad crawl can be banned by hundreds of sites, which must not hide other problems.
-const MAX_PROBLEMS: usize = 3;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -79,20 +76,20 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
 
 /// The sites for which more than half of a pool is in cooldown. `rows` has the worst first.
 pub(super) fn problems(rows: &[SiteRow], now: Timestamp) -> Vec<Problem> {
-    let mut blocked = rows.iter().filter(|row| row.in_cooldown > row.exits / 2);
-    let worst = blocked.by_ref().take(MAX_PROBLEMS);
-    let mut problems: Vec<_> = worst.map(|row| row.problem(now)).collect();
-    let more: i32 = blocked.map(|_| 1).sum();
-    if more > 0 {
-        let title = format!(
-            "Most exits of a pool are in cooldown for {}",
-            count(more, "more site")
-        );
-        let problem = Problem::new(Level::Warn, title, "Many sites seem to ban at once.");
-        let problem = problem.remedy("Check what your crawlers take for a ban");
-        problems.push(problem.view("sites", ""));
-    }
-    problems
+    let blocked = rows.iter().filter(|row| row.in_cooldown > row.exits / 2);
+    first_few(
+        blocked,
+        |row| row.problem(now),
+        |more| {
+            let title = format!(
+                "Most exits of a pool are in cooldown for {}",
+                count(more, "more site")
+            );
+            let problem = Problem::new(Level::Warn, title, "Many sites seem to ban at once.");
+            let problem = problem.remedy("Check what your crawlers take for a ban");
+            problem.view("sites", "")
+        },
+    )
 }
 
 impl SiteRow {
