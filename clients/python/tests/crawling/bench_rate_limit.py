@@ -16,7 +16,7 @@ from pathlib import Path
 from subprocess import CalledProcessError
 
 from .bench import RESULTS
-from .endless import ADAPTERS, NODE_LIBRARIES, Crawler
+from .endless import ADAPTERS, NODE_LIBRARIES, THREADS, Crawler
 from .limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
 from .limits import (
     BanningBucket,
@@ -35,13 +35,14 @@ from .limits import (
 from .node import connect
 from .proxy_sites import apply_site, site_status
 from .run import MIDDLEWARE
-from .system import cooldowns, killed, pod, pools, wait_for
+from .system import cooldowns, end_cooldowns, killed, pod, pools, reserve_port, wait_for
 from .usage import usage
-from .web import Site, Web
+from .vendors import CHEAP_LIST, BannedExits, BannedShare, CheapList, UnevenExits
+from .web import PASSWORD, Site, Web
 
 EXITS = [f"127.1.{number // 100}.{101 + number % 100}" for number in range(1000)]
 #: By their number of exits.
-POOLS = {1: "one", 4: "four", 10: "ten", 100: "hundred", 1000: "thousand"}
+POOLS = {1: "one", 4: "four", 10: "ten", 20: "twenty", CHEAP_LIST["good"]: "good", 100: "hundred", 1000: "thousand"}
 GATEWAYS = {
     "rotating": {"mode": "Rotating"},
     "sessions": {"mode": "Session", "session": {"usernameTemplate": "{{username}}-{{session}}"}},
@@ -59,6 +60,7 @@ DEFAULT_CASES = (
     r"|^(unlimited|list-.*)/peer$|^real-.*-(4|10)/scrapy$"
     r"|^tls-.*/(fetch.*|cheerio|crawlee-list)$|^list-.*-100/(fetch|cheerio|crawlee-list)$"
     r"|^(bans|nginx|tls-.*|list-.*)/curl_cffi$"
+    r"|^(next-day-\d+|cheap-list|uneven-100)/peer-timeout$|^gateway-.*/plain$"
 )
 
 
@@ -83,10 +85,17 @@ class Kind:
     has_tls: bool = False
     #: A key of GATEWAYS, if the crawl uses that instead of the exits.
     gateway: str | None = None
+    #: Whether the last exits are dead, as `CHEAP_LIST` says.
+    is_cheap: bool = False
+    tunnel_seconds: float = 0
+    #: The threads of an adapter.
+    threads: int = THREADS
+    #: The name of another case, and the least share of its pages that Scrapy should get.
+    rival: tuple[str, float] | None = None
 
     @property
     def pool(self) -> str:
-        return self.gateway or POOLS[self.exits]
+        return self.gateway or ("cheap-list" if self.is_cheap else POOLS[self.exits])
 
     @property
     def allowed(self) -> float | None:
@@ -180,9 +189,38 @@ KINDS |= {
     ),
     "tls-unlimited": _slow("HTTPS, no limit", Limit, None, 0.75, warm_up=1 / 3),
 }
+#: What vendors sell. A page takes about a second, and all clients send 16 requests at a time.
+_vendor = partial(_slow, rate=0.16, length=3, exits=100, page_seconds=1, threads=16, goals=(0, 1))
+_cheap = partial(_vendor, limit=partial(CheapList, EXITS), length=5, warm_up=0.5)
+KINDS |= {
+    "cheap-good": _cheap("the good proxies of a cheap list", rate=16 / CHEAP_LIST["good"], exits=CHEAP_LIST["good"]),
+    "cheap-list": _cheap("a cheap list", is_cheap=True, rival=("cheap-good/scrapy", 0.85)),
+    "uneven-100": _vendor("100 exits of 0.7 to 1.4 s", partial(UnevenExits, EXITS[:100]), length=5, page_seconds=0.7),
+}
+KINDS |= {
+    f"gateway-{percent}": _vendor(
+        f"residential gateway, {percent} % banned",
+        partial(BannedShare, percent / 100),
+        length=1.5,
+        gateway="rotating",
+        tunnel_seconds=0.8,
+        rival=(f"gateway-{percent}/requests", 0.8),
+    )
+    for percent in (30, 80)
+}
+#: The length is that of the first crawl, which finds the bans.
+NEXT_DAY = {
+    exits: _vendor(
+        f"{banned} of {exits} banned, after the cooldowns",
+        partial(BannedExits, banned, EXITS[:exits]),
+        rate=16 / exits,
+        exits=exits,
+    )
+    for banned, exits in ((13, 20), (90, 100))
+}
 OURS = {"scrapy": "our Scrapy middleware", "requests": "our requests adapter"}
 PEERS = {"peer": "peer", "peer-autothrottle": "peer, AutoThrottle", "peer-ideal": "peer, ideal delay"}
-PEERS |= {"crawlee-list": "Crawlee, its own list"}
+PEERS |= {"peer-timeout": "peer, timeout of 10 s", "plain": "plain Scrapy", "crawlee-list": "Crawlee, its own list"}
 #: Each has a forwarder of its own, whose processor time is not counted.
 FORWARDED = {"fetch": "our `fetch`", "cheerio": "our `CheerioCrawler`", "fetch-no-reports": "undici, no reports"}
 CLIENTS = OURS | {"curl_cffi": "our curl_cffi adapter"} | FORWARDED | PEERS
@@ -228,7 +266,7 @@ class Case:
         return f"{self.site}/{self.client}"
 
     def disturbs(self, other: "Case") -> bool:
-        restarts_server = self.site == "second" and other.client not in PEERS
+        restarts_server = (self.site == "second" or self.site.endswith("-restart")) and other.client not in PEERS
         return restarts_server or self.site.endswith("unlimited")
 
 
@@ -243,6 +281,8 @@ class Bench(Web):
         self.proxies = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]
         self.pools = {name: (self.proxies[:exits], {"maxLeases": 100}) for exits, name in POOLS.items()}
         self.pools |= {name: ([getattr(self, name)], {"maxLeases": 100, "exit": GATEWAYS[name]}) for name in GATEWAYS}
+        self.dead = [f"http://me:{PASSWORD}@127.0.0.1:{reserve_port()}" for _ in range(CHEAP_LIST["dead"])]
+        self.pools["cheap-list"] = self.proxies[: 100 - len(self.dead)] + self.dead, {"maxLeases": 100}
         return self
 
     def one_crawl(self, case: Case) -> Result:
@@ -275,6 +315,26 @@ class Bench(Web):
         result.extras = [("seconds until it is at the learned rate", reached, 5)]
         return result
 
+    def next_day(self, case: Case) -> Result:
+        """Measures a short crawl from one start URL, after the cooldowns of an earlier crawl have ended."""
+        with self._site(case.kind) as (site, limit, url):
+            # The peer remembers nothing of an earlier crawl.
+            if case.client not in PEERS:
+                with self._crawler(case.client, case.kind, f"{url}/first") as crawler:
+                    self._watch(case.kind, limit, [crawler])
+                found = len(cooldowns(site))
+                end_cooldowns(site)
+            if case.site.endswith("-restart"):
+                with killed("lease-apiserver"):
+                    pass
+            with self._crawler(case.client, case.kind, f"{url}/second", ONE_START_URL=True) as crawler:
+                result = self._watch(replace(case.kind, length=case.kind.length / 6), limit, [crawler])
+        refused = next((number for number, hit in enumerate(result.hits) if not hit.was_refused), len(result.hits))
+        result.extras = [("requests until the first page", refused + 1, 1)]
+        if case.client not in PEERS:
+            result.extras.append(("cooldowns after the first crawl", found, None))
+        return result
+
     def under_ceiling(self, case: Case) -> Result:
         with self._site(case.kind) as (site, limit, url), ExitStack() as stack:
             apply_site(site, maxRequestsPerSecond=CEILING)
@@ -291,34 +351,40 @@ class Bench(Web):
     @contextmanager
     def _site(self, kind: Kind) -> Iterator[tuple[Site, Limit, str]]:
         site, limit = self.site(), kind.limit()
-        site.delay = kind.page_seconds
+        site.delay, site.tunnel_delay = kind.page_seconds, kind.tunnel_seconds
         with limit.guarding(site) as url:
             yield site, limit, site.https if kind.has_tls and url == site.http else url
 
     @contextmanager
-    def _crawler(self, client: str, kind: Kind, url: str) -> Iterator[Crawler]:
+    def _crawler(self, client: str, kind: Kind, url: str, **settings: object) -> Iterator[Crawler]:
         library = client if client in (*ADAPTERS, "crawlee-tiers", *NODE_LIBRARIES) else "scrapy"
         with pod() as kubeconfig, ExitStack() as stack:
             if client in FORWARDED:
                 options = {"forwarder": stack.enter_context(connect(kind.pool, kubeconfig=kubeconfig))}
             else:
                 options = self._options(client, kind)
-            yield stack.enter_context(Crawler(library, url, kubeconfig, **options))
+            yield stack.enter_context(Crawler(library, url, kubeconfig, **options, **settings))
 
     def _options(self, client: str, kind: Kind) -> dict[str, object]:
         if client in ADAPTERS:
             # Its users impersonate a browser, which has larger handshakes.
-            return {"pool": kind.pool} | ({"impersonate": "chrome"} if client == "curl_cffi" else {})
+            browser = {"impersonate": "chrome"} if client == "curl_cffi" else {}
+            return {"pool": kind.pool, "threads": kind.threads, **browser}
         if client == "crawlee-list":
             return {"proxyUrls": self.proxies[: kind.exits]}
         if client == "scrapy":
             return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool}
+        if client == "plain":
+            retries = {"RETRY_TIMES": 5, "RETRY_HTTP_CODES": [403]}
+            return {"PROXY": self.pools[kind.pool][0][0], "CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads, **retries}
         middlewares = {
             "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
             "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
         }
         settings: dict[str, object] = {"AUTOTHROTTLE_ENABLED": client == "peer-autothrottle"}
-        settings["ROTATING_PROXY_LIST"] = self.proxies[: kind.exits]
+        settings["ROTATING_PROXY_LIST"] = self.pools[kind.pool][0] if kind.is_cheap else self.proxies[: kind.exits]
+        if client == "peer-timeout":
+            settings["DOWNLOAD_TIMEOUT"] = 10
         if client == "peer-ideal" and kind.rate:
             # The peer chooses exits at random, so it needs many requests in their queues to keep all of them busy.
             delay = 1 / min(kind.rate, kind.later_rate or kind.rate)
@@ -378,11 +444,16 @@ def all_cases() -> Iterator[Case]:
                 else min(100, 16 / kind.page_seconds)
             )
             load = 0.02 + rate * (0.004 if client in (*ADAPTERS, "fetch") else 0.009)
-            if kind.exits >= 100 and client not in PEERS:
+            if kind.exits >= 100 and not kind.gateway and client not in PEERS:
                 load += LARGE_LIST_LOAD
             yield Case(site, client, kind, Bench.one_crawl, load)
     second = Kind("5 a second, second crawl after a restart", KINDS["bans"].limit, 5, 0.5, goals=(0.9, 0.005))
     yield Case("second", "scrapy", second, Bench.second_crawl, 0.5)
+    for exits, kind in NEXT_DAY.items():
+        for client in ("scrapy", "peer-timeout"):
+            yield Case(f"next-day-{exits}", client, kind, Bench.next_day, 0.3)
+        restarted = replace(kind, title=f"{kind.title} and a restart")
+        yield Case(f"next-day-{exits}-restart", "scrapy", restarted, Bench.next_day, 0.3)
     ceiling = Kind(f"no limit, ceiling of {CEILING} a second", Limit, CEILING / Kind.exits, goals=(0.85, 0))
     yield Case("ceiling", "mixed", ceiling, Bench.under_ceiling, 0.3)
 
@@ -419,7 +490,7 @@ def with_pools(bench: Bench, cases: list[Case], cores: float) -> Iterator[tuple[
     """The largest pool comes last, because its health probes would slow down the other cases."""
     largest = [case for case in cases if case.kind.exits == len(EXITS)]
     for part in filter(None, ([case for case in cases if case not in largest], largest)):
-        with pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in part}):
+        with pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in part}, dead=bench.dead):
             yield from side_by_side(bench, part, cores)
 
 
@@ -496,6 +567,8 @@ class Report:
         if case.client == "curl_cffi" and (other := self._results.get(f"{case.site}/requests")):
             least = round(1 - CURL_SHORTFALL * (case.kind.allowed or other.rate) / other.rate, 3)
             yield row("pages a second, against requests", result.rate, other.rate, OURS["requests"], ">=", least)
+        if case.client == "scrapy" and (rival := case.kind.rival) and (other := self._results.get(rival[0])):
+            yield row(f"pages a second, against {rival[0]}", result.rate, other.rate, rival[0], ">=", rival[1])
         yield from (row(name, value, limit, "upper limit", "<=", 1) for name, value, limit in result.extras if limit)
 
 

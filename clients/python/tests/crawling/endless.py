@@ -92,6 +92,7 @@ class Crawler:
 
 
 def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
+    """Two settings are our own: `PROXY` for a crawl without a middleware, and `ONE_START_URL`."""
     from scrapy import Request, Spider
     from scrapy.crawler import AsyncCrawlerProcess
 
@@ -103,14 +104,19 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
         def next_page(self) -> Request:
             # Older pages come first. Otherwise a retry with a lower priority would wait for ever, and never be lost.
             number = next(numbers)
-            return Request(f"{url}/{number}", errback=self.failed, priority=-(number // BACKLOG))
+            meta = {"proxy": settings["PROXY"]} if "PROXY" in settings else {}
+            return Request(f"{url}/{number}", errback=self.failed, priority=-(number // BACKLOG), meta=meta)
 
         async def start(self):
-            for _ in range(max(BACKLOG, self.settings.getint("CONCURRENT_REQUESTS"))):
+            backlog = max(BACKLOG, self.settings.getint("CONCURRENT_REQUESTS"))
+            self.links = backlog if settings.get("ONE_START_URL") else 1
+            for _ in range(1 + backlog - self.links):
                 yield self.next_page()
 
         def parse(self, response):
-            yield self.next_page()
+            links, self.links = self.links, 1
+            for _ in range(links):
+                yield self.next_page()
 
         def failed(self, failure):
             print(repr(failure.value), "for url:", failure.request.url)
@@ -124,7 +130,7 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
 
 def _crawl_with_threads(library: str, url: str, options: dict[str, Any]) -> None:
     adapter = importlib.import_module(f"crawl_leases.{library}")
-    numbers, stopped = itertools.count(), threading.Event()
+    numbers, stopped, threads = itertools.count(), threading.Event(), options.pop("threads", THREADS)
 
     def work() -> None:
         while not stopped.is_set():
@@ -136,7 +142,7 @@ def _crawl_with_threads(library: str, url: str, options: dict[str, Any]) -> None
     signals = {signal.SIGINT, signal.SIGTERM}
     signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     with adapter.LeaseSession(**options) as session:
-        for _ in range(THREADS):
+        for _ in range(threads):
             threading.Thread(target=work, daemon=True).start()
         signal.sigwait(signals)
         stopped.set()

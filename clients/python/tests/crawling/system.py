@@ -84,12 +84,21 @@ def cooldowns(site):
     return {item["spec"]["exitIP"] for item in objects("proxycooldowns") if item["spec"].get("target") == site.host}
 
 
+def end_cooldowns(site):
+    """Lets the cooldowns for the site run out now. Deleting them would also make the server forget the bans."""
+    for item in objects("proxycooldowns"):
+        if item["spec"].get("target") == site.host:
+            item["spec"]["until"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 5))
+            administer("PUT", f"proxycooldowns/{item['metadata']['name']}", item)
+    wait_for("the end of the cooldowns", lambda: not cooldowns(site))
+
+
 @contextmanager
-def pools(web, wanted=None, specs=None):
+def pools(web, wanted=None, specs=None, dead=()):
     """Creates pools. `wanted` has the URLs of the proxies and the spec of the members, by the name of the pool.
 
     By default, `six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a
-    gateway. `specs` has further fields for some pools.
+    gateway. `specs` has further fields for some pools. Nobody waits for the URLs in `dead`.
     """
     session = {"usernameTemplate": "{{username}}-{{session}}"}
     wanted = wanted or {
@@ -99,7 +108,7 @@ def pools(web, wanted=None, specs=None):
         "sessions": ([web.sessions], {"maxLeases": 6, "exit": {"mode": "Session", "session": session}}),
     }
     lists = {name: ({"proxies": "\n".join(urls)}, proxy) for name, (urls, proxy) in wanted.items()}
-    with listed_pools(lists, sum(len(urls) for urls, _ in wanted.values()), specs):
+    with listed_pools(lists, sum(url not in dead for urls, _ in wanted.values() for url in urls), specs):
         yield
 
 

@@ -57,6 +57,10 @@ class Site:
     delay: float = 0
     #: The delay of a refusal, if it is another one.
     refusal_delay: float | None = None
+    #: Gets an exit, and returns the seconds until its request arrives. An OSError cuts the connection.
+    latency: object = lambda exit: 0
+    #: The seconds that a proxy needs to open a tunnel to this site.
+    tunnel_delay: float = 0
     #: By exit: what has passed its tunnels to this site, in both directions.
     bytes: Counter = field(default_factory=Counter)
     visits: list = field(default_factory=list)
@@ -134,9 +138,12 @@ class Web:
         async def serve(reader, writer):
             while True:
                 method, path, headers, body = await _read(reader)
-                status, fields, text = site.respond(
-                    Visit(writer.get_extra_info("peername")[0], method, path, headers, body)
-                )
+                address = writer.get_extra_info("peername")[0]
+                if latency := site.latency(address):
+                    await asyncio.sleep(latency)
+                    if reader.at_eof() or writer.is_closing():
+                        return
+                status, fields, text = site.respond(Visit(address, method, path, headers, body))
                 await asyncio.sleep(site.delay if status < 400 or site.refusal_delay is None else site.refusal_delay)
                 connection = fields.get("Connection") or headers.get("connection", "keep-alive")
                 _respond(writer, status, {**fields, "Connection": connection}, text)
@@ -193,6 +200,7 @@ class Web:
                     address, url.port, local_addr=(exit, 0)
                 )
                 if method == "CONNECT":
+                    await asyncio.sleep(site.tunnel_delay if site else 0)
                     writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
                     counts = site.bytes if site else Counter()
                     await asyncio.gather(_copy(reader, to_site, counts, exit), _copy(from_site, writer, counts, exit))
