@@ -1486,6 +1486,15 @@ spec:
                     maximum: 100.0
                     minimum: 1.0
                     type: integer
+                  healthyIntervalSeconds:
+                    description: >-
+                      A longer time between probes, in seconds, which saves paid traffic. It applies
+                      while the last probe has succeeded and crawlers report no errors. Otherwise, and
+                      by default, intervalSeconds applies.
+                    format: int32
+                    maximum: 86400.0
+                    minimum: 1.0
+                    type: integer
                   intervalSeconds:
                     default: 30
                     description: Time between the starts of two probes, in seconds.
@@ -1530,6 +1539,9 @@ spec:
                 - fieldPath: .timeoutSeconds
                   message: "timeoutSeconds must not exceed intervalSeconds: two probes of one proxy never overlap"
                   rule: self.timeoutSeconds <= self.intervalSeconds
+                - fieldPath: .healthyIntervalSeconds
+                  message: "healthyIntervalSeconds must not be below intervalSeconds: raise it, or leave it out"
+                  rule: "!has(self.healthyIntervalSeconds) || self.healthyIntervalSeconds >= self.intervalSeconds"
               maxLeases:
                 description: >-
                   How many leases the proxy may have at once. With 0 it gets none. The default is
@@ -1675,8 +1687,8 @@ spec:
                 type: integer
               conditions:
                 description: >-
-                  Provisioned, Healthy and Ready. Drained, Withheld, Flapping and
-                  FailureCorrelated are present only while they apply.
+                  Provisioned, Healthy and Ready. Drained, Withheld, Flapping, FailureCorrelated
+                  and PlaceholdersValid are present only while they apply.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1873,6 +1885,12 @@ spec:
                 - Deleting
                 - Failed
                 type: string
+              probeBytes:
+                description: >-
+                  The bytes that an average probe sends and receives through the proxy. Updated
+                  only when it changes a lot.
+                format: int64
+                type: integer
               probeTarget:
                 description: >-
                   Host and port that probes connect to through the proxy. Leases show it in
@@ -2567,6 +2585,15 @@ spec:
                             maximum: 100.0
                             minimum: 1.0
                             type: integer
+                          healthyIntervalSeconds:
+                            description: >-
+                              A longer time between probes, in seconds, which saves paid traffic. It applies
+                              while the last probe has succeeded and crawlers report no errors. Otherwise, and
+                              by default, intervalSeconds applies.
+                            format: int32
+                            maximum: 86400.0
+                            minimum: 1.0
+                            type: integer
                           intervalSeconds:
                             default: 30
                             description: Time between the starts of two probes, in seconds.
@@ -2611,6 +2638,9 @@ spec:
                         - fieldPath: .timeoutSeconds
                           message: "timeoutSeconds must not exceed intervalSeconds: two probes of one proxy never overlap"
                           rule: self.timeoutSeconds <= self.intervalSeconds
+                        - fieldPath: .healthyIntervalSeconds
+                          message: "healthyIntervalSeconds must not be below intervalSeconds: raise it, or leave it out"
+                          rule: "!has(self.healthyIntervalSeconds) || self.healthyIntervalSeconds >= self.intervalSeconds"
                       maxLeases:
                         description: >-
                           How many leases the proxy may have at once. With 0 it gets none. The default is
@@ -3320,6 +3350,10 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxyendpoints]
   verbs: [get, list]
+# With `healthyIntervalSeconds`, it probes a proxy early when crawlers report errors.
+- apiGroups: [leases.crawl.example.com]
+  resources: [proxymetrics]
+  verbs: [list]
 # For pools with `replaceBanned`, it reads which members are banned.
 - apiGroups: [leases.crawl.example.com]
   resources: [leasedemands]

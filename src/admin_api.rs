@@ -188,6 +188,7 @@ fn probe_view(verdict: HealthVerdict) -> ProbeView {
         exit_ip,
         location: _,
         latency,
+        probe_bytes: _,
         since,
         flapping: _,
         correlated_failure: _,

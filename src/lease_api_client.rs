@@ -1,7 +1,7 @@
-//! A client of the lease API. It reads how many leases a proxy has, and when its clients last
-//! reported a success.
+//! A client of the lease API. It reads how many leases a proxy has, when its clients last
+//! reported a success, and how many errors they have reported.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,6 +10,7 @@ use crawl_api::lease_demand::LeaseDemand;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::{ProxyEndpoint, ProxyEndpointStatus};
+use crawl_api::proxy_metrics::ProxyMetrics;
 use jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::api::ListParams;
@@ -203,6 +204,24 @@ impl ClientReports for LeaseApi {
             },
         };
         status.last_success_report_time.map(|time| time.0)
+    }
+
+    async fn errors(&self, namespace: &str) -> HashMap<String, i64> {
+        let metrics: Api<ProxyMetrics> = Api::namespaced(self.client.clone(), namespace);
+        let errors = |it: ProxyMetrics| Some((it.spec.proxy_uid, it.status?.total.errors));
+        let error = match timeout(READ_TIMEOUT, metrics.list(&ListParams::default())).await {
+            Ok(Ok(list)) => return list.into_iter().filter_map(errors).collect(),
+            // Without a lease API, nobody reports anything.
+            Ok(Err(error)) if error.class() == ErrorClass::NotFound => return HashMap::new(),
+            Ok(Err(error)) => runtime_kit::chain(&error).to_string(),
+            Err(_) => timed_out(),
+        };
+        tracing::warn!(
+            namespace,
+            error,
+            "cannot list proxymetrics, so errors of crawlers cause no early probes"
+        );
+        HashMap::new()
     }
 }
 

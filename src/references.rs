@@ -1,6 +1,8 @@
 //! Finds references that can name no object. The released CRDs accept any text in these fields, so conditions report them.
 
+use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::pool::AllowedNamespaces;
+use crawl_api::proxy::ProxySpec;
 use kube::core::Selector;
 use runtime_kit::names;
 
@@ -36,4 +38,13 @@ pub(crate) fn allowed_namespaces_problem(allowed: &AllowedNamespaces) -> Option<
 
 fn describe(field: &str, text: &str, why: &str) -> String {
     format!("{field} has the invalid value {text:?}: {why}")
+}
+
+/// The condition that names an unknown placeholder in the templates of a gateway. The proxy stays in use, because released
+/// versions accept such a template, and so may the vendor.
+pub(crate) fn unknown_placeholder(spec: &ProxySpec) -> Option<ConditionUpdate> {
+    let problem = spec.exit.session.as_ref()?.describe_unknown_placeholder()?;
+    let (type_, reason) = (c::PLACEHOLDERS_VALID, c::REASON_UNKNOWN_PLACEHOLDER);
+    let message = format!("in exit.session, {problem}");
+    Some(ConditionUpdate::new(type_, false, reason, message))
 }

@@ -23,6 +23,10 @@ rules:
 - apiGroups: [leases.crawl.example.com]
   resources: [proxyendpoints]
   verbs: [get, list]
+# With `healthyIntervalSeconds`, it probes a proxy early when crawlers report errors.
+- apiGroups: [leases.crawl.example.com]
+  resources: [proxymetrics]
+  verbs: [list]
 # For pools with `replaceBanned`, it reads which members are banned.
 - apiGroups: [leases.crawl.example.com]
   resources: [leasedemands]

@@ -5,6 +5,7 @@
 //! healthy for a limited time. They never outweigh failures that clients may not notice, such as a
 //! wrong exit IP.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,6 +23,12 @@ pub trait ClientReports: Send + Sync {
     /// When a client last reported successful traffic through the proxy with this UID. `None` if there
     /// is no report or it cannot be read. Returns within seconds.
     async fn last_success(&self, proxy: &ObjectRef<Proxy>, uid: &str) -> Option<Timestamp>;
+
+    /// How many requests have recently got no response through each proxy of a namespace, by its UID. It is empty if that
+    /// cannot be read. Returns within seconds.
+    async fn errors(&self, _namespace: &str) -> HashMap<String, i64> {
+        HashMap::new()
+    }
 }
 
 /// Whether reports can outweigh the probes of one proxy that failed since the last success.

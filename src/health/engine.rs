@@ -24,6 +24,7 @@ use super::monitored_proxies::{MonitoredProxies, VerdictChanges};
 use super::probe::Prober;
 use super::probe_loop::ProbeLoops;
 use super::probe_slots::ProbeSlots;
+use super::rare_probes::ReportedErrors;
 use super::types::{HealthVerdict, MonitoredProxy};
 
 /// Capacity of the channel of [`VerdictChanges`]. A change that finds it full is published later.
@@ -84,6 +85,7 @@ impl Engine {
             prober,
             client_reports,
             connection_limits: ConnectionLimits::default(),
+            reported_errors: ReportedErrors::default(),
             clock,
         };
         let engine = Self {

@@ -62,7 +62,7 @@ struct Pool {
 
 /// The times are those of the monotonic clock.
 struct Member {
-    /// When the last probe ended. Before the first one, it is when the proxy was added.
+    /// When the last probe ended or was skipped. Before the first one, it is when the proxy was added.
     probed_at: Duration,
     refused_at: Option<Duration>,
     /// `None` if single proxies have no series. A scrape shares it, so that it holds the lock only briefly.
@@ -143,6 +143,15 @@ impl ProxyMetrics {
         let mut state = self.shared.state.lock();
         if let Some(member) = state.remove(&self.pool, self.id) {
             self.pool = state.insert(&self.pool.namespace, pool, self.id, member);
+        }
+    }
+
+    /// A proxy that needs no probe does not count as unprobed.
+    pub(super) fn probe_skipped(&self, now: Duration) {
+        let mut state = self.shared.state.lock();
+        let pool = state.pools.get_mut(&self.pool);
+        if let Some(member) = pool.and_then(|pool| pool.members.get_mut(&self.id)) {
+            member.probed_at = now;
         }
     }
 

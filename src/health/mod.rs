@@ -6,7 +6,7 @@
 //!
 //! What happens to a probe, and where:
 //!
-//! 1. `schedule` and `probe_slots` decide when it starts.
+//! 1. `schedule` and `probe_slots` decide when it starts. With `healthyIntervalSeconds`, most are skipped, see `rare_probes`.
 //! 2. `probe` sends a request through the proxy; `probe/assertions` checks the response.
 //! 3. `direct_probe` repeats a failed request without the proxy: has the target failed?
 //! 4. `connection_limits` and `client_reports` decide whether traffic of clients outweighs the failure.
@@ -29,6 +29,7 @@ mod probe;
 mod probe_loop;
 mod probe_outcome;
 mod probe_slots;
+mod rare_probes;
 mod schedule;
 mod secret_users;
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::client_reports::ReportOverride;
 use super::connection_limits::Refusal;
 use super::metrics::{Metrics, ProxyMetrics};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
+use super::rare_probes::{PoolFailures, PoolKey};
 use super::schedule::next_due;
 use super::secret_users::SecretUsers;
 use super::thresholds::{LatencyUpdates, ProbeHistory, ProbeTime, Thresholds};
@@ -43,6 +44,8 @@ pub(super) struct MonitoredProxies {
     /// How many proxies use each Secret. Lock `entries` before you lock this.
     secret_users: Mutex<SecretUsers>,
     latency_updates: Mutex<LatencyUpdates>,
+    /// Lock `entries` before you lock this.
+    pool_failures: Mutex<PoolFailures>,
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
     changes: mpsc::Sender<ObjectRef<Proxy>>,
     pub(super) metrics: Metrics,
@@ -61,6 +64,10 @@ struct Entry {
     /// started before is dropped.
     revision: u64,
     probes_started: usize,
+    /// Until when probes are skipped. It is set while the proxy has `healthyIntervalSeconds` and its last probe has succeeded.
+    skips_until: Option<Duration>,
+    /// The number of errors that crawlers had reported when it was last read.
+    reported_errors: Option<i64>,
     signals: ProbeLoopSignals,
     metrics: ProxyMetrics,
 }
@@ -86,6 +93,8 @@ pub(super) struct FinishedProbe {
     pub(super) outcome: ProbeOutcome,
     pub(super) correlated_failure: Option<CorrelatedFailure>,
     pub(super) ended: ProbeTime,
+    /// What was sent and received through the proxy.
+    pub(super) bytes: u64,
 }
 
 impl Entry {
@@ -107,6 +116,8 @@ impl Entry {
             report_override: ReportOverride::default(),
             revision: 0,
             probes_started: 0,
+            skips_until: None,
+            reported_errors: None,
             signals: ProbeLoopSignals::default(),
             metrics,
             proxy,
@@ -139,7 +150,28 @@ impl Entry {
         };
         self.revision += 1;
         self.probes_started = 0;
+        self.skips_until = None;
         self.signals.changed.notify_one();
+    }
+
+    /// Begins or ends the time without probes, after a probe was recorded.
+    fn plan_skips(&mut self, outcome: &ProbeOutcome, failures: &mut PoolFailures, now: Duration) {
+        let Some(seconds) = self.proxy.health_check.healthy_interval_seconds else {
+            return;
+        };
+        let had_worked = self.skips_until.take().is_some();
+        if outcome.failure().is_none() && self.history.verdict().healthy == Some(true) {
+            self.skips_until = Some(now + Duration::from_secs(seconds.into()));
+            failures.clear(&self.pool_key());
+        } else if had_worked {
+            failures.add(self.pool_key());
+        }
+    }
+
+    /// The proxies of a namespace that have no pool count as one pool.
+    fn pool_key(&self) -> PoolKey {
+        let namespace = self.proxy.proxy.namespace.clone().unwrap_or_default();
+        (namespace, self.pool.clone().unwrap_or_default())
     }
 
     fn is_unhealthy(&self) -> bool {
@@ -153,6 +185,7 @@ impl MonitoredProxies {
             entries: Mutex::default(),
             secret_users: Mutex::default(),
             latency_updates: Mutex::default(),
+            pool_failures: Mutex::default(),
             without_probe_loop: Mutex::default(),
             changes,
             metrics,
@@ -221,6 +254,32 @@ impl MonitoredProxies {
             .is_some_and(|entry| entry.published.healthy == Some(true))
     }
 
+    /// The namespace of the proxy, if only reported errors would be a reason to probe it now.
+    pub(super) fn namespace_if_skipping(&self, uid: &str, now: Duration) -> Option<String> {
+        let entries = self.entries.lock();
+        let entry = entries.get(uid).filter(|it| Some(now) < it.skips_until)?;
+        let pool = entry.pool_key();
+        (!self.pool_failures.lock().suggest_outage(&pool)).then_some(pool.0)
+    }
+
+    /// Skips a probe, and returns when the next one is due. Returns `None` if the proxy has new errors.
+    pub(super) fn skip_probe(
+        &self,
+        uid: &str,
+        errors: Option<i64>,
+        now: Duration,
+    ) -> Option<Duration> {
+        let mut entries = self.entries.lock();
+        let entry = entries.get_mut(uid)?;
+        // Old errors leave the count, so a lower number may hide new ones.
+        let before = std::mem::replace(&mut entry.reported_errors, errors);
+        if errors.is_some() && errors != before {
+            return None;
+        }
+        entry.metrics.probe_skipped(now);
+        Some(next_due(uid, entry.proxy.health_check.interval(), now))
+    }
+
     pub(super) fn start_probe(&self, uid: &str) -> Option<NextProbe> {
         let mut entries = self.entries.lock();
         let entry = entries.get_mut(uid)?;
@@ -277,6 +336,7 @@ impl MonitoredProxies {
             outcome,
             correlated_failure,
             ended,
+            bytes,
         } = probe;
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(uid).filter(|e| e.revision == revision) else {
@@ -299,6 +359,8 @@ impl MonitoredProxies {
         let changed = entry
             .history
             .record(&outcome, url.as_ref(), thresholds, ended);
+        entry.history.record_bytes(&outcome, bytes);
+        entry.plan_skips(&outcome, &mut self.pool_failures.lock(), ended.monotonic);
         if !was_unhealthy && latency.is_some() && entry.history.verdict().latency != latency {
             latency_updates.count(ended.monotonic);
         }

@@ -17,9 +17,10 @@ use super::connection_limits::ConnectionLimits;
 use super::direct_probe::{DirectProber, FailureOrigin};
 use super::geo::ExitLocation;
 use super::monitored_proxies::{FinishedProbe, MonitoredProxies, NextProbe, ProbeLoopSignals};
-use super::probe::Prober;
+use super::probe::{Prober, Traffic};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome, ProbeSuccess};
 use super::probe_slots::ProbeSlots;
+use super::rare_probes::ReportedErrors;
 use super::schedule::next_due;
 use super::thresholds::ProbeTime;
 use super::types::{CorrelatedFailure, MonitoredProxy};
@@ -40,6 +41,7 @@ pub(super) struct ProbeLoops {
     pub(super) direct_prober: DirectProber,
     pub(super) client_reports: Arc<dyn ClientReports>,
     pub(super) connection_limits: ConnectionLimits,
+    pub(super) reported_errors: ReportedErrors,
     pub(super) clock: Arc<dyn Clock>,
 }
 
@@ -82,8 +84,20 @@ impl ProbeLoops {
         next_due(uid, delay, self.clock.elapsed())
     }
 
+    /// Returns when the next probe is due, if `healthyIntervalSeconds` allows to skip this one.
+    async fn try_to_skip(&self, uid: &str) -> Option<Duration> {
+        let now = self.clock.elapsed();
+        let namespace = self.proxies.namespace_if_skipping(uid, now)?;
+        let reports = &*self.client_reports;
+        let errors = self.reported_errors.of(reports, &namespace, uid, now).await;
+        self.proxies.skip_probe(uid, errors, self.clock.elapsed())
+    }
+
     /// Returns when the next probe is due, or `None` if the proxy was removed.
     async fn probe_once(&self, uid: &str, due: Duration) -> Option<Duration> {
+        if let Some(next) = self.try_to_skip(uid).await {
+            return Some(next);
+        }
         let slot = self.slots.acquire(self.proxies.is_healthy(uid)).await;
         let started = self.clock.elapsed();
         let NextProbe {
@@ -96,16 +110,18 @@ impl ProbeLoops {
             .probe_started(started.saturating_sub(due));
         let probe = match self.choose_url(&proxy.health_check, index) {
             Ok(url) => {
-                let result = self.prober.probe(&proxy, &url).await;
+                let traffic = Traffic::default();
+                let result = self.prober.probe(&proxy, &url, traffic.clone()).await;
                 let latency = self.clock.elapsed().saturating_sub(started);
                 drop(slot);
-                Box::pin(self.interpret(&proxy, url, result, latency)).await
+                Box::pin(self.interpret(&proxy, url, result, latency, traffic.bytes())).await
             },
             Err(failure) => FinishedProbe {
                 url: None,
                 outcome: ProbeOutcome::Failed(failure),
                 correlated_failure: None,
                 ended: self.now(),
+                bytes: 0,
             },
         };
         let outcome = probe.outcome.clone();
@@ -128,7 +144,9 @@ impl ProbeLoops {
             ..proxy
         };
         match self.choose_url(&proxy.health_check, index) {
-            Ok(url) => Box::pin(self.prober.probe(&proxy, &url)).await.is_ok(),
+            Ok(url) => Box::pin(self.prober.probe(&proxy, &url, Traffic::default()))
+                .await
+                .is_ok(),
             Err(_) => false,
         }
     }
@@ -149,6 +167,7 @@ impl ProbeLoops {
         url: Url,
         result: Result<ProbeSuccess, ProbeFailure>,
         latency: Duration,
+        bytes: u64,
     ) -> FinishedProbe {
         let check = &proxy.health_check;
         let result = match result {
@@ -191,6 +210,7 @@ impl ProbeLoops {
             outcome,
             correlated_failure,
             ended,
+            bytes,
         }
     }
 

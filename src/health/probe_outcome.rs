@@ -99,7 +99,11 @@ pub(crate) enum ProbeFailure {
     TargetUnreachable(String),
     #[error("the proxy answers CONNECT with {}", .0.quotation)]
     TunnelRefused(Answer),
-    #[error("the certificate received through the proxy is not the target's: {0}")]
+    #[error(
+        "the certificate received through the proxy is not the target's: {0}. If your vendor ends TLS with its own CA \
+         and may read your traffic, give that CA to your crawlers, and to the operator with --probe-ca-file (with make \
+         demo: CA_FILE=FILE)"
+    )]
     TlsIntercepted(String),
     #[error("the TLS handshake with the target failed: {0}")]
     Tls(String),

@@ -30,6 +30,9 @@ const MIN_LATENCY_CHANGE: Duration = Duration::from_millis(20);
 /// The latest probe makes up one part in this many of the average.
 const LATENCY_WEIGHT: u32 = 4;
 
+/// The bytes of a probe in the verdict are updated when they differ by more than this and by more than a quarter.
+const MIN_BYTES_CHANGE: u32 = 200;
+
 /// Message of a proxy without a verdict.
 pub(crate) const UNDECIDED: &str = "waiting for probe results";
 
@@ -114,6 +117,8 @@ pub(crate) struct ProbeHistory {
     check_has_changed: bool,
     average_latency: Option<Duration>,
     latency_updated: Option<Duration>,
+    /// The number and the bytes of the probes that agree with the verdict, since that or the health check last changed.
+    traffic: (u64, u64),
     /// Start of the wait for the first success.
     monitored_since: Timestamp,
     /// When the proxy last became healthy or unhealthy.
@@ -148,6 +153,7 @@ impl ProbeHistory {
             check_has_changed: false,
             average_latency: verdict.latency,
             latency_updated: None,
+            traffic: (0, 0),
             monitored_since: verdict.since,
             last_change: None,
             changes: VecDeque::new(),
@@ -184,6 +190,7 @@ impl ProbeHistory {
         self.refusals_at_limit = 0;
         self.latest_failures = None;
         self.quoted_answer.clear();
+        self.traffic = (0, 0);
         self.message_is_outdated = true;
         self.check_has_changed = true;
     }
@@ -223,6 +230,20 @@ impl ProbeHistory {
             self.verdict.last_probe = Some(at.wall);
         }
         changed
+    }
+
+    /// Adds the bytes of the probe that was just recorded. The mean of all probes settles even if their URLs take turns.
+    pub(crate) fn record_bytes(&mut self, outcome: &ProbeOutcome, bytes: u64) {
+        if self.verdict.healthy != Some(outcome.failure().is_none()) {
+            return;
+        }
+        let (probes, sum) = (self.traffic.0 + 1, self.traffic.1 + bytes);
+        self.traffic = (probes, sum);
+        let mean = u32::try_from(sum / probes).unwrap_or(u32::MAX);
+        let is_outdated = |shown: u32| mean.abs_diff(shown) > MIN_BYTES_CHANGE.max(shown / 4);
+        if self.verdict.probe_bytes.is_none_or(is_outdated) {
+            self.verdict.probe_bytes = Some(mean);
+        }
     }
 
     /// Makes the proxy unhealthy once enough probes in a row have failed.
@@ -441,6 +462,7 @@ impl ProbeHistory {
             self.changes.push_back(at.monotonic);
         }
         self.last_change = Some(at.monotonic);
+        self.traffic = (0, 0);
         self.verdict.healthy = Some(healthy);
         self.verdict.since = at.wall;
     }

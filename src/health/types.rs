@@ -73,6 +73,8 @@ pub struct HealthVerdict {
     pub location: ExitLocation,
     /// Average of the successful probes. Small changes are left out.
     pub latency: Option<Duration>,
+    /// What an average probe sends and receives. Small changes are left out.
+    pub probe_bytes: Option<u32>,
     /// When `healthy` last changed.
     pub since: Timestamp,
     /// Whether `healthy` changes too often. Changes are then published at most once a minute.

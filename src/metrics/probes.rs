@@ -145,7 +145,7 @@ impl ProbeFamilies {
             )?,
             unprobed: describe(
                 "proxy_operator_pool_unprobed_proxies",
-                "Proxies that have not been probed for ten minutes.",
+                "Proxies that have not been probed for ten minutes, unless healthyIntervalSeconds is the cause.",
                 &["namespace", "pool"],
             )?,
         })

@@ -67,6 +67,10 @@ pub(super) fn compute_status(
         },
         None => c::remove(&mut conditions, c::ALLOWED_NAMESPACES_VALID),
     }
+    match references::unknown_placeholder(&pool.spec.template.spec) {
+        Some(invalid) => c::set(&mut conditions, invalid, generation, now),
+        None => c::remove(&mut conditions, c::PLACEHOLDERS_VALID),
+    }
     compute_progress(&conditions, state, &rollout).set(&mut conditions, generation, now);
     ProxyPoolStatus {
         desired_replicas: i32::try_from(state.replicas).unwrap_or(i32::MAX),

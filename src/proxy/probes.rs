@@ -113,6 +113,7 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
             .latency_milliseconds
             .and_then(|latency| u64::try_from(latency).ok())
             .map(Duration::from_millis),
+        probe_bytes: status.probe_bytes.and_then(|bytes| bytes.try_into().ok()),
         since: healthy.last_transition_time.0.max(addressed),
         last_probe: status.last_health_check_time.as_ref().map(|time| time.0),
     })

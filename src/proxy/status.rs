@@ -21,6 +21,7 @@ use super::progress::compute_progress;
 use super::{attempt, cloud_init_errors, instance, object};
 use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
 use crate::providers::{GoneCause, Instance};
+use crate::references;
 
 /// A pass: its input and its result.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +55,7 @@ pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     builder.add_instance_failure();
     builder.set_withheld();
     builder.set_drained();
+    builder.set_placeholders_valid();
     builder.set_flapping_and_correlated();
     builder.set_healthy();
     builder.set_ready();
@@ -521,6 +523,7 @@ impl Builder<'_> {
             exit_ip,
             location: ExitLocation { country, asn },
             latency,
+            probe_bytes,
             since: _,
             flapping: _,
             correlated_failure: _,
@@ -539,6 +542,7 @@ impl Builder<'_> {
         self.status.exit_ip.clone_from(exit_ip);
         self.status.latency_milliseconds =
             latency.map(|latency| i64::try_from(latency.as_millis()).unwrap_or(i64::MAX));
+        self.status.probe_bytes = probe_bytes.map(i64::from);
         self.status.last_health_check_time = last_probe.map(c::api_time);
         self.set(match &observed.cloud_init_error {
             Some(line) => {
@@ -559,7 +563,15 @@ impl Builder<'_> {
         self.status.country = None;
         self.status.asn = None;
         self.status.latency_milliseconds = None;
+        self.status.probe_bytes = None;
         self.status.last_health_check_time = None;
+    }
+
+    fn set_placeholders_valid(&mut self) {
+        match references::unknown_placeholder(&self.pass.proxy.spec) {
+            Some(invalid) => self.set(invalid),
+            None => self.remove(c::PLACEHOLDERS_VALID),
+        }
     }
 
     /// Sets the conditions Flapping and FailureCorrelated. They exist only while they are true.

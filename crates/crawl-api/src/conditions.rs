@@ -36,6 +36,11 @@ pub const SHRINKING: &str = "Shrinking";
 /// go because the list cannot be read.
 pub const LIST_VALID: &str = "ListValid";
 
+/// Of a proxy or a pool. Present and False only while a template in `exit.session` has a placeholder that does not exist.
+pub const PLACEHOLDERS_VALID: &str = "PlaceholdersValid";
+/// The vendor gets the placeholder as it is written. The message names it.
+pub const REASON_UNKNOWN_PLACEHOLDER: &str = "UnknownPlaceholder";
+
 /// Of a pool. Present and False only while a part of `allowedNamespaces` can match no namespace.
 pub const ALLOWED_NAMESPACES_VALID: &str = "AllowedNamespacesValid";
 

@@ -47,7 +47,8 @@ impl Assertions {
         // Skipping the assertion would report a proxy as healthy that may be in the wrong country.
         if self.geoip.is_none() && expect.is_some_and(|expect| expect.country.is_some()) {
             return Err(ProbeFailure::InvalidCheck(
-                "expect.country needs a GeoIP database: the operator's flag --geoip-db is not set"
+                "expect.country needs a GeoIP database, and the operator's flag --geoip-db is not set. Set that \
+                 and --echo-url, or remove expect.country and create one pool for each country"
                     .into(),
             ));
         }

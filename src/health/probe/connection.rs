@@ -1,6 +1,8 @@
 //! TCP and TLS connections to proxies and targets.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::{io, iter};
 
@@ -26,6 +28,21 @@ const MAX_BYTES: usize = 1024 * 1024;
 pub(super) struct LimitedStream {
     stream: TcpStream,
     bytes_left: usize,
+    traffic: Traffic,
+}
+
+/// Counts the bytes of a connection in both directions, which is what vendors charge for. Clones share the count.
+#[derive(Clone, Default)]
+pub(in crate::health) struct Traffic(Arc<AtomicUsize>);
+
+impl Traffic {
+    fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(in crate::health) fn bytes(&self) -> u64 {
+        u64::try_from(self.0.load(Ordering::Relaxed)).unwrap_or_default()
+    }
 }
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -45,6 +62,7 @@ impl AsyncRead for LimitedStream {
         let result = Pin::new(&mut self.stream).poll_read(context, buffer);
         let read = buffer.filled().len() - before;
         self.bytes_left = self.bytes_left.saturating_sub(read);
+        self.traffic.add(read);
         result
     }
 }
@@ -55,7 +73,11 @@ impl AsyncWrite for LimitedStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let result = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if let Poll::Ready(Ok(written)) = result {
+            self.traffic.add(written);
+        }
+        result
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -83,12 +105,14 @@ pub(super) async fn connect(
     host: &str,
     port: u16,
     allowed: Option<&AllowedAddresses>,
+    traffic: Traffic,
 ) -> Result<LimitedStream, ProbeFailure> {
     let is_allowed = |address| allowed.is_none_or(|allowed| allowed.contains(address));
     let stream = proxy_dial::connect_tcp(host, port, is_allowed).await;
     Ok(LimitedStream {
         stream: stream.map_err(|error| dial_failure(error, host))?,
         bytes_left: MAX_BYTES,
+        traffic,
     })
 }
 

@@ -20,6 +20,7 @@ use tokio_rustls::TlsConnector;
 use url::{Host, Url};
 
 use self::assertions::Assertions;
+pub(super) use self::connection::Traffic;
 use self::connection::{BoxedStream, LimitedStream};
 use self::http_client::{RequestForm, Target, TargetResponse};
 use super::allowed_addresses::AllowedAddresses;
@@ -115,6 +116,7 @@ impl Prober {
         &self,
         proxy: &MonitoredProxy,
         url: &Url,
+        traffic: Traffic,
     ) -> Result<ProbeSuccess, ProbeFailure> {
         let (endpoint, check) = (&proxy.endpoint, &proxy.health_check);
         let allowed = (!proxy.managed).then_some(&self.allowed_addresses);
@@ -122,7 +124,7 @@ impl Prober {
         let nonce = nonce.as_deref();
         let mut timeout = self.clock.sleep(check.timeout());
         let stream = tokio::select! {
-            connected = connection::connect(&endpoint.host, endpoint.port, allowed) => connected?,
+            connected = connection::connect(&endpoint.host, endpoint.port, allowed, traffic) => connected?,
             () = &mut timeout => return Err(ProbeFailure::ConnectTimeout),
         };
         let request = Box::pin(self.request_through(stream, proxy, url, nonce));
@@ -181,7 +183,7 @@ impl Prober {
         };
         // Echo targets come from --echo-url, other URLs from users.
         let allowed = nonce.is_none().then_some(&self.allowed_addresses);
-        let stream = connection::connect(&host, target.port(), allowed).await?;
+        let stream = connection::connect(&host, target.port(), allowed, Traffic::default()).await?;
         self.get(Box::new(stream), &target, None).await
     }
 

@@ -19,6 +19,7 @@ pub(super) struct FakeReports {
     last_success: Mutex<Option<Timestamp>>,
     /// These proxies have a time of their own.
     pub(super) by_uid: Mutex<HashMap<String, Timestamp>>,
+    pub(super) errors: Mutex<HashMap<String, i64>>,
     reads: Mutex<usize>,
 }
 
@@ -29,6 +30,10 @@ impl ClientReports for FakeReports {
         *self.reads.lock() += 1;
         let own = self.by_uid.lock().get(uid).copied();
         own.or_else(|| *self.last_success.lock())
+    }
+
+    async fn errors(&self, _: &str) -> HashMap<String, i64> {
+        self.errors.lock().clone()
     }
 }
 

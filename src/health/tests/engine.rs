@@ -121,6 +121,7 @@ fn healthy_verdict() -> HealthVerdict {
         flapping: false,
         correlated_failure: None,
         latency: Some(Duration::from_millis(12)),
+        probe_bytes: None,
         since: jiff::Timestamp::UNIX_EPOCH,
         last_probe: None,
     }

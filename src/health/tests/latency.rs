@@ -22,6 +22,7 @@ fn succeeded(latency: Duration, monotonic: Duration) -> FinishedProbe {
     };
     let wall = Timestamp::UNIX_EPOCH + monotonic;
     FinishedProbe {
+        bytes: 0,
         url: None,
         outcome: ProbeOutcome::Succeeded { success, latency },
         correlated_failure: None,

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kube::runtime::reflector::ObjectRef;
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 use tokio::io::AsyncWriteExt;
@@ -87,7 +88,7 @@ impl Vendor {
         harness.wait_until_idle().await;
         until(async || {
             self.probes_before_restart + harness.ended_probes() == harness.started_probes()
-                && harness.clock.sleepers() == LINES.len()
+                && harness.clock.sleepers() == self.lines.len()
         })
         .await;
     }
@@ -111,6 +112,28 @@ impl Vendor {
                 .insert("busy".into(), reported);
             self.rounds(1).await;
         }
+    }
+
+    /// Healthy lines are then probed every ten intervals.
+    async fn with_rare_probes() -> Self {
+        let mut vendor = Self::new().await;
+        for line in &mut vendor.lines {
+            line.health_check.healthy_interval_seconds = Some(290);
+        }
+        vendor.upsert().await;
+        vendor.rounds(1).await;
+        vendor
+    }
+
+    async fn count_probes(&self, rounds: u32) -> u64 {
+        let before = self.harness.started_probes();
+        self.rounds(rounds).await;
+        self.harness.started_probes() - before
+    }
+
+    fn report_errors(&self, uid: &str, errors: i64) {
+        let reports = &self.harness.reports;
+        reports.errors.lock().insert(uid.into(), errors);
     }
 
     fn answer(&self, status: &'static str) {
@@ -218,4 +241,47 @@ async fn a_line_that_is_really_refused_becomes_unhealthy_while_others_carry_traf
         vendor.rounds_with_traffic(3).await;
         assert_eq!(vendor.healthy(), ["busy", "idle"], "{of_other}");
     }
+}
+
+#[tokio::test]
+async fn healthy_lines_are_probed_rarely_and_once_after_each_change_of_their_errors() {
+    let vendor = Vendor::with_rare_probes().await;
+    assert_eq!(vendor.count_probes(9).await, 0);
+    assert_eq!(vendor.count_probes(1).await, 3);
+    for (errors, probes) in [(2, 1), (2, 0), (1, 1), (0, 0)] {
+        vendor.report_errors("busy", errors);
+        assert_eq!(vendor.count_probes(2).await, probes, "{errors} errors");
+    }
+}
+
+#[tokio::test]
+async fn a_rarely_probed_line_fails_and_recovers_at_the_usual_interval() {
+    let vendor = Vendor::with_rare_probes().await;
+    vendor.answers.lock().insert("busy", USED_UP);
+    vendor.report_errors("busy", 3);
+    assert_eq!(vendor.count_probes(3).await, 3, "the others are spared");
+    assert_eq!(vendor.healthy(), ["idle", "other"]);
+    vendor.answer(WORKS);
+    assert_eq!(vendor.count_probes(3).await, 1);
+    assert_eq!(vendor.healthy(), LINES);
+}
+
+#[tokio::test]
+async fn an_outage_is_found_in_lines_that_no_crawler_has_tried() {
+    let mut vendor = Vendor::with_rare_probes().await;
+    let untried = MonitoredProxy {
+        uid: "untried".into(),
+        proxy: ObjectRef::new("untried").within("crawlers"),
+        ..vendor.lines[0].clone()
+    };
+    vendor.lines.push(untried);
+    vendor.upsert().await;
+    vendor.rounds(1).await;
+    assert_eq!(vendor.verdict("untried").healthy, Some(true));
+    vendor.answer(USED_UP);
+    for uid in LINES {
+        vendor.report_errors(uid, 3);
+    }
+    vendor.rounds(4).await;
+    assert_eq!(vendor.verdict("untried").healthy, Some(false));
 }

@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 #[x_kube(
     validation = Rule::new("self.timeoutSeconds <= self.intervalSeconds")
         .message("timeoutSeconds must not exceed intervalSeconds: two probes of one proxy never overlap")
-        .field_path(".timeoutSeconds")
+        .field_path(".timeoutSeconds"),
+    validation = Rule::new("!has(self.healthyIntervalSeconds) || self.healthyIntervalSeconds >= self.intervalSeconds")
+        .message("healthyIntervalSeconds must not be below intervalSeconds: raise it, or leave it out")
+        .field_path(".healthyIntervalSeconds")
 )]
 pub struct HealthCheck {
     /// URLs to request through the proxy. Each probe requests the next one. They replace probeUrl.
@@ -34,6 +37,11 @@ pub struct HealthCheck {
     #[serde(default = "default_interval")]
     #[schemars(range(min = 1, max = 86_400))]
     pub interval_seconds: u32,
+    /// A longer time between probes, in seconds, which saves paid traffic. It applies while the last probe has succeeded
+    /// and crawlers report no errors. Otherwise, and by default, intervalSeconds applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86_400))]
+    pub healthy_interval_seconds: Option<u32>,
     /// How long one probe may take, in seconds.
     #[serde(default = "default_timeout")]
     #[schemars(range(min = 1, max = 300))]
@@ -120,6 +128,7 @@ impl Default for HealthCheck {
             probes: Vec::new(),
             probe_url: default_probe_url(),
             interval_seconds: default_interval(),
+            healthy_interval_seconds: None,
             timeout_seconds: default_timeout(),
             failure_threshold: default_failure_threshold(),
             success_threshold: default_success_threshold(),

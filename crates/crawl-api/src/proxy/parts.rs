@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::proxy_credentials::Credentials;
+use crate::text::single_line;
 
 /// Whether a proxy has one exit IP or many, and what chooses among them.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -111,6 +112,23 @@ impl ExitSession {
     /// Whether the user name in the Secret is a part of the gateway's user name.
     pub fn needs_username(&self) -> bool {
         self.username_template.contains(USERNAME)
+    }
+
+    /// Names the first placeholder in the templates that does not exist, such as `{{country}}` or `{session}`, and the remedy.
+    pub fn describe_unknown_placeholder(&self) -> Option<String> {
+        let password = self.password_template.as_deref().unwrap_or_default();
+        let templates = [(&*self.username_template, USERNAME), (password, PASSWORD)];
+        templates.into_iter().find_map(|(template, known)| {
+            let text = template.replace(SESSION, "").replace(known, "");
+            let rest = &text[text.find(['{', '}'])?..];
+            let after_name = rest.trim_start_matches(|c| c != '}');
+            let unknown = rest.strip_suffix(after_name.trim_start_matches('}'))?;
+            Some(format!(
+                "{} is no placeholder, so the vendor would get it as it is written. This template can have {known} and \
+                 {SESSION}: write out anything else, and create one pool for each country",
+                single_line(unknown)
+            ))
+        })
     }
 
     /// The user name for the gateway. `username` is the one in the Secret.

@@ -229,8 +229,8 @@ pub struct ProxyStatus {
     /// and removed when another one is added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_failures: Vec<InstanceFailure>,
-    /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping and FailureCorrelated are present only while
-    /// they apply.
+    /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping, FailureCorrelated and PlaceholdersValid are present
+    /// only while they apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -240,6 +240,9 @@ pub struct ProxyStatus {
     /// How long a probe takes, in milliseconds. Updated only when it changes a lot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency_milliseconds: Option<i64>,
+    /// The bytes that an average probe sends and receives through the proxy. Updated only when it changes a lot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_bytes: Option<i64>,
     /// Host and port that probes connect to through the proxy. Leases show it in `status.probeTarget`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe_target: Option<String>,

@@ -393,3 +393,24 @@ fn the_secret_of_generated_credentials_is_named_after_the_proxy() {
         Some("p-proxy-auth")
     );
 }
+
+#[test]
+fn a_placeholder_that_does_not_exist_is_named() {
+    for (template, unknown) in [
+        ("{{username}}-session-{{session}}", None),
+        ("{{username}}-{{country}}-{{session}}", Some("{{country}}")),
+        ("{username}-{{session}}-{city}", Some("{username}")),
+        ("{{ username }}-{{session}}", Some("{{ username }}")),
+        ("{{password}}-{{session}}", Some("{{password}}")),
+        ("{{session}}-{{grün\n", Some(r"{{grün\n")),
+        ("{{session}}}-x", Some("}")),
+    ] {
+        let session = ExitSession {
+            username_template: template.into(),
+            ..ExitSession::default()
+        };
+        let message = session.describe_unknown_placeholder();
+        let named = message.as_ref().and_then(|it| it.split(" is no ").next());
+        assert_eq!(named, unknown, "{template}");
+    }
+}

@@ -1,0 +1,65 @@
+//! Finds the reasons to probe a proxy before its `healthyIntervalSeconds` have passed: crawlers have reported errors, or the
+//! other proxies of its pool have begun to fail.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use super::client_reports::ClientReports;
+
+/// The reported errors of a namespace are read at most this often.
+const ERRORS_MAX_AGE: Duration = Duration::from_secs(10);
+/// If so many proxies of a pool stop working and no probe succeeds in between, their vendor may be down. All must then become
+/// unhealthy quickly, because pages wait for a lease without a limit, but for a failing proxy only for five minutes.
+const PROXIES_FOR_OUTAGE: u32 = 3;
+
+/// The numbers of [`ClientReports::errors`], which all probe loops of a namespace wait for together.
+type SharedErrors = Arc<OnceCell<HashMap<String, i64>>>;
+
+/// For each namespace, when its errors were read, and their numbers.
+#[derive(Default)]
+pub(super) struct ReportedErrors(Mutex<HashMap<String, (Duration, SharedErrors)>>);
+
+impl ReportedErrors {
+    /// The number of recent errors of one proxy, if it has any.
+    pub(super) async fn of(
+        &self,
+        reports: &dyn ClientReports,
+        namespace: &str,
+        uid: &str,
+        now: Duration,
+    ) -> Option<i64> {
+        let shared = {
+            let mut namespaces = self.0.lock();
+            namespaces.retain(|_, (read_at, _)| now < *read_at + ERRORS_MAX_AGE);
+            let entry = namespaces.entry(namespace.to_owned());
+            Arc::clone(&entry.or_insert_with(|| (now, SharedErrors::default())).1)
+        };
+        let errors = shared.get_or_init(|| reports.errors(namespace)).await;
+        errors.get(uid).copied().filter(|errors| *errors > 0)
+    }
+}
+
+/// The namespace and the name of a pool.
+pub(super) type PoolKey = (String, String);
+
+/// How many rarely probed proxies of each pool have failed since its last successful probe.
+#[derive(Default)]
+pub(super) struct PoolFailures(HashMap<PoolKey, u32>);
+
+impl PoolFailures {
+    pub(super) fn add(&mut self, pool: PoolKey) {
+        *self.0.entry(pool).or_default() += 1;
+    }
+
+    pub(super) fn clear(&mut self, pool: &PoolKey) {
+        self.0.remove(pool);
+    }
+
+    pub(super) fn suggest_outage(&self, pool: &PoolKey) -> bool {
+        self.0.get(pool) >= Some(&PROXIES_FOR_OUTAGE)
+    }
+}
