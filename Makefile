@@ -14,7 +14,7 @@ help: ## Show this help
 
 .PHONY: demo
 demo: ## Start the whole system on this machine and show it at work (LIST=proxies.txt: with your proxies; DEMO_PROGRAMS=target/debug: compile nothing)
-	@./hack/demo/$(if $(LIST)$(PRICE_PER_GB)$(PROBE_URL),own-list,demo).sh
+	@./hack/demo/$(if $(LIST)$(GATEWAY)$(PRICE_PER_GB)$(PROBE_URL)$(CA_FILE),own-list,demo).sh
 
 .PHONY: demo-stop
 demo-stop: ## Stop the demo

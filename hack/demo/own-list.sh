@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the system on this machine with the proxies in the file LIST. PRICE_PER_GB, PROBE_URL and DEFAULT_SCHEME are optional.
+# Runs the system on this machine with the proxies in the file LIST. GATEWAY, PRICE_PER_GB, PROBE_URL, DEFAULT_SCHEME and CA_FILE
+# are optional, and keep their values when a later run leaves them out.
 #
 #   own-list.sh         starts what is not running, and creates or updates the pool
 #   own-list.sh stop    stops everything, and keeps the data
@@ -13,6 +14,7 @@ readonly dir=.demo-list programs_dir=.demo-list/bin
 
 # Only the user names proxies here, so they may be in the user's own network.
 readonly own_networks=10.0.0.0/8,100.64.0.0/10,127.0.0.0/8,172.16.0.0/12,192.168.0.0/16,::1/128,fc00::/7
+readonly vendor_ca=$dir/vendor-ca.pem
 
 is_running() {
     (check_processes && has_leader &&
@@ -25,12 +27,18 @@ stop_after_failure() {
     stop_processes
 }
 
+start_own_operator() {
+    local flags=(--allow-proxy-cidrs "$own_networks")
+    [ ! -f "$vendor_ca" ] || flags+=(--probe-ca-file "$vendor_ca")
+    start_leading_operator "${flags[@]}"
+}
+
 start_system() {
     stop_processes
     start_built_control_plane --protect-data
     ensure_namespace crawlers
     kubectl config set-context --current --namespace=crawlers
-    start_leading_operator --allow-proxy-cidrs "$own_networks"
+    start_own_operator
     start_lease_apiserver
 }
 
@@ -48,7 +56,8 @@ END
 
 create_pool() {
     "$bin/kubectl-px" pool create vendor --from-file="$list" ${PRICE_PER_GB:+"--price-per-gb=$PRICE_PER_GB"} \
-        ${PROBE_URL:+"--probe-url=$PROBE_URL"} ${DEFAULT_SCHEME:+"--default-scheme=$DEFAULT_SCHEME"} "$@"
+        ${PROBE_URL:+"--probe-url=$PROBE_URL"} ${DEFAULT_SCHEME:+"--default-scheme=$DEFAULT_SCHEME"} \
+        ${GATEWAY:+"--gateway=$GATEWAY"} "$@"
 }
 
 lock_demos
@@ -66,19 +75,40 @@ if [ ! -f "$list" ] || [ ! -r "$list" ]; then
 fi
 
 require_tools
+ca_file=${CA_FILE:-}
+ca_file=${ca_file/#\~\//$HOME/}
+if [ -n "$ca_file" ] && ! python3 -c 'import ssl, sys; ssl.create_default_context(cafile=sys.argv[1])' "$ca_file" 2>/dev/null; then
+    fail "CA_FILE must name a readable certificate in PEM, which begins with BEGIN CERTIFICATE. A relative path begins in $PWD."
+fi
 mkdir -p "$dir/logs" "$dir/pids"
 chmod 700 "$dir"
 build_programs
 problems=$(create_pool --dry-run=client 2>&1) || fail "${problems#error: }"
+
+has_new_ca=false
+if [ -n "$ca_file" ] && ! cmp -s "$ca_file" "$vendor_ca"; then
+    cp "$ca_file" "$vendor_ca"
+    has_new_ca=true
+fi
 
 if ! is_running; then
     step "Start Kubernetes, the operator and the lease server on loopback"
     trap stop_after_failure EXIT
     start_system >"$dir/logs/setup.log"
     trap - EXIT
+elif "$has_new_ca"; then
+    step "Restart the operator with your vendor's CA"
+    use_control_plane
+    stop_process "$dir/pids/proxy-operator"
+    start_own_operator >>"$dir/logs/setup.log"
 fi
 use_control_plane
 write_env_file
+if "$has_new_ca"; then
+    echo "The probes trust this CA until you delete $vendor_ca and restart the demo. Your crawlers have to trust it too."
+    # An existing pool shows the failures from before until its next probes. If these fail too, the next step says why.
+    kubectl wait --for=condition=Ready --timeout=40s proxypool/vendor -n crawlers >/dev/null 2>&1 || true
+fi
 
 step "Put your proxies into the pool vendor, and test them"
 create_pool --namespace=crawlers || fail "the pool is not ready. Check the list and your vendor account, or add PROBE_URL=https://… with a page that" \
@@ -88,7 +118,7 @@ step "Your turn: docs/your-list.md goes on from here. Add these lines to the set
 cat <<END
     DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
     CRAWL_LEASES_POOL = "vendor"
-    CRAWL_LEASES_RAISE_PAGE_REFUSED = True
+    CRAWL_LEASES_RAISE_REFUSED = True
 
     source $(printf %q "$PWD")/.demo/env    # lets scrapy and kubectl in this shell find the pool
     kubectl px connect --pool vendor    # serves other programs at http://-:x@127.0.0.1:3128

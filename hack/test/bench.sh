@@ -45,6 +45,11 @@ ulimit -n hard
 for bench in "${in_python[@]}"; do
     module=(crawling.bench "$bench" "${ROUNDS:-3}")
     if [ "$bench" = rate-limit ]; then
+        # This case has no crawler, and its 1,000 proxies would disturb the others.
+        if [ "${RATE_LIMIT_BENCH_CASES:-idle-probes}" = idle-probes ]; then
+            "$step" "Benchmark idle-probes" ./hack/lib/with-local-system.sh -m crawling.bench_probes
+            [ -z "${RATE_LIMIT_BENCH_CASES:-}" ] || continue
+        fi
         ./hack/proxy-servers.sh haproxy nginx
         module=(crawling.bench_rate_limit)
     elif [ "$bench" = replicas ]; then

@@ -10,16 +10,18 @@ import base64
 import json
 import os
 import re
+import select
 import shlex
 import shutil
+import socket
 import ssl
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -88,6 +90,26 @@ class Site(BaseHTTPRequestHandler):
         pass
 
 
+class Gateway(BaseHTTPRequestHandler):
+    """A vendor's gateway. A session keeps its exit, and the country chooses the network of the exits."""
+
+    networks = {"de": "127.49.0", "fr": "127.33.0"}
+    #: The vendor ends TLS itself if this is the port of its own server.
+    site_port = 443
+
+    def do_CONNECT(self) -> None:
+        login = base64.b64decode(self.headers["Proxy-Authorization"].split()[1]).decode()
+        parts = re.fullmatch(rf"me(?:-country-(\w+)-session-(\w+))?:{PASSWORD}", login)
+        assert parts, "the login is wrong"
+        exit = f"{self.networks.get(parts[1], '127.9.0')}.{hash(parts[2] or self.client_address) % 250 + 1}"
+        with socket.create_connection(("127.0.0.1", self.site_port), source_address=(exit, 0)) as site:
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            other_end = {site: self.connection, self.connection: site}
+            with suppress(OSError):
+                while data := (ready := select.select(other_end, [], [])[0][0]).recv(65536):
+                    other_end[ready].sendall(data)
+
+
 def run(script: str, *, fails: bool = False) -> str:
     """Returns both outputs, which must never have the password."""
     print(f"$ {script}", flush=True)
@@ -114,10 +136,14 @@ def append(path: Path, text: str) -> None:
     path.write_text(path.read_text() + text)
 
 
-def check_items(output: str) -> None:
+def check_items(output: str, exits: Iterable[str] = EXITS) -> None:
     items = [json.loads(line) for line in output.splitlines() if line.startswith('{"url"')]
     assert len({item["url"] for item in items}) == PAGES
-    assert {item["exit"] for item in items} <= set(EXITS)
+    assert {item["exit"] for item in items} <= set(exits)
+
+
+def addresses(network: str) -> list[str]:
+    return [f"{network}.{number}" for number in range(256)]
 
 
 def warnings() -> list[str]:
@@ -147,20 +173,28 @@ def prepare(home: Path) -> None:
     run(f"(HOME={home}; {copy}); {home}/image/bin/{install}")
 
 
+def start_site(name: str, port: int) -> None:
+    """Its certificate is `~/NAME.crt`."""
+    run(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+        -keyout ~/{name}.key -out ~/{name}.crt \
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{",DNS:".join(HOSTS)}""")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(Path.home() / f"{name}.crt", Path.home() / f"{name}.key")
+    site = ThreadingHTTPServer(("127.0.0.1", port), Site)
+    site.socket = tls.wrap_socket(site.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=site.serve_forever, daemon=True).start()
+
+
 def start_internet(stack: ExitStack) -> None:
     home = Path.home()
     assert home.name.startswith("own-list-"), "only main() may pass --isolated"
     (home / "hosts").write_text(f"127.0.0.1 localhost {' '.join(HOSTS)}\n")
     run(f"""ip link set lo up; ip address add {EXITS[-1]}/32 dev lo
-        mount --bind ~/hosts /etc/hosts; mount -t tmpfs tmpfs /var/run
-        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ~/site.key -out ~/site.crt \
-            -subj /CN=site -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{",DNS:".join(HOSTS)}""")
+        mount --bind ~/hosts /etc/hosts; mount -t tmpfs tmpfs /var/run""")
     os.environ["SSL_CERT_FILE"] = os.environ["CURL_CA_BUNDLE"] = str(home / "site.crt")
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(home / "site.crt", home / "site.key")
-    site = ThreadingHTTPServer(("127.0.0.1", 443), Site)
-    site.socket = tls.wrap_socket(site.socket, server_side=True, do_handshake_on_connect=False)
-    threading.Thread(target=site.serve_forever, daemon=True).start()
+    ThreadingHTTPServer.request_queue_size = 128
+    start_site("site", 443)
+    threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 7777), Gateway).serve_forever, daemon=True).start()
     for address in EXITS:
         config = home / f"{address}.conf"
         config.write_text(f"Listen {address}\nBind {address}\nPort 8888\nConnectPort 443\nBasicAuth me {PASSWORD}\n")
@@ -174,12 +208,14 @@ def bad_input_starts_nothing(_: Blocks) -> None:
     assert "LIST must name" in run(f"{DEMO} LIST=missing.txt", fails=True)
     assert "LIST must name" in run(f"{DEMO} PRICE_PER_GB=4", fails=True)
     assert "price" in run(f"{DEMO} LIST=~/proxies.txt PRICE_PER_GB=cheap", fails=True)
+    assert "{{city}} is no" in run(DEMO + " LIST=~/proxies.txt GATEWAY='{{city}}-{{session}}'", fails=True)
+    assert "CA_FILE must name" in run(f"{DEMO} LIST=~/proxies.txt CA_FILE=~/proxies.txt", fails=True)
     run("test ! -e ~/proxy-operator/.demo-list/cluster")
 
 
 def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
     append(Path("project/settings.py"), blocks.take("DOWNLOADER_MIDDLEWARES"))
-    output = run(blocks.take("make"))
+    output = run(blocks.take(f"{DEMO} LIST=~/proxies.txt PRICE"))
     assert "3 of 3 proxies work" in output
     assert "limited by DOWNLOAD_DELAY" in output
     check_items(Path("pages.jsonl").read_text())
@@ -282,6 +318,35 @@ def a_failed_probe_names_its_url_and_another_url_helps_without_a_restart(_: Bloc
     assert run("cat ~/proxy-operator/.demo-list/pids/*") == pids
 
 
+def one_line_becomes_a_gateway(blocks: Blocks) -> None:
+    (Path.home() / "proxies.txt").write_text(f"127.0.0.1:7777:me:{PASSWORD}\n")
+    assert "GATEWAY=" in run(f"{DEMO} LIST=~/proxies.txt")
+    assert "GATEWAY=" not in run(blocks.take(f"{DEMO} LIST=~/proxies.txt GATEWAY"))
+    append(Path("project/settings.py"), blocks.take("CONCURRENT_REQUESTS"))
+    run(f"{ENV}scrapy crawl shop -L INFO -O pages.jsonl")
+    check_items(Path("pages.jsonl").read_text(), addresses("127.9.0"))
+
+
+def each_country_gets_its_pool(blocks: Blocks) -> None:
+    run(ENV + blocks.take("for country"))
+    check_items(Path("fr.jsonl").read_text(), addresses(Gateway.networks["fr"]))
+    rows = (f"{exit},8888,me,{PASSWORD},{code}\r\n" for exit, code in zip(EXITS, ["DE", "FR", "DE"], strict=True))
+    (Path.home() / "proxies.csv").write_text("ip,port,username,password,country\r\n" + "".join(rows))
+    output = run(ENV + blocks.take("for code"))
+    assert 'ignores these columns: "country"' in output and "2 of 2 proxies" in output and "1 of 1 proxies" in output
+    check_items(Path("de.jsonl").read_text(), EXITS[::2])
+
+
+def a_vendor_with_its_own_ca_gets_a_remedy(_: Blocks) -> None:
+    start_site("vendor", 8444)
+    Gateway.site_port = 8444
+    run(f"{ENV}kubectl delete proxypool vendor --cascade=foreground")
+    assert "CA_FILE=" in run(f"{DEMO} LIST=~/proxies.txt GATEWAY=rotating", fails=True)
+    assert "1 of 1 proxies work" in run(f"{DEMO} LIST=~/proxies.txt CA_FILE=~/vendor.crt")
+    run(f"""{ENV}python3 -c 'from crawl_leases.requests import LeaseSession
+LeaseSession("vendor").get("https://shop.example.com/", verify="{Path.home()}/vendor.crt").raise_for_status()'""")
+
+
 STEPS: list[Callable[[Blocks], None]] = [
     bad_input_starts_nothing,
     the_spider_and_curl_use_the_list,
@@ -293,6 +358,9 @@ STEPS: list[Callable[[Blocks], None]] = [
     the_job_crawls_with_its_service_account,
     the_commands_for_open_crawls_work,
     a_failed_probe_names_its_url_and_another_url_helps_without_a_restart,
+    one_line_becomes_a_gateway,
+    each_country_gets_its_pool,
+    a_vendor_with_its_own_ca_gets_a_remedy,
 ]
 
 

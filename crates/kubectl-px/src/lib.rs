@@ -17,6 +17,7 @@ mod lease;
 mod listing;
 mod pool_create;
 mod pool_flags;
+mod probe_cost;
 mod resume;
 mod secret_bindings;
 mod selection;

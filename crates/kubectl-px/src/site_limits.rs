@@ -188,6 +188,10 @@ impl SiteLimits {
         }
     }
 
+    pub(crate) fn has_limit_for_each_exit(&self) -> bool {
+        limit(&self.sites) == Some(RateLimit::SitePerExit)
+    }
+
     /// The remedy that replaces [`Reason::remedy`] where that would advise more proxies or slots in vain.
     pub(crate) fn remedy(&self, reason: Reason) -> Option<&'static str> {
         let asks_for_more = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;

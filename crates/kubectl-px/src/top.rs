@@ -8,16 +8,23 @@ use std::process::ExitCode;
 
 use crawl_api::lease::PoolRef;
 use crawl_api::names::LABEL_POOL;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
 use crawl_api::proxy_metrics::{ProxyMetrics, RequestTotals};
 use crawl_api::target;
-use kube::ResourceExt;
 use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+use runtime_kit::decode::RawObject;
 
+pub(crate) use self::daily::decimal_bytes;
+pub(crate) use self::output::decimal_money;
 use self::output::{Cell, Column, Format, Sheet};
 use crate::error::Error;
+use crate::listing::Listing;
 use crate::pool_flags::PoolFlags;
+use crate::probe_cost::{ProbeCost, has_price};
 use crate::session::{KubeFlags, Session};
-use crate::terminal::{exit_code, print, print_to_stderr};
+use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
 /// Stands for the sites beyond the busiest of a proxy, and for requests whose site was not reported.
 pub(crate) const OTHER_SITES: &str = "(others)";
@@ -98,15 +105,50 @@ impl Top {
             .by
             .iter()
             .any(|key| matches!(key, Key::Pool | Key::Namespace | Key::Day));
-        let sheet = if has_daily_key || self.since.is_some() || self.all_namespaces {
+        let (sheet, session) = if has_daily_key || self.since.is_some() || self.all_namespaces {
             Box::pin(self.daily(pool.as_ref())).await?
         } else {
             Box::pin(self.last_hour(pool.as_ref())).await?
         };
-        print(&sheet.render(self.output))
+        print(&sheet.render(self.output))?;
+        // Crawlers may not read pools, and a table for one site has nothing to do with the probes.
+        if self.domain.is_none()
+            && let Err(error) = Box::pin(self.print_probe_costs(&session, pool.as_ref())).await
+            && !error.is_forbidden()
+        {
+            print_warning(&format!("the cost of the probes is unknown: {error}"));
+        }
+        Ok(())
     }
 
-    async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<Sheet, Error> {
+    /// The rows have only what crawlers report, so the probes of each pool with a price follow them.
+    async fn print_probe_costs(
+        &self,
+        session: &Session,
+        wanted: Option<&PoolRef>,
+    ) -> Result<(), Error> {
+        let namespace = wanted.and_then(|pool| pool.namespace.as_ref());
+        let session = session.in_namespace(namespace.unwrap_or(&session.namespace));
+        let all = ListParams::default();
+        let api: Api<RawObject<ProxyPool>> = if self.all_namespaces && wanted.is_none() {
+            Api::all(session.client.clone())
+        } else {
+            session.api()
+        };
+        let pools = session.request("list", async || api.list(&all).await);
+        for pool in Listing::of(pools.await?).readable {
+            let name = pool.name_any();
+            if has_price(&pool) && wanted.is_none_or(|wanted| wanted.name == name) {
+                let owner = session.in_namespace(&pool.namespace().unwrap_or_default());
+                let of_pool = all.clone().labels(&format!("{LABEL_POOL}={name}"));
+                let members = owner.list::<Proxy>(&of_pool).await?.readable;
+                ProbeCost::new(&pool, &members, 0).print();
+            }
+        }
+        Ok(())
+    }
+
+    async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let session = self.kube.session_for_pool(pool).await?;
         let metrics = self.read(&session, pool).await.map_err(|error| {
             let hint = error.is_forbidden().then(|| DAILY_HINT.to_owned());
@@ -124,7 +166,7 @@ impl Top {
                 "No requests{to_site} were reported in the last hour for proxies in {namespace} namespace. {DAILY_HINT}"
             ));
         }
-        Ok(sheet(&self.by, &metrics))
+        Ok((sheet(&self.by, &metrics), session))
     }
 
     async fn read(

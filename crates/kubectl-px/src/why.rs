@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
-use crawl_api::lease::denial::{EndedBy, Reason};
+use crawl_api::lease::denial::{EndedBy, Reason, Shortage};
 use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
+use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
 use kube::Api;
 use kube::api::PostParams;
@@ -11,6 +12,7 @@ use kube::api::PostParams;
 use crate::doctor::{Scope, denial_remedy};
 use crate::error::Error;
 use crate::lease::flags::{SchemeFlag, check_site, scheme};
+use crate::pool_create::gateway::GATEWAY_ADVICE;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
 use crate::site_limits::SiteLimits;
@@ -76,7 +78,37 @@ impl Why {
             pool: group,
             site: self.target.as_deref(),
         };
-        print(&render(&status, &limits, &asked))
+        print(&render(&status, &limits, &asked))?;
+        if Box::pin(may_be_gateway(&session, &status, &limits)).await? {
+            print(&format!(
+                "\nThe pool has only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a single proxy of a vendor holds the crawl back, and is not known as a gateway.
+async fn may_be_gateway(
+    session: &Session,
+    status: &LeaseReviewStatus,
+    limits: &SiteLimits,
+) -> Result<bool, Error> {
+    let [only] = status.proxies.as_slice() else {
+        return Ok(false);
+    };
+    let reason = only.reason.as_deref().and_then(Reason::named);
+    let is_taken =
+        reason.is_some_and(|it| matches!(it.shortage(), Shortage::InUse | Shortage::Cooldown));
+    if !is_taken && !limits.has_limit_for_each_exit() {
+        return Ok(false);
+    }
+    let owner = session.in_namespace(&only.proxy.namespace);
+    match owner.find::<Proxy>(&only.proxy.name).await {
+        Ok(proxy) => Ok(proxy.is_some_and(|it| !it.is_managed() && it.spec.exit.is_static())),
+        // Crawlers may not read proxies. Of these reasons, a known gateway usually gets only this one.
+        Err(error) if error.is_forbidden() => Ok(reason != Some(Reason::AtCapacity)),
+        Err(error) => Err(error),
     }
 }
 

@@ -19,6 +19,7 @@ use super::scope::Scope;
 pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     let mut findings = check_providers(proxies);
     findings.extend(check_proxies(proxies));
+    findings.extend(check_placeholders(proxies));
     findings.extend(check_pools(pools));
     findings.extend(check_fallback_budgets(pools, |_| true));
     findings.extend(check_withheld(proxies, pools));
@@ -212,6 +213,18 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         }));
     }
     findings
+}
+
+pub(super) fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
+    let invalid = group(proxies.iter().filter_map(|proxy| {
+        let condition = proxy.condition(c::PLACEHOLDERS_VALID)?;
+        Some((&condition.message, Scope::of_proxy(proxy), condition))
+    }));
+    let finding = |cases: Cases<'_>| {
+        let finding = cases.finding(Level::Warn, "gateways", "", Topic::Other);
+        finding.remedy("correct exit.session in the Proxy, or in the template of its pool")
+    };
+    invalid.into_iter().map(finding).collect()
 }
 
 /// Warns of the fallback pools that have no budget, among those with a wanted name.

@@ -20,6 +20,7 @@ use super::{admission, dry_run, leasing};
 use crate::error::Error;
 use crate::existing::NamespacedKind;
 use crate::listing::Listing;
+use crate::probe_cost::check_probe_costs;
 use crate::session::Session;
 use crate::site_limits::escaped_ceiling;
 
@@ -73,6 +74,10 @@ async fn read_fleet(
     };
     if let Some(proxies) = &proxies {
         findings.extend(check_fleet(proxies, pools.as_deref().unwrap_or_default()));
+        findings.extend(check_probe_costs(
+            pools.as_deref().unwrap_or_default(),
+            proxies,
+        ));
     }
     for (subject, is_read) in [("proxies", proxies.is_some()), ("pools", pools.is_some())] {
         if !is_read {

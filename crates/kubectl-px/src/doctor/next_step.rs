@@ -184,6 +184,18 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
             None,
         );
     }
+    if healthy.reason == c::REASON_INVALID_HEALTH_CHECK {
+        return next(
+            "add what the condition Healthy misses, or correct spec.healthCheck",
+            None,
+        );
+    }
+    if healthy.reason == c::REASON_TLS_INTERCEPTED && !proxy.is_managed() {
+        return next(
+            "if the vendor ends TLS with its own CA, trust that as the condition Healthy says. Otherwise do not use this proxy",
+            None,
+        );
+    }
     if !proxy.is_managed() {
         let address = proxy.endpoint().map(ToString::to_string);
         let address = address.as_deref().unwrap_or("the endpoint");

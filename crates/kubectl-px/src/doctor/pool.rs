@@ -15,12 +15,13 @@ use serde_json::{Value, json};
 
 use super::dry_run::{self, Outcome};
 use super::finding::{self, Finding};
-use super::fleet::{check_fallback_budgets, check_provisioning};
+use super::fleet::{check_fallback_budgets, check_placeholders, check_provisioning};
 use super::history::{read_events, render_history};
 use super::leasing;
 use super::next_step::{NextStep, next_pool_step};
 use super::scope::Scope;
 use crate::error::Error;
+use crate::probe_cost::check_probe_costs;
 use crate::session::Session;
 
 #[derive(Debug)]
@@ -42,7 +43,7 @@ pub(crate) async fn read(
     lease_namespaces: &[&str],
 ) -> Result<PoolState, Error> {
     let pool: ProxyPool = session.get(name).await?;
-    let members = session.list(&members_of(name)).await?.skip_unreadable();
+    let members: Vec<Proxy> = session.list(&members_of(name)).await?.skip_unreadable();
     let mut leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
     match session.list::<ProxyPool>(&ListParams::default()).await {
         Ok(pools) => leases.extend(check_fallback_budgets(&pools.readable, |other| {
@@ -51,6 +52,8 @@ pub(crate) async fn read(
         Err(error) if error.is_forbidden() => {},
         Err(error) => return Err(error),
     }
+    leases.extend(check_placeholders(&members));
+    leases.extend(check_probe_costs(std::slice::from_ref(&pool), &members));
     let next = next_pool_step(&pool).or_remedy_of(&leases);
     let next = next.unless_stuck_on(&check_provisioning(&members));
     Ok(PoolState {

@@ -8,9 +8,11 @@ use crawl_api::endpoint::Scheme;
 use proxy_dial::list::{self, DEFAULT_MAX_PROXIES, ListedEndpoint, Unused};
 use runtime_kit::names::subdomain_errors;
 use runtime_kit::plural::count;
+use runtime_kit::shortened;
 use url::Url;
 
 use crate::error::Error;
+use crate::existing::enumerate;
 use crate::terminal::print_warning;
 
 const MAX_NAME_LENGTH: usize = 57;
@@ -20,6 +22,8 @@ const MAX_DIGITS: (usize, usize) = (9, 6);
 const MAX_BYTES: usize = 1 << 20;
 /// A message names at most so many lines.
 const MAX_LINES: usize = 10;
+/// A message repeats at most so many bytes of the name of a column.
+const MAX_COLUMN_BYTES: usize = 40;
 
 /// Returns the content of the file, and its proxies.
 pub(super) fn read_list(
@@ -60,6 +64,17 @@ pub(super) fn read_list(
     }
     for line in repeated.iter().take(MAX_LINES) {
         print_warning(&format!("the pool skips {line}"));
+    }
+    let ignored = list::ignored_columns(&file).into_iter();
+    let ignored: Vec<_> = ignored
+        .map(|name| format!("{:?}", shortened(&name, MAX_COLUMN_BYTES)))
+        .collect();
+    if !ignored.is_empty() {
+        print_warning(&format!(
+            "the pool ignores these columns: {}. To choose proxies by one of them, create a pool for each value, as \
+             docs/your-list.md shows for countries",
+            enumerate(&ignored)
+        ));
     }
     if listed.len() > DEFAULT_MAX_PROXIES {
         print_warning(&format!(

@@ -1,5 +1,6 @@
 //! `kubectl px pool create`: turns a file with a list of proxies into a Secret, a pool, and the permissions that they need.
 
+pub(crate) mod gateway;
 mod input;
 mod objects;
 mod probes;
@@ -12,16 +13,20 @@ use clap::ValueHint;
 use crawl_api::endpoint::Scheme;
 use crawl_api::names::{ANNOTATION_REQUIRE_LIST_LABEL, LABEL_PROXY_LIST};
 use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::{Exit, Proxy};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use k8s_openapi::api::rbac::v1::RoleBinding;
+use proxy_dial::list::ListedEndpoint;
 use runtime_kit::plural::count;
 use serde_json::json;
 
 use self::objects::{Change, Object};
+use crate::doctor::Scope;
 use crate::duration::parse_timeout;
 use crate::error::Error;
 use crate::lease::flags::{SchemeFlag, scheme};
+use crate::probe_cost::{HEALTHY_INTERVAL_SECONDS, ProbeCost, price_of};
 use crate::secret_bindings::{self as bindings, SERVERS};
 use crate::session::{KubeFlags, Session, parse_namespace};
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
@@ -30,6 +35,9 @@ const EXAMPLES: &str = "\
 Examples:
   # Create a pool, or give it a changed list
   kubectl px pool create vendor --from-file proxies.txt --price-per-gb 0.60
+
+  # The list has one line, which is a gateway with sessions
+  kubectl px pool create vendor --from-file proxies.txt --gateway '{{username}}-session-{{session}}'
 
   # Print manifests without passwords, for GitOps
   kubectl px pool create vendor --from-file proxies.txt --dry-run=client -o yaml";
@@ -49,7 +57,12 @@ pub(crate) struct CreatePool {
     #[arg(long, value_name = "FILE")]
     from_file: PathBuf,
 
-    /// What a gigabyte of traffic costs, for example 4.00.
+    /// Each line is a gateway with many exits: `rotating`, or a template for the user name or the password, such as
+    /// `{{username}}-session-{{session}}` or `{{password}}_session-{{session}}`. With `none`, each line is one exit.
+    #[arg(long, value_name = "KIND", allow_hyphen_values = true)]
+    gateway: Option<String>,
+
+    /// What a gigabyte of traffic costs, for example 4.00. A new pool with a price probes its healthy proxies rarely.
     #[arg(long, value_name = "PRICE", allow_negative_numbers = true, value_parser = input::parse_price)]
     price_per_gb: Option<String>,
 
@@ -101,22 +114,31 @@ impl CreatePool {
     async fn create(&self) -> Result<(), Error> {
         let default_scheme = self.default_scheme.map_or(Scheme::Http, scheme);
         let (file, listed) = input::read_list(&self.from_file, default_scheme)?;
-        let (mut secret, mut pool) = (self.secret(file), self.pool());
+        let exit = self.gateway.as_deref();
+        let exit = exit.map(|it| gateway::parse(it, &listed)).transpose()?;
+        let mut secret = self.secret(file);
         if self.dry_run == Some(DryRun::Client) {
+            let pool = self.pool(exit.as_ref(), None);
+            self.print_advice(&pool.parse()?, &listed, &[]);
             return self.print_dry_run(secret, pool, listed.len()).await;
         }
         let session = self.kube.session().await?;
         session.require_namespace().await?;
         // Every write is tried before the first one is made, so that a refusal leaves nothing half done.
         Box::pin(secret.prepare(&session)).await?;
-        Box::pin(pool.prepare(&session)).await?;
+        let existing = Box::pin(session.find::<ProxyPool>(&self.name)).await?;
+        let mut pool = self.pool(exit.as_ref(), existing.as_ref());
+        let planned = Box::pin(pool.prepare(&session)).await?;
+        let planned = planned.try_parse::<ProxyPool>();
+        let planned = planned.map_err(|error| Error::Output(std::io::Error::other(error)))?;
         let missing = Box::pin(self.prepare_bindings(&session)).await?;
         if self.dry_run.is_some() {
+            self.print_advice(&planned, &listed, &[]);
             return self.print_dry_run(secret, pool, listed.len()).await;
         }
         let mut is_reconfigured = false;
         for object in missing.iter().flatten().chain([&secret, &pool]) {
-            let change = Box::pin(object.write(&session, false)).await?;
+            let change = object.change_to(&Box::pin(object.write(&session, false)).await?);
             is_reconfigured |= change == Change::Configured;
             print(&format!("{object} {}\n", change.as_str()))?;
         }
@@ -126,18 +148,42 @@ impl CreatePool {
                 session.namespace
             ))?;
         }
+        if !planned.spec.template.spec.exit.is_static()
+            && existing.is_some_and(|pool| pool.spec.template.spec.exit.is_static())
+        {
+            print_to_stderr(&format!(
+                "If a site has banned this gateway while it counted as one exit, end that cooldown: {}",
+                Scope::of_pool(&planned).forgive_command(None)
+            ));
+        }
         if self.timeout == 0 {
+            self.print_advice(&planned, &listed, &[]);
             return Ok(());
         }
         let timeout = Duration::from_secs(self.timeout.into());
-        Box::pin(probes::report(
+        let wait = probes::wait(&session, &self.name, &listed, is_reconfigured, timeout);
+        let members = Box::pin(wait).await?;
+        let report = probes::report(
             &session,
             &self.name,
-            &listed,
+            listed.len(),
+            &members,
             is_reconfigured,
-            timeout,
-        ))
-        .await
+        );
+        let result = Box::pin(report).await;
+        self.print_advice(&planned, &listed, &members);
+        result
+    }
+
+    /// Says what the probes cost, and whether the list looks like a gateway.
+    fn print_advice(&self, pool: &ProxyPool, listed: &[ListedEndpoint], members: &[Proxy]) {
+        ProbeCost::new(pool, members, listed.len()).print();
+        if self.gateway.is_none()
+            && pool.spec.template.spec.exit.is_static()
+            && let Some(advice) = gateway::advise(listed)
+        {
+            print_to_stderr(&advice);
+        }
     }
 
     fn secret(&self, file: Vec<u8>) -> Object {
@@ -151,13 +197,21 @@ impl CreatePool {
         Object::new::<Secret>(secret)
     }
 
-    fn pool(&self) -> Object {
+    fn pool(&self, exit: Option<&Exit>, existing: Option<&ProxyPool>) -> Object {
         let mut spec = json!({
             "external": {"listFrom": {"secretRef": {"name": self.name, "key": "proxies"}}},
             "template": {"spec": {"mode": "External"}},
         });
         if let Some(price) = &self.price_per_gb {
             spec["pricePerGB"] = json!(price);
+            if existing.is_none() && price_of(price).is_some() {
+                spec["template"]["spec"]["healthCheck"]["healthyIntervalSeconds"] =
+                    json!(HEALTHY_INTERVAL_SECONDS);
+            }
+        }
+        if let Some(exit) = exit {
+            let before = existing.map(|pool| &pool.spec.template.spec.exit);
+            gateway::apply(exit, &mut spec["template"]["spec"], before);
         }
         if let Some(url) = &self.probe_url {
             spec["template"]["spec"]["healthCheck"]["probeUrl"] = json!(url);

@@ -58,13 +58,21 @@ impl Object {
         if let Some(namespace) = namespace {
             self.manifest["metadata"]["namespace"] = json!(namespace);
         }
+        remove_nulls(&mut self.manifest);
         self.manifest.sort_all_objects();
         serde_saphyr::to_string(&self.manifest)
             .map_err(|error| Error::Output(std::io::Error::other(error)))
     }
 
-    /// Reads the object if it exists, and checks that it may be written.
-    pub(super) async fn prepare(&mut self, session: &Session) -> Result<(), Error> {
+    /// The manifest as an object of its kind.
+    pub(super) fn parse<K: NamespacedKind>(&self) -> Result<K, Error> {
+        let mut manifest = self.manifest.clone();
+        remove_nulls(&mut manifest);
+        serde_json::from_value(manifest).map_err(|error| Error::Output(error.into()))
+    }
+
+    /// Reads the object if it exists, and checks that it may be written. Returns what it would then be.
+    pub(super) async fn prepare(&mut self, session: &Session) -> Result<DynamicObject, Error> {
         let api = self.api(session);
         let get = async || api.get(&self.name).await;
         let found = session.request_for(&self.resource.plural, "get", get).await;
@@ -86,14 +94,19 @@ impl Object {
             Err(error) if error.is_object_missing() => {},
             Err(error) => return Err(error),
         }
-        self.write(session, true).await.map(drop)
+        self.write(session, true).await
     }
 
-    pub(super) async fn write(&self, session: &Session, dry_run: bool) -> Result<Change, Error> {
+    pub(super) async fn write(
+        &self,
+        session: &Session,
+        dry_run: bool,
+    ) -> Result<DynamicObject, Error> {
         let (api, plural) = (self.api(session), &self.resource.plural);
         let mut manifest = self.manifest.clone();
         let Some(existing) = &self.existing else {
             manifest["metadata"]["labels"][MANAGED_BY] = json!(MANAGER);
+            remove_nulls(&mut manifest);
             let object: DynamicObject =
                 serde_json::from_value(manifest).map_err(|error| Error::Output(error.into()))?;
             let params = PostParams {
@@ -101,8 +114,7 @@ impl Object {
                 field_manager: patch_params().field_manager,
             };
             let create = async || api.create(&params, &object).await;
-            session.request_for(plural, "create", create).await?;
-            return Ok(Change::Created);
+            return session.request_for(plural, "create", create).await;
         };
         // The server then refuses the patch if somebody has replaced the object since it was read.
         manifest["metadata"]["uid"] = json!(existing.uid());
@@ -112,17 +124,31 @@ impl Object {
         };
         let changes = Patch::Merge(manifest);
         let patch = async || api.patch(&self.name, &params, &changes).await;
-        let written = session.request_for(plural, "patch", patch).await?;
+        session.request_for(plural, "patch", patch).await
+    }
+
+    pub(super) fn change_to(&self, written: &DynamicObject) -> Change {
+        let Some(existing) = &self.existing else {
+            return Change::Created;
+        };
         let is_same = |field: &str| written.data[field] == existing.data[field];
-        Ok(if is_same("spec") && is_same("data") {
+        if is_same("spec") && is_same("data") {
             Change::Unchanged
         } else {
             Change::Configured
-        })
+        }
     }
 
     fn api(&self, session: &Session) -> Api<DynamicObject> {
         Api::namespaced_with(session.client.clone(), &session.namespace, &self.resource)
+    }
+}
+
+/// In a patch, a null removes a field. A new object needs none.
+fn remove_nulls(value: &mut Value) {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|_, field| !field.is_null());
+        fields.values_mut().for_each(remove_nulls);
     }
 }
 

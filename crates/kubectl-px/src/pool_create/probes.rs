@@ -22,13 +22,13 @@ const POLL: Duration = Duration::from_secs(2);
 
 /// After a change of an existing pool, a failure may be that of the old password or probe URL. So with `is_reconfigured`,
 /// failures do not end the wait.
-pub(super) async fn report(
+pub(super) async fn wait(
     session: &Session,
     name: &str,
     listed: &[ListedEndpoint],
     is_reconfigured: bool,
     timeout: Duration,
-) -> Result<(), Error> {
+) -> Result<Vec<Proxy>, Error> {
     print_to_stderr(&format!(
         "Waiting up to {} s for the probes. They continue if you press Ctrl-C.",
         timeout.as_secs()
@@ -37,7 +37,7 @@ pub(super) async fn report(
     // Ports are not compared, because the operator may choose another port column if the Secret has a `default-scheme`.
     let hosts: HashSet<_> = listed.iter().map(|it| &it.endpoint.host).collect();
     let of_pool = ListParams::default().labels(&format!("{LABEL_POOL}={name}"));
-    let members = loop {
+    loop {
         sleep(POLL).await;
         let mut members = session.list::<Proxy>(&of_pool).await?.readable;
         members.retain(|member| {
@@ -49,11 +49,21 @@ pub(super) async fn report(
         };
         if (members.len() == total && members.iter().all(is_settled)) || start.elapsed() >= timeout
         {
-            break members;
+            return Ok(members);
         }
-    };
-    let (working, failing): (Vec<Proxy>, Vec<Proxy>) =
-        members.into_iter().partition(|it| has_health(it, "True"));
+    }
+}
+
+/// `total` is the number of lines. It is an error if none of them works.
+pub(super) async fn report(
+    session: &Session,
+    name: &str,
+    total: usize,
+    members: &[Proxy],
+    is_reconfigured: bool,
+) -> Result<(), Error> {
+    let (working, failing): (Vec<&Proxy>, Vec<&Proxy>) =
+        members.iter().partition(|it| has_health(it, "True"));
     print(&format!("{} of {total} proxies work.\n", working.len()))?;
     print(&describe_failures(&failing))?;
     if is_reconfigured {
@@ -97,7 +107,7 @@ fn has_health(member: &Proxy, status: &str) -> bool {
 }
 
 /// A line for each reason, with one proxy as an example.
-fn describe_failures(failing: &[Proxy]) -> String {
+fn describe_failures(failing: &[&Proxy]) -> String {
     let mut groups = BTreeMap::new();
     for member in failing {
         if let (Some(ready), Some(endpoint)) = (member.condition(c::READY), &member.spec.endpoint) {

@@ -88,7 +88,7 @@ fn parse_since(text: &str, now: Timestamp) -> Result<Date, Error> {
 }
 
 impl Top {
-    pub(super) async fn daily(&self, pool: Option<&PoolRef>) -> Result<Sheet, Error> {
+    pub(super) async fn daily(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let since = parse_since(
             self.since.as_deref().unwrap_or("1d"),
             SystemClock::new().now(),
@@ -132,7 +132,7 @@ impl Top {
         } else if self.since.is_none() {
             print_to_stderr("These are the sums of today (UTC). --since 7d shows a week.");
         }
-        Ok(sheet(&rows, &groups))
+        Ok((sheet(&rows, &groups), session))
     }
 
     /// Reads what the session's namespace has leased, and what all have leased from the pools of `owner`. The permission for
@@ -232,7 +232,7 @@ pub(crate) fn sheet(rows: &[(Date, &UsageRow)], groups: &[Group]) -> Sheet {
 }
 
 /// In powers of 1,000, as `pricePerGB` counts.
-fn decimal_bytes(bytes: u64) -> String {
+pub(crate) fn decimal_bytes(bytes: u64) -> String {
     let units = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
     match units.into_iter().find(|(_, size)| bytes >= *size) {
         Some((unit, size)) => format!("{}.{:02}{unit}", bytes / size, bytes % size * 100 / size),

@@ -26,17 +26,9 @@ impl Cell {
         Self(value.to_string(), value.into())
     }
 
-    /// A small amount gets more than two decimal places, so that it does not look like nothing.
     pub(super) fn money(amount: Option<Money>) -> Self {
-        let number = amount.map(Money::to_f64);
-        let text = number.map(|number| {
-            let limits = (1..15).map(|places| 0.1_f64.powi(places));
-            let places = 2 + limits
-                .filter(|limit| number > 0.0 && number < *limit)
-                .count();
-            format!("{number:.places$}")
-        });
-        Self(text.unwrap_or_default(), number.into())
+        let text = amount.map(decimal_money).unwrap_or_default();
+        Self(text, amount.map(Money::to_f64).into())
     }
 
     fn csv(&self) -> String {
@@ -58,6 +50,16 @@ impl Cell {
         }
         format!("{guard}{text}")
     }
+}
+
+/// A small amount gets more than two decimal places, so that it does not look like nothing.
+pub(crate) fn decimal_money(amount: Money) -> String {
+    let number = amount.to_f64();
+    let limits = (1..15).map(|places| 0.1_f64.powi(places));
+    let places = 2 + limits
+        .filter(|limit| number > 0.0 && number < *limit)
+        .count();
+    format!("{number:.places$}")
 }
 
 pub(crate) struct Sheet {

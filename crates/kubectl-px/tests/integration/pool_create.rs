@@ -31,3 +31,41 @@ async fn a_dry_run_counts_the_proxies_and_warns_above_the_default_limit_of_the_o
         );
     }
 }
+
+#[tokio::test]
+async fn a_dry_run_checks_the_gateway_and_names_what_the_pool_would_not_use() {
+    const LINE: &str = "gate.example:7777:me:hunter2";
+    const ADVICE: &str = "--gateway rotating";
+    let fake = FakeLeaseApi::start(Behaviour::default()).await;
+    let file = fake.path("proxies.txt");
+    let two_ports = "gate.example:1:me:hunter2\ngate.example:2:me:hunter2";
+    let table = "ip,port,user,pass,Country\n192.0.2.1,1,me,hunter2,DE\n192.0.2.2,1,me,hunter2,FR";
+    let json = r#"[{"ip": "192.0.2.1", "port": 1, "ci\u001bty": "x"}, "192.0.2.2:1"]"#;
+    for (list, flag, code, phrase) in [
+        (LINE, "--price-per-gb=4", 0, ADVICE),
+        (two_ports, "--price-per-gb=4", 0, ADVICE),
+        (table, "--price-per-gb=4", 0, r#"columns: "Country"."#),
+        (table, "--price-per-gb=4", 0, "120.00kB a day, which costs"),
+        (table, "--price-per-gb=0", 0, "28.80MB a day."),
+        (json, "--price-per-gb=4", 0, r#"columns: "ci\u{1b}ty"."#),
+        (LINE, "--gateway=Rotating", 0, "maxLeases: 1000"),
+        (LINE, "--gateway={{password}}_{{session}}", 0, "passwordT"),
+        (LINE, "--gateway=sticky", 1, "template with {{session}}"),
+        (LINE, "--gateway={{city}}{{session}}", 1, "{{city}} is no"),
+        (LINE, "--gateway=me-{session}", 1, "{session} is no"),
+        (LINE, "--gateway={{session}}:hunter2", 1, "only the user"),
+        ("gate.example:1", "--gateway={{session}}", 1, "a login"),
+    ] {
+        std::fs::write(&file, list).unwrap();
+        let command = ["pool", "create", "vendor", "--dry-run=client", "-o=yaml"];
+        let arguments = [&command[..], &["--from-file", &file, flag]].concat();
+        let done = fake.px(&arguments).await;
+        let text = format!("{}{}", done.stdout, done.stderr);
+        assert!(done.code == Some(code) && text.contains(phrase), "{done:?}");
+        assert_eq!(text.contains(ADVICE), phrase == ADVICE, "{text}");
+        assert!(
+            !text.contains("hunter2") && !text.contains("null"),
+            "{text}"
+        );
+    }
+}

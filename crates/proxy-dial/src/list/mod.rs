@@ -161,23 +161,30 @@ pub fn parse(file: &[u8], scheme: Scheme) -> (Vec<ListedEndpoint>, Vec<UnusedLin
 /// The names of the columns or JSON fields that are ignored, if none of the others is for the login. The login may
 /// then be in one of them.
 pub fn columns_that_may_have_login(file: &[u8]) -> Vec<String> {
+    let is_login = |name: &String| record::is_login(&record::normalize(name));
+    if column_names(file).iter().any(is_login) {
+        return Vec::new();
+    }
+    ignored_columns(file)
+}
+
+/// The names of the columns or JSON fields that are ignored, such as `country`.
+pub fn ignored_columns(file: &[u8]) -> Vec<String> {
+    let mut names = column_names(file);
+    names.retain(|name| record::is_ignored(&record::normalize(name)));
+    names
+}
+
+fn column_names(file: &[u8]) -> Vec<String> {
     let text = decode(file);
-    let names = match json::extract(&text) {
+    match json::extract(&text) {
         Some(json) => json::field_names(&json),
         None => text
             .lines()
             .find_map(Header::parse)
             .map(Header::into_titles)
             .unwrap_or_default(),
-    };
-    let is = |test: fn(&str) -> bool, name: &str| test(&record::normalize(name));
-    if names.iter().any(|name| is(record::is_login, name)) {
-        return Vec::new();
     }
-    names
-        .into_iter()
-        .filter(|name| is(record::is_ignored, name))
-        .collect()
 }
 
 fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {

@@ -1,0 +1,127 @@
+"""`kubectl px pool create` with a gateway and with a price, and what the other commands say about such pools."""
+
+import json
+import re
+import shlex
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+from crawling.run import pages
+from crawling.system import kubectl, wait_for
+from crawling.vendor_pools import (
+    DAY_SECONDS,
+    Meter,
+    create_pool,
+    created_pool,
+    endpoints,
+    estimated_bytes,
+    px,
+    wait_for_slots,
+)
+from crawling.web import Site, Web
+
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+ADVICE = "--gateway rotating"
+SESSIONS = "--gateway={{username}}-session-{{session}}"
+
+
+def template(pool: str) -> dict[str, Any]:
+    return json.loads(kubectl("get", "proxypool", pool, "-o", "json"))["spec"]["template"]["spec"]
+
+
+def patch_template(pool: str, **fields: object) -> None:
+    kubectl("patch", "proxypool", pool, "--type=merge", "-p", json.dumps({"spec": {"template": {"spec": fields}}}))
+
+
+def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None:
+    why = ["why", "--pool=line", f"--site={shop.host}"]
+    with created_pool("line", web.sessions) as output:
+        assert ADVICE in output and "GATEWAY=" in output
+        wait_for_slots("line", 5)
+        assert ADVICE not in px(*why)
+        with LeaseSession("line") as session:
+            session.get(shop.http)
+            assert ADVICE in px(*why)
+        px("cool", "--pool=line", f"--site={shop.host}", "--for=1h")
+        assert ADVICE in px(*why)
+
+        output = create_pool("line", web.sessions, SESSIONS)
+        assert ADVICE not in output
+        px(*re.findall("kubectl px (forgive .*)", output)[0].split())
+        wait_for_slots("line", 1000)
+        shop.delay = 0.2
+        with LeaseSession("line", wait=30) as session, ThreadPoolExecutor(8) as threads:
+            assert all(response.ok for response in threads.map(session.get, pages(shop.http, 64)))
+            assert ADVICE not in px(*why)
+        assert len(shop.addresses()) > 4
+
+
+def test_the_kind_of_gateway_can_change_and_other_settings_stay(web: Web) -> None:
+    def create(*flags: str) -> tuple[object, object]:
+        assert ADVICE not in create_pool("kinds", web.rotating, "--timeout=0", *flags)
+        return template("kinds")["exit"], template("kinds").get("maxLeases")
+
+    with created_pool("kinds", web.rotating, "--timeout=0", "--gateway=rotating"):
+        assert create() == ({"mode": "Rotating"}, 1000)
+        create("--gateway={{password}}_id-{{session}}")
+        assert template("kinds")["exit"]["session"]["passwordTemplate"] == "{{password}}_id-{{session}}"
+        patch_template("kinds", maxLeases=20, exit={"session": {"length": 6, "alphabet": "0123456789"}})
+        session = {"usernameTemplate": "{{username}}-session-{{session}}", "length": 6, "alphabet": "0123456789"}
+        assert create(SESSIONS) == ({"mode": "Session", "session": session}, 20)
+        assert create("--gateway=rotating") == ({"mode": "Rotating"}, 20)
+        assert create("--gateway=none") == ({"mode": "Static"}, None)
+
+
+def test_an_unknown_placeholder_and_a_missing_geoip_database_are_named(web: Web) -> None:
+    def conditions(kind: str) -> str:
+        return kubectl("get", kind, "-o", "jsonpath={.items[*].status.conditions[*].message}")
+
+    with created_pool("typo", web.sessions, SESSIONS):
+        patch_template("typo", exit={"session": {"usernameTemplate": "{{username}}-{{country}}-{{session}}"}})
+        for kind in "proxypools", "proxies":
+            wait_for("the condition", lambda kind=kind: "{{country}} is no placeholder" in conditions(kind))
+        assert "{{country}}" in px("doctor", "typo")
+        assert "1 of 1 proxies work" in create_pool("typo", web.sessions)
+        create_pool("typo", web.sessions, SESSIONS)
+        wait_for("its end", lambda: "placeholder" not in conditions("proxypools,proxies"))
+        patch_template("typo", healthCheck={"expect": {"country": "DE"}, "intervalSeconds": 5, "failureThreshold": 1})
+        wait_for("the missing flags", lambda: re.search("--geoip-db .* --echo-url", conditions("proxies")))
+
+
+def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop: Site) -> None:
+    meter, shop.page = Meter(web, web.sessions), (200, {}, "x" * 30_000)
+    with created_pool("paid", meter.lines(3), "--price-per-gb=4", f"--probe-url={shop.http}") as output:
+        assert meter.connections == 3
+        real = meter.bytes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
+        for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
+            assert estimated_bytes(text, "paid") == pytest.approx(real, rel=0.05)
+            assert "which costs 0.004" in text and "kubectl patch" not in text
+        assert json.loads(kubectl("px", "top", "--pool=paid", "-o", "json")) == []
+
+
+def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: Web) -> None:
+    with created_pool("older", web.rotating):
+        before = estimated_bytes(create_pool("older", web.rotating, "--price-per-gb=4"), "older")
+        assert "healthyIntervalSeconds" not in template("older")["healthCheck"]
+        (command,) = re.findall("kubectl (patch .*)", px("doctor", "older"))
+        kubectl(*shlex.split(command))
+        wait_for("a lower estimate", lambda: estimated_bytes(px("doctor", "older"), "older") < before / 100)
+
+
+def test_errors_of_a_crawl_make_a_rarely_probed_pool_unhealthy(web: Web, shop: Site) -> None:
+    def healthy() -> int:
+        return sum(bool(it["healthy"]) for it in endpoints("used-up"))
+
+    meter = Meter(web, web.sessions)
+    with created_pool("used-up", meter.lines(30), "--price-per-gb=4", "--timeout=0"):
+        patch_template("used-up", healthCheck={"intervalSeconds": 5})
+        wait_for("the first probes", lambda: healthy() == 30)
+        meter.is_down = True
+        with LeaseSession("used-up", max_leases=3) as session, ThreadPoolExecutor(3) as threads:
+            responses = [threads.submit(session.get, url, verify=False) for url in pages(shop.https, 3)]
+            wait_for("probes of the lines that nobody has tried too", lambda: healthy() == 0)
+            meter.is_down = False
+            assert all(response.result().ok for response in responses)

@@ -1,0 +1,78 @@
+"""The case `idle-probes` of the benchmark `rate-limit`: python -m crawling.bench_probes
+
+It compares the estimate of `kubectl px pool create` with the bytes that pass the proxies.
+"""
+
+import asyncio
+import json
+import os
+import ssl
+import tempfile
+import time
+from pathlib import Path
+
+from .bench import RESULTS
+from .system import kubectl
+from .vendor_pools import DAY_SECONDS, Meter, create_pool, created_pool, estimated_bytes
+from .web import Web, _read, self_signed
+
+PRICE, GOAL = 4, 0.5
+#: Four of the usual intervals.
+IDLE_SECONDS = 120
+#: With so many further certificates, the target's chain has about 4 kB, like that of a public site.
+PADDING = 12
+
+
+def start_target(web: Web) -> str:
+    """Returns the URL of an empty page. It has the certificate of the echo target, which the operator trusts."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await _read(reader)
+        writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    echo, tls = Path(os.environ["TEST_PIDS"]).parent / "echo", ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with tempfile.NamedTemporaryFile(buffering=0) as chain:
+        chain.write((echo / "tls.crt").read_bytes() + b"".join(self_signed()[1] for _ in range(PADDING)))
+        tls.load_cert_chain(chain.name, echo / "tls.key")
+    return f"https://127.0.0.1:{web._listen(serve, '127.0.0.1', tls)}/"
+
+
+def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, float]:
+    """Returns the estimated and the measured cost of a day. A pool that is not new gets its price later."""
+    meter, price = Meter(web, web.sessions), f"--price-per-gb={PRICE}"
+    flags = [f"--probe-url={start_target(web)}", "--timeout=20m", *([price] if is_new else [])]
+    with created_pool(name, meter.lines(size), *flags) as output:
+        first_round = meter.bytes
+        if not is_new:
+            output = create_pool(name, meter.lines(size), price)
+        before = meter.bytes
+        time.sleep(IDLE_SECONDS)
+        daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
+        print(f"{name}: {first_round} bytes at first, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
+        # The next round of a new pool is hours away, so the first one stands for it.
+        if rare := kubectl("get", "proxypool", name, "-o", "jsonpath={..healthyIntervalSeconds}"):
+            daily += first_round * DAY_SECONDS / int(rare)
+    return estimated_bytes(output, name) * PRICE / 1e9, daily * PRICE / 1e9
+
+
+def main() -> None:
+    rows = []
+    with Web() as web:
+        for name, size, is_new in ("existing-100", 100, False), ("new-1000", 1000, True):
+            estimated, measured = measure(web, name, size, is_new=is_new)
+            print(f"{name}: a day costs {measured:.2f}, and the estimate is {estimated:.2f}", flush=True)
+            goals = [
+                ("estimate", estimated, measured, "measured", "0.5 to 2", measured / 2 <= estimated <= 2 * measured)
+            ]
+            goals += [("cost", measured, GOAL, "goal", "<= 1", measured <= GOAL)] if is_new else []
+            for figure, ours, peer, peer_name, goal, is_met in goals:
+                names = {"name": f"idle-probes/{name}: {figure}", "unit": "dollars a day", "peerName": peer_name}
+                rows.append(names | {"ours": ours, "peer": peer, "ratio": ours / peer, "goal": goal, "met": is_met})
+                if not is_met:
+                    print(f"- {names['name']}: the goal ({goal}) is not met")
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    (RESULTS / "idle-probes.json").write_text(json.dumps(rows, indent=2))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,76 @@
+"""Pools that `kubectl px pool create` makes, and a vendor who counts the bytes of their lines."""
+
+import asyncio
+import re
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from urllib.parse import urlsplit
+
+from .system import kubectl, objects, wait_for
+from .web import Web, _copy
+
+UNITS = {"B": 1, "kB": 1e3, "MB": 1e6, "GB": 1e9}
+DAY_SECONDS = 86_400
+
+
+class Meter:
+    """Stands in front of a proxy, and counts what a vendor would charge for."""
+
+    def __init__(self, web: Web, proxy: str) -> None:
+        self.connections = 0
+        self.is_down = False
+        self._bytes: Counter[None] = Counter()
+        self._behind = urlsplit(proxy)
+        self._port = web._listen(self._serve, "127.0.0.1")
+
+    @property
+    def bytes(self) -> int:
+        return self._bytes.total()
+
+    def lines(self, count: int) -> str:
+        return "".join(f"127.0.0.1:{self._port}:line{number}:{self._behind.password}\n" for number in range(count))
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.connections += 1
+        if self.is_down:
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nContent-Length: 0\r\n\r\n")
+            return
+        from_proxy, to_proxy = await asyncio.open_connection(self._behind.hostname, self._behind.port)
+        await asyncio.gather(_copy(reader, to_proxy, self._bytes), _copy(from_proxy, writer, self._bytes))
+
+
+def px(*arguments: str, lines: str | None = None) -> str:
+    """Returns both outputs."""
+    return kubectl("px", *arguments, input=lines, stderr=subprocess.STDOUT)
+
+
+def create_pool(name: str, lines: str, *flags: str) -> str:
+    return px("pool", "create", name, "--from-file=/dev/stdin", *flags, lines=lines)
+
+
+@contextmanager
+def created_pool(name: str, lines: str, *flags: str) -> Iterator[str]:
+    """Yields the output of the command."""
+    try:
+        yield create_pool(name, lines, *flags)
+    finally:
+        kubectl("delete", "proxypool,secret", name, "--wait=false", "--ignore-not-found")
+
+
+def endpoints(pool: str) -> list[dict[str, object]]:
+    """The status of each member, as the lease server knows it."""
+    found = objects("proxyendpoints")
+    return [it["status"] for it in found if it["metadata"].get("labels", {}).get("crawl.example.com/pool") == pool]
+
+
+def wait_for_slots(pool: str, slots: int) -> None:
+    wait_for("the members", lambda: sum(it["max"] for it in endpoints(pool) if it["accepting"]) == slots)
+
+
+def estimated_bytes(output: str, pool: str) -> float:
+    """What a command says that the probes of a pool use in a day."""
+    ((number, unit),) = re.findall(rf"probes of pool {pool} use about ([\d.]+)(\w+) a day", output)
+    return float(number) * UNITS[unit]

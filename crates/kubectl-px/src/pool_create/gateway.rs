@@ -1,0 +1,89 @@
+//! The flag `--gateway`, and the advice to use it.
+
+use crawl_api::proxy::{Exit, ExitMode, ExitSession};
+use proxy_dial::list::ListedEndpoint;
+use serde_json::{Value, json};
+
+use crate::error::Error;
+
+/// It follows a sentence that says why a pool may be a gateway.
+pub(crate) const GATEWAY_ADVICE: &str = "\
+If that is a vendor's gateway with many exits, say so, or crawls are several times slower. Repeat kubectl px pool create with
+  --gateway rotating                              if each connection gets another exit
+  --gateway '{{username}}-session-{{session}}'    if an ID in the user name chooses the exit; use your vendor's format
+With make demo, write GATEWAY= in place of --gateway.";
+
+/// A crawl needs a lease for each request at a time, so this serves many crawls. If the vendor allows fewer connections, they
+/// back off by themselves.
+const MAX_LEASES: u32 = 1000;
+/// The limit of the API.
+const MAX_TEMPLATE_LENGTH: usize = 253;
+
+/// Reads the value of the flag. An error does not repeat it, because somebody may have put a password there.
+pub(super) fn parse(text: &str, listed: &[ListedEndpoint]) -> Result<Exit, Error> {
+    let (mode, session) = match text.to_ascii_lowercase().as_str() {
+        "none" => (ExitMode::Static, None),
+        "rotating" => (ExitMode::Rotating, None),
+        _ => (ExitMode::Session, Some(parse_template(text, listed)?)),
+    };
+    Ok(Exit { mode, session })
+}
+
+fn parse_template(text: &str, listed: &[ListedEndpoint]) -> Result<ExitSession, Error> {
+    let refuse = |cause: &str| Err(Error::Usage(format!("--gateway: {cause}")));
+    let mut session = ExitSession::default();
+    if text.contains("{{password}}") {
+        session.password_template = Some(text.to_owned());
+    } else {
+        text.clone_into(&mut session.username_template);
+    }
+    if let Some(problem) = session.describe_unknown_placeholder() {
+        return refuse(&problem);
+    }
+    if !text.contains("{{session}}") {
+        return refuse(
+            "write rotating, none, or a template with {{session}}, such as '{{username}}-session-{{session}}' or \
+             '{{password}}_session-{{session}}'",
+        );
+    }
+    let is_invalid =
+        |c: char| c.is_whitespace() || (c == ':' && session.password_template.is_none());
+    if text.len() > MAX_TEMPLATE_LENGTH || text.contains(is_invalid) {
+        return refuse(
+            "a template is only the user name or only the password, without spaces and with at most 253 characters. The \
+             host and the login belong into the list",
+        );
+    }
+    if listed.iter().any(|line| line.credentials.is_none()) {
+        return refuse(
+            "a template needs a login in each line of the list: write host:port:user:password",
+        );
+    }
+    Ok(session)
+}
+
+/// Writes the flag into the spec of the members. `before` is the exit of an existing pool, from which a null removes a field.
+pub(super) fn apply(exit: &Exit, spec: &mut Value, before: Option<&Exit>) {
+    // The user may have changed the length and the alphabet of sessions, and the maxLeases of a gateway. These stay.
+    let session = exit.session.as_ref().map(|session| {
+        json!({"usernameTemplate": session.username_template, "passwordTemplate": session.password_template})
+    });
+    spec["exit"] = json!({"mode": exit.mode, "session": session});
+    if exit.is_static() != before.is_none_or(Exit::is_static) {
+        spec["maxLeases"] = json!((!exit.is_static()).then_some(MAX_LEASES));
+    }
+}
+
+/// The advice for a list that has only one host.
+pub(super) fn advise(listed: &[ListedEndpoint]) -> Option<String> {
+    let host = &listed.first()?.endpoint.host;
+    let has_one_host = listed.iter().all(|line| line.endpoint.host == *host);
+    let one_line = if listed.len() > 1 {
+        " Keep only one line, without a session ID."
+    } else {
+        ""
+    };
+    has_one_host.then(|| {
+        format!("The list has only the host {host}, and each line counts as one exit.\n{GATEWAY_ADVICE}{one_line}")
+    })
+}

@@ -1,0 +1,132 @@
+//! Estimates what the probes of a pool cost in a day, for `pool create`, `doctor` and `top`.
+
+use crawl_api::conditions::HEALTHY;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::{HealthCheck, Proxy};
+use crawl_api::usage::Money;
+use kube::ResourceExt;
+use serde_json::json;
+
+use crate::doctor::{Finding, Level, Remedy, Scope};
+use crate::terminal::print_to_stderr;
+use crate::top::{decimal_bytes, decimal_money};
+
+/// The `healthyIntervalSeconds` of a new pool with a price. 1,000 idle proxies then need about 60 MB a day.
+pub(crate) const HEALTHY_INTERVAL_SECONDS: u32 = 7200;
+/// Until the operator has measured a probe, it counts as a TLS handshake with a usual chain of certificates, or as a small
+/// request over plain HTTP.
+const HTTPS_BYTES: u64 = 5000;
+const HTTP_BYTES: u64 = 500;
+/// From so many bytes a day on, the doctor warns of probes that could be rarer, and a pool without a price gets advice too.
+const MANY_BYTES: u64 = 100_000_000;
+const DAY_SECONDS: u64 = 86_400;
+
+/// Returns `None` if traffic is free.
+pub(crate) fn price_of(text: &str) -> Option<Money> {
+    text.parse().ok().filter(|price| *price > Money::default())
+}
+
+pub(crate) fn has_price(pool: &ProxyPool) -> bool {
+    pool.spec
+        .price_per_gb
+        .as_deref()
+        .and_then(price_of)
+        .is_some()
+}
+
+pub(crate) struct ProbeCost<'a> {
+    pool: &'a ProxyPool,
+    /// For one day.
+    bytes: u64,
+}
+
+impl<'a> ProbeCost<'a> {
+    /// `proxies` may include those of other pools. If the pool has fewer members than `size`, the rest counts as healthy.
+    pub(crate) fn new(pool: &'a ProxyPool, proxies: &[Proxy], size: usize) -> Self {
+        let scope = Scope::of_pool(pool);
+        let members = proxies.iter();
+        let members = members.filter(|proxy| Scope::of_proxy(proxy).group() == scope);
+        let mut daily: Vec<_> = members
+            .map(|member| {
+                let measured = member.status.as_ref().and_then(|it| it.probe_bytes);
+                let healthy = member.condition(HEALTHY);
+                let fails = healthy.is_some_and(|it| it.status == "False");
+                daily_bytes(&member.spec.health_check, measured, fails)
+            })
+            .collect();
+        let of_new_member = daily_bytes(&pool.spec.template.spec.health_check, None, false);
+        daily.resize(size.max(daily.len()), of_new_member);
+        let bytes = daily.into_iter().fold(0, u64::saturating_add);
+        Self { pool, bytes }
+    }
+
+    pub(crate) fn finding(&self) -> Finding {
+        let remedy = self.remedy();
+        let is_wasteful = remedy.is_some() && self.bytes >= MANY_BYTES;
+        let level = if is_wasteful {
+            Level::Warn
+        } else {
+            Level::Note
+        };
+        Finding {
+            remedy,
+            ..Finding::new(level, "probes", format!("the {}", self.describe()))
+        }
+    }
+
+    pub(crate) fn print(&self) {
+        print_to_stderr(&format!("The {}.", self.describe()));
+        if let Some(remedy) = self.remedy() {
+            print_to_stderr(&format!("If you pay for this traffic, {remedy}"));
+        }
+    }
+
+    fn describe(&self) -> String {
+        let price = self.pool.spec.price_per_gb.as_deref().and_then(price_of);
+        let cost = price.map(|price| decimal_money(price.for_bytes(self.bytes)));
+        format!(
+            "probes of pool {} use about {} a day{}",
+            self.pool.name_any(),
+            decimal_bytes(self.bytes),
+            cost.map(|cost| format!(", which costs {cost}"))
+                .unwrap_or_default()
+        )
+    }
+
+    fn remedy(&self) -> Option<Remedy> {
+        let check = &self.pool.spec.template.spec.health_check;
+        let could_be_rarer = check.healthy_interval_seconds.is_none()
+            && check.interval_seconds < HEALTHY_INTERVAL_SECONDS;
+        let matters = has_price(self.pool) || self.bytes >= MANY_BYTES;
+        let check = json!({"healthyIntervalSeconds": HEALTHY_INTERVAL_SECONDS});
+        let patch = json!({"spec": {"template": {"spec": {"healthCheck": check}}}});
+        let namespace = self.pool.namespace().map(|it| format!(" -n {it}"));
+        let (name, namespace) = (self.pool.name_any(), namespace.unwrap_or_default());
+        (could_be_rarer && matters).then(|| {
+            Remedy::run(
+                "probe healthy proxies only every two hours, and after errors",
+                format!("kubectl patch proxypool {name}{namespace} --type merge -p '{patch}'"),
+            )
+        })
+    }
+}
+
+fn daily_bytes(check: &HealthCheck, measured: Option<i64>, fails: bool) -> u64 {
+    let has_tls = check
+        .probe_urls()
+        .iter()
+        .any(|url| url.starts_with("https:"));
+    let usual = if has_tls { HTTPS_BYTES } else { HTTP_BYTES };
+    let bytes = measured.and_then(|it| it.try_into().ok()).unwrap_or(usual);
+    let rare = check.healthy_interval_seconds.filter(|_| !fails);
+    let seconds = rare.unwrap_or(check.interval_seconds).max(1);
+    bytes.saturating_mul(DAY_SECONDS) / u64::from(seconds)
+}
+
+/// The doctor's findings for the pools that have a price.
+pub(crate) fn check_probe_costs(pools: &[ProxyPool], proxies: &[Proxy]) -> Vec<Finding> {
+    let priced = pools.iter().filter(|pool| has_price(pool));
+    priced
+        .map(|pool| ProbeCost::new(pool, proxies, 0).finding())
+        .collect()
+}
