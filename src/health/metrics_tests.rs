@@ -213,4 +213,6 @@ fn a_proxy_is_unprobed_ten_minutes_after_its_last_probe_or_after_it_was_added() 
     assert_eq!(harness.values("unprobed_proxies"), [2]);
     drop(never);
     assert_eq!(harness.values("unprobed_proxies"), [1]);
+    once.probe_skipped(harness.clock.elapsed());
+    assert_eq!(harness.values("unprobed_proxies"), [0]);
 }

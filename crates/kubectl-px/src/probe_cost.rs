@@ -130,3 +130,38 @@ pub(crate) fn check_probe_costs(pools: &[ProxyPool], proxies: &[Proxy]) -> Vec<F
         .map(|pool| ProbeCost::new(pool, proxies, 0).finding())
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn finding(check: &Value) -> Finding {
+        let template = json!({"spec": {"mode": "External", "healthCheck": check}});
+        let spec = json!({"pricePerGB": "4.00", "template": template});
+        let pool = json!({"metadata": {"name": "vendor"}, "spec": spec});
+        ProbeCost::new(&serde_json::from_value(pool).unwrap(), &[], 1000).finding()
+    }
+
+    #[test]
+    fn the_doctor_warns_of_expensive_probes_until_they_are_rare() {
+        let usual = finding(&json!({}));
+        let text = "14.40GB a day, which costs 57.60";
+        assert!(usual.message.ends_with(text), "{usual:?}");
+        assert!(usual.level == Level::Warn && usual.remedy.is_some());
+        let rare = finding(&json!({"healthyIntervalSeconds": HEALTHY_INTERVAL_SECONDS}));
+        assert!(rare.message.ends_with("costs 0.24"), "{rare:?}");
+        assert_eq!((rare.level, rare.remedy), (Level::Note, None));
+    }
+
+    #[test]
+    fn a_failing_proxy_counts_with_the_usual_interval() {
+        let check = HealthCheck {
+            healthy_interval_seconds: Some(3600),
+            ..HealthCheck::default()
+        };
+        let bytes = [false, true].map(|fails| daily_bytes(&check, Some(100), fails));
+        assert_eq!(bytes, [24 * 100, 2880 * 100]);
+    }
+}

@@ -111,8 +111,9 @@ impl Top {
             Box::pin(self.last_hour(pool.as_ref())).await?
         };
         print(&sheet.render(self.output))?;
-        // Crawlers may not read pools, and a table for one site has nothing to do with the probes.
-        if self.domain.is_none()
+        // A table for one site has nothing to do with the probes, and crawlers may not read pools.
+        if self.output == Format::Table
+            && self.domain.is_none()
             && let Err(error) = Box::pin(self.print_probe_costs(&session, pool.as_ref())).await
             && !error.is_forbidden()
         {
