@@ -145,7 +145,7 @@ pub(crate) struct ProxyFacts<'a> {
     pub(crate) cooldowns: &'a Cooldowns,
 }
 
-/// Leases that the same proxies can serve.
+/// Leases that the same proxies can serve, in the same order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaseClass {
     /// The host if some members have target lists, otherwise the same as `target`.
@@ -156,6 +156,10 @@ pub(crate) struct LeaseClass {
     pub(crate) namespace: Option<Arc<str>>,
     /// Whether the leases have a session and some members cannot keep its exit.
     pub(crate) has_session: bool,
+    /// Whether the leases get the exit that was least recently used for the target, whatever its load and its latency.
+    pub(crate) spreads: bool,
+    /// Namespace of the leases, if it may have bad exits for the target.
+    pub(crate) bad_exits_of: Option<Arc<str>>,
 }
 
 impl LeaseClass {

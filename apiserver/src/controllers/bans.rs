@@ -7,7 +7,7 @@ use aggregated_api::error::ApiError;
 use aggregated_api::store::Error;
 
 use super::ControllerContext;
-use crate::allocator::ban_record::{BanRecord, KEY_PREFIX};
+use crate::allocator::ban_record::{BanRecord, KEY_PREFIXES};
 
 /// Writes in one transaction. By default, etcd accepts 128.
 const BATCH_SIZE: usize = 64;
@@ -28,10 +28,12 @@ impl ControllerContext {
     }
 
     pub(super) async fn restore_bans(&self) -> Result<(), ApiError> {
-        for stored in self.store.list(KEY_PREFIX, None, None, None).await?.records {
-            let record = BanRecord::decode(&stored.value)
-                .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
-            self.allocator.restore_ban(record);
+        for prefix in KEY_PREFIXES {
+            for stored in self.store.list(prefix, None, None, None).await?.records {
+                let record = BanRecord::decode(&stored.value)
+                    .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
+                self.allocator.restore_ban(record);
+            }
         }
         Ok(())
     }

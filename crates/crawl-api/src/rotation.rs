@@ -35,6 +35,14 @@ pub struct RotationRequest {
     pub idle_milliseconds: u32,
     /// The requests since the last renewal. They count only if the lease leaves its exit.
     pub traffic: RequestCounts,
+    /// If true, pages have taken several times as long through this exit as through the others. If the lease leaves it, the
+    /// exit comes last for the site.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub slow: bool,
+    /// If true, the crawl repeats every failed page through another exit. The lease may then get a bad exit on trial although
+    /// good ones are free.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_retry: bool,
 }
 
 /// What has happened at a rotation.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::State;
+use crate::allocator::limits::bad_exits::{BadResult, ExitKey};
 use crate::allocator::limits::ban_history::{BanKind, HistoryKey};
 use crate::allocator::limits::ban_record::{BanFact, BanKey, BanRecord};
 use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey};
@@ -78,6 +79,9 @@ impl State {
             .all(|key| wanted_end > self.ban_history.rest_end(key).max(now) + MIN_EXTENSION);
         if self.has_reported_too_many(report) {
             return None;
+        }
+        if *refusal == BanKind::Banned {
+            self.add_bad_exit(&exit_key(exit, target, lease_namespace), BadResult::Banned);
         }
         if is_repeated && !extends_rest {
             return self.confirm_foreign_ban(report, random);
@@ -238,6 +242,14 @@ fn history(exit: &Arc<str>, target: &Arc<str>, namespace: &Arc<str>, shared: boo
     }
 }
 
+fn exit_key(exit: &Arc<str>, target: &Arc<str>, lease_namespace: &Arc<str>) -> ExitKey {
+    ExitKey {
+        namespace: Arc::clone(lease_namespace),
+        target: Arc::clone(target),
+        exit: Arc::clone(exit),
+    }
+}
+
 /// Cooldowns and their objects.
 impl State {
     /// Adds a cooldown whose object will be written now. [`Self::finish_cooldown_write`] must follow.
@@ -281,6 +293,9 @@ impl State {
             && cooldown.cause.is_some()
         {
             self.ban_history.forget(&history_of(&cooldown));
+            if let Some(reporter) = &cooldown.reporter {
+                self.remove_bad_exit(&exit_key(&cooldown.exit, &cooldown.target, reporter));
+            }
         }
     }
 
@@ -340,6 +355,11 @@ impl State {
         match record.fact {
             BanFact::Levels(key, levels) => self.ban_history.restore_levels(key, levels, until),
             BanFact::Reported(exit) => self.report_limit.restore(exit, until),
+            BanFact::BadExit(key) => {
+                let now = self.now;
+                self.proxies
+                    .change_bad_exit(&key, |exits| exits.restore_ban(&key, until, now));
+            },
         }
     }
 
@@ -361,6 +381,8 @@ impl State {
                 .into_iter()
                 .map(BanKey::Reported),
         );
+        let bad_exits = self.proxies.bad_exits_mut().take_changed();
+        keys.extend(bad_exits.into_iter().map(BanKey::BadExit));
         keys.into_iter()
             .map(|key| (key.clone(), self.ban_record(key, wall)))
             .collect()
@@ -373,6 +395,11 @@ impl State {
                 (until, BanFact::Levels(key, levels))
             },
             BanKey::Reported(exit) => (self.report_limit.until(&exit)?, BanFact::Reported(exit)),
+            BanKey::BadExit(key) => {
+                let bad = self.proxies.bad_exits().get(&key);
+                let ban = bad.filter(|it| it.result == BadResult::Banned)?;
+                (ban.forgotten_at, BanFact::BadExit(key))
+            },
         };
         let until = wall
             .checked_add(until.saturating_sub(self.now))

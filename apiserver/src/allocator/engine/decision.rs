@@ -3,7 +3,6 @@
 use super::State;
 use super::session_choice::SessionGrant;
 use crate::allocator::limits::quotas::{self, ExceededQuota};
-use crate::allocator::limits::sites::Standing;
 use crate::allocator::model::lease::NewLease;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
@@ -78,6 +77,7 @@ impl State {
             .into_iter()
             .chain(lease.turn.paced_until);
         self.next_paced_grant = paced.min();
+        self.forget_old_results(&lease.request.namespace);
         let known = self.session_proxies(lease.request);
         let known = known
             .iter()
@@ -89,6 +89,6 @@ impl State {
         let country = record.and_then(|record| record.exit.country.clone());
         country
             .and_then(|country| self.proxies.choose_in_country(lease, &country))
-            .or_else(|| self.choose_by_standing(lease, Standing::Paused))
+            .or_else(|| self.choose_in_order(lease))
     }
 }

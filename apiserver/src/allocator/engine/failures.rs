@@ -2,21 +2,15 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crawl_api::lease_report::FailureOwner;
 use crawl_api::target;
 
 use super::State;
 use crate::allocator::limits::host_records::{HostNews, LastFailure};
-use crate::allocator::limits::sites::{SiteKey, Standing};
+use crate::allocator::limits::sites::SiteKey;
 use crate::allocator::model::constraints::CrawlKey;
 use crate::allocator::model::lease::TrackedLease;
-use crate::allocator::model::proxy_info::ProxyId;
-use crate::allocator::rules::{self, LeaseFacts};
-
-/// For so long, a lease prefers any other exit to the one that it has left after failures.
-const LEFT_EXIT_MEMORY: Duration = Duration::from_secs(10);
 
 impl State {
     pub(crate) fn observe_host(&mut self, namespace: &Arc<str>, host: &str, news: HostNews) {
@@ -103,31 +97,5 @@ impl State {
         };
         let mut leases = self.leases.for_target(target::domain_of(host));
         (has_success || leases.any(would_report)).then_some(has_success)
-    }
-
-    pub(crate) fn note_left_exit(&mut self, lease_uid: &Arc<str>, exit: Arc<str>) {
-        let now = self.now;
-        self.left_exits
-            .retain(|_, (_, at)| now < *at + LEFT_EXIT_MEMORY);
-        self.left_exits.insert(Arc::clone(lease_uid), (exit, now));
-    }
-
-    /// If a lease would get the exit back that it has just left after failures, it gets another one that is free.
-    pub(super) fn prefer_other_exit(
-        &mut self,
-        lease: &LeaseFacts<'_>,
-        uid: &str,
-        chosen: ProxyId,
-    ) -> ProxyId {
-        let Some((left, _)) = self.left_exits.remove(uid) else {
-            return chosen;
-        };
-        let is_same = (self.proxies.get(chosen)).is_some_and(|proxy| *proxy.exit() == left);
-        if !is_same || !rules::may_take_new_exit(lease) {
-            return chosen;
-        }
-        let standing = self.sites.standings(lease.request, self.now);
-        let is_better = |exit: &str| exit != &*left && standing(exit) < Standing::Paused;
-        self.proxies.choose(lease, is_better).unwrap_or(chosen)
     }
 }

@@ -3,6 +3,7 @@
 pub(super) mod bans;
 pub(super) mod decision;
 pub mod demand;
+mod exit_order;
 pub(super) mod explain;
 mod failures;
 mod giving_way;
@@ -62,8 +63,6 @@ pub(crate) struct State {
     sites: Sites,
     closed_pools: ClosedPools,
     host_records: HostRecords,
-    /// The exit that a lease has left after failures, and when, by the uid of the lease.
-    left_exits: HashMap<Arc<str>, (Arc<str>, Duration)>,
     /// The pools whose budget each namespace has spent, and the monotonic time at which the next day begins.
     spent_budgets: HashMap<Arc<str>, Vec<PoolKey>>,
     next_budgets_at: Duration,
@@ -181,5 +180,6 @@ impl State {
         outdated.any(|key| !self.pending_cooldowns.contains_key(key))
             || !self.work.bans.is_empty()
             || self.ban_history.has_changed()
+            || self.proxies.bad_exits().has_changed()
     }
 }

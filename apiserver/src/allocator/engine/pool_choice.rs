@@ -138,6 +138,9 @@ impl State {
     /// Forgets the sites that have no limit, closed pool or failing host any more, and returns the state of the others.
     pub(crate) fn site_states(&mut self) -> Vec<(SiteKey, SiteState)> {
         self.move_waiters();
+        for namespace in self.proxies.bad_exits().namespaces() {
+            self.forget_old_results(&namespace);
+        }
         let mut states: HashMap<_, _> = self.sites.states(self.now).into_iter().collect();
         for (site, closures) in self.closed_pools.closures(self.times()) {
             let state = states

@@ -7,12 +7,15 @@ use crawl_api::rotation::RotationRequest;
 use super::grants::Slot;
 use super::session_choice::SessionGrant;
 use super::{State, WritePending};
-use crate::allocator::index::proxy_index::least_used::Candidate;
+use crate::allocator::index::proxy_index::choice::{Candidate, Search};
 use crate::allocator::index::record_write::{Arrival, Effect, RecordWrite};
+use crate::allocator::limits::bad_exits::BadResult;
+use crate::allocator::limits::sites::Standing;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::lease::TrackedLease;
 use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
 use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::LeaseFacts;
 
 /// A crawl that finds no other exit should ask again after this time.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
@@ -68,9 +71,16 @@ impl State {
         let domain = request.target.as_deref().unwrap_or_default();
         self.sites
             .set_last_request(domain, uid, self.now.saturating_sub(idle));
+        let counts = asked.traffic;
+        if asked.slow {
+            self.count_bad_result(uid, BadResult::Slow);
+        } else if i64::from(counts.traffic.ok) > i64::from(counts.refusals) {
+            self.count_good_result(uid, true);
+        }
         let Move::Exchange(next) = decision else {
             return Ok(Move::GiveWay);
         };
+        self.count_trial(uid, next);
         Ok(Move::Exchange(Some(self.exchange(uid, next, request)?)))
     }
 
@@ -84,6 +94,7 @@ impl State {
         // The crawl gets no further lease, so neither its share of the pool nor the pacing of grants applies.
         let facts = self.session_facts(request);
         let spreads = self.proxies.spreads(request);
+        self.forget_old_results(&request.namespace);
         let lease = self.leases.get(uid)?;
         let own = self.proxies.get(lease.proxy?)?;
         let is_gateway = own.info()?.is_gateway();
@@ -92,10 +103,7 @@ impl State {
             return Some(Move::GiveWay);
         }
         if is_surplus {
-            let mut others = self.inviting(request).map(|it| it.id);
-            return others
-                .find(|id| self.proxies.check(&facts, *id).is_ok())
-                .map(Move::Exchange);
+            return self.choose_spare(&facts, |_| true).map(Move::Exchange);
         }
         let domain = request
             .target
@@ -107,35 +115,80 @@ impl State {
         if let Some(wait) = self.exchanges.wait(&request.namespace, self.now) {
             return Some(Move::Stay(wait));
         }
-        let on_own_exit = self.proxies.leases_on_exit(own, request);
-        let candidates = self.inviting(request).filter(|it| it.leases < on_own_exit);
-        let next = self.proxies.least_used(&facts, candidates)?;
-        let wait = self
-            .sites
-            .wait_on(domain, uid, self.proxies.get(next)?.exit(), self.now);
+        let next = self.choose_for_exchange(uid, &facts, asked)?;
         Some(
-            wait.checked_sub(NEARLY_READY)
+            self.wait_for(uid, request, next)
                 .map_or(Move::Exchange(next), Move::Stay),
         )
     }
 
-    fn inviting<'a>(&'a self, request: &'a LeaseRequest) -> impl Iterator<Item = Candidate> + 'a {
-        let standing = self.sites.standings(request, self.now);
-        self.proxies
-            .free_candidates(request, standing)
-            .filter(Candidate::is_inviting)
+    /// A lease gets a bad exit on trial, or if it waits for a rate and no good exit could send at once.
+    fn choose_for_exchange(
+        &mut self,
+        uid: &str,
+        facts: &LeaseFacts<'_>,
+        asked: RotationRequest,
+    ) -> Option<ProxyId> {
+        let request = facts.request;
+        let own = self
+            .proxies
+            .candidate(request, self.leases.get(uid)?.proxy?)?;
+        let on_own_exit = own.leases;
+        let is_trial_due = !asked.slow && self.is_trial_due(request);
+        let best = self
+            .choose_due(facts)
+            .or_else(|| (is_trial_due && asked.can_retry).then(|| self.choose_bad(facts))?)
+            .or_else(|| self.choose_spare(facts, |it| !it.is_bad && it.leases < on_own_exit));
+        let waits_for_rate = !asked.slow
+            && self
+                .sites
+                .waits_for_rate(request.target.as_ref()?, uid, self.now);
+        let takes_bad_exit = match best {
+            Some(best) => waits_for_rate && self.wait_for(uid, request, best).is_some(),
+            None => waits_for_rate || is_trial_due,
+        };
+        let bad = takes_bad_exit.then(|| self.choose_bad(facts)).flatten();
+        bad.filter(|id| self.wait_for(uid, request, *id).is_none())
+            .or(best)
     }
 
-    /// How many extra leases the crawl of a lease could take now.
+    /// The best wanted proxy that is spare, and whose exit the site does not refuse.
+    fn choose_spare(
+        &mut self,
+        facts: &LeaseFacts<'_>,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
+    ) -> Option<ProxyId> {
+        let request = facts.request;
+        let standing =
+            (self.sites).standings(&request.namespace, request.target.as_ref()?, self.now);
+        self.proxies.choose(facts, Search::Short, |it| {
+            it.is_spare && is_wanted(it) && standing(it.exit) == Standing::Open
+        })
+    }
+
+    /// How long it takes until the exit of a proxy is ready for a lease; `None` if it is ready now.
+    fn wait_for(&self, uid: &str, request: &LeaseRequest, id: ProxyId) -> Option<Duration> {
+        let (domain, exit) = (request.target.as_ref()?, self.proxies.get(id)?.exit());
+        let wait = self.sites.wait_on(domain, uid, exit, self.now);
+        wait.checked_sub(NEARLY_READY)
+    }
+
+    /// How many extra leases the crawl of a lease could take now. It takes them only to wait less for a rate, so bad exits count.
     pub(crate) fn free_exits(&mut self, uid: &str, request: &LeaseRequest) -> usize {
         let facts = self.lease_facts(request);
         let room = self
             .leases
             .get(uid)
             .and_then(|lease| self.room_for_extras(lease));
-        let unused = self.inviting(request).filter(|it| it.leases == 0);
-        let free = unused.filter(|it| self.proxies.check(&facts, it.id).is_ok());
-        free.take(room.unwrap_or(0).min(MAX_FREE_EXITS)).count()
+        let most = room.unwrap_or(0).min(MAX_FREE_EXITS);
+        let due = self.due_exits(request).into_iter();
+        let due = due.filter_map(|exit| self.proxies.choose_with_exit(&facts, &exit));
+        let due = due.take(most).count();
+        let domain = request.target.as_deref().unwrap_or_default();
+        let standing = self.sites.standings(&request.namespace, domain, self.now);
+        due + self.proxies.count_wanted(&facts, most - due, |it| {
+            it.is_spare && it.leases == 0 && standing(it.exit) == Standing::Open
+        })
     }
 
     fn room_for_extras(&self, lease: &TrackedLease) -> Option<usize> {

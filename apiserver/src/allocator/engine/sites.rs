@@ -6,13 +6,13 @@ use crawl_api::pace::{Pace, PaceReport, Rate};
 use crawl_api::site;
 
 use super::State;
+use crate::allocator::limits::bad_exits::ExitKey;
 use crate::allocator::limits::sites::{
-    Held, PaceOutcome, Refusal, SiteKey, SiteLease, SiteLimits, SiteState, Standing,
+    Held, PaceOutcome, Refusal, SiteKey, SiteLease, SiteLimits, SiteState,
 };
 use crate::allocator::model::lease::{LeaseKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
-use crate::allocator::rules::LeaseFacts;
 
 impl State {
     /// It is `None` while the lease waits, or while its proxy is unknown after a start.
@@ -118,50 +118,37 @@ impl State {
         if refusal.is_some() {
             self.add_site(&domain);
         }
-        self.sites.report(&domain, &uid, report, refusal, self.now)
+        let outcome = self.sites.report(&domain, &uid, report, refusal, self.now);
+        if let Some((refusal, key)) = refusal.and_then(|it| Some((it, self.present_exit(&uid)?))) {
+            self.count_pause(&key, refusal);
+        } else if report.successes > 0 && !report.unconfirmed {
+            self.count_good_result(&uid, false);
+        }
+        outcome
     }
 
     /// A lease reports a refusal of the exit that it had before a rotation.
     pub(crate) fn pause_left_exit(&mut self, uid: &str, exit: &str, refusal: Refusal) {
         let lease = self.leases.get(uid).filter(|lease| lease.crawl.is_some());
-        if let Some(domain) = lease.and_then(|lease| lease.target.clone()) {
-            self.add_site(&domain);
-            self.sites.pause_exit(&domain, uid, exit, refusal, self.now);
+        let key = lease.and_then(|lease| {
+            Some(ExitKey {
+                namespace: Arc::clone(&lease.key.namespace),
+                target: lease.target.clone()?,
+                exit: exit.into(),
+            })
+        });
+        if let Some(key) = key {
+            self.add_site(&key.target);
+            self.sites
+                .pause_exit(&key.target, uid, exit, refusal, self.now);
+            self.count_pause(&key, refusal);
         }
-    }
-
-    /// The best proxy that the rules allow, among those whose exits the site treats best. `worst` is the worst standing
-    /// that will do.
-    pub(super) fn choose_by_standing(
-        &mut self,
-        lease: &LeaseFacts<'_>,
-        worst: Standing,
-    ) -> Option<ProxyId> {
-        let request = lease.request;
-        let standing = self.sites.standings(request, self.now);
-        let has_limit = request.target.as_ref().is_some_and(|it| self.sites.has(it));
-        let standings = [Standing::Open, Standing::Doubtful, Standing::Paused];
-        let mut accepted = standings.into_iter().filter(|it| *it <= worst);
-        let first = if has_limit {
-            accepted.find_map(|most| self.proxies.choose(lease, |exit| standing(exit) <= most))?
-        } else {
-            self.proxies.choose(lease, |_| true)?
-        };
-        if !self.proxies.spreads(request)
-            || (!has_limit && self.proxies.is_new_to_site(first, request))
-        {
-            return Some(first);
-        }
-        let candidates = self.proxies.free_candidates(request, standing);
-        self.proxies
-            .least_used(lease, candidates.filter(|it| it.standing <= worst))
     }
 
     /// Whether a new lease would get an exit that does not pause.
     pub(crate) fn has_unpaused_exit(&mut self, request: &LeaseRequest) -> bool {
         let lease = self.lease_facts(request);
-        self.choose_by_standing(&lease, Standing::Doubtful)
-            .is_some()
+        self.choose_unpaused(&lease).is_some()
     }
 
     pub(crate) fn set_site_limits(&mut self, key: &SiteKey, limits: SiteLimits) {

@@ -100,13 +100,12 @@ impl State {
 
     /// Reserves a slot for a waiting lease, if there is one that it accepts.
     fn try_reserve(&mut self, position: Position) {
-        let Some((uid, request)) = self.waiting.unserved_at(position) else {
+        let Some(request) = self.waiting.unserved_at(position) else {
             return;
         };
         self.proxies.count_inspected(1);
         let lease = self.lease_facts(&request);
         let chosen = self.choose(&lease);
-        let chosen = chosen.map(|id| self.prefer_other_exit(&lease, &uid, id));
         let Some(proxy) = chosen.and_then(|id| self.proxies.facts(id)) else {
             return;
         };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Allocator;
+use crate::allocator::limits::bad_exits::BadResult;
 use crate::allocator::limits::host_records::{HostNews, LastFailure};
 
 impl Allocator {
@@ -40,8 +41,15 @@ impl Allocator {
             .update(|state| state.has_any_success(namespace, host))
     }
 
-    /// The lease is about to leave this exit after failures. It gets it back only if no other one is free.
-    pub(crate) fn note_left_exit(&self, lease_uid: &Arc<str>, exit: Arc<str>) {
-        self.0.update(|state| state.note_left_exit(lease_uid, exit));
+    /// The lease is about to leave its exit, which then comes last for its site.
+    pub(crate) fn count_bad_result(&self, lease_uid: &str, result: BadResult) {
+        self.0
+            .update(|state| state.count_bad_result(lease_uid, result));
+    }
+
+    /// A page has come through this proxy of the lease, so its exit is no longer bad.
+    pub(crate) fn count_page(&self, lease_uid: &str, proxy_uid: &str) {
+        self.0
+            .update(|state| state.count_page(lease_uid, proxy_uid));
     }
 }

@@ -127,7 +127,10 @@ impl CommitHook for PendingSite {
             state.sites_mut().mark_written(self.key.clone());
             match self.limits {
                 Some(limits) => state.set_site_limits(&self.key, limits),
-                None => state.restore_site(&self.key, SiteLimits::default(), &SiteState::default()),
+                None => {
+                    state.restore_site(&self.key, SiteLimits::default(), &SiteState::default());
+                    state.forget_bad_exits(&self.key);
+                },
             }
         });
     }

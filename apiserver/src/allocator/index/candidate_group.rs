@@ -7,9 +7,11 @@ use crawl_api::pool::LeasePolicy;
 use crawl_api::proxy::ExitMode;
 use kube::core::{Selector, SelectorExt};
 
+use super::exit_limits::ExitLimits;
 use super::ranking::{Rank, RankedProxies};
 use super::release_rate::ReleaseRates;
 use super::tracked_proxy::{GroupId, TrackedProxy};
+use crate::allocator::limits::bad_exits::SiteExits;
 use crate::allocator::limits::cooldowns::ALL_TARGETS;
 use crate::allocator::limits::fair_share::SlotUsage;
 use crate::allocator::model::constraints::Candidates;
@@ -20,10 +22,14 @@ use crate::allocator::rules::LeaseClass;
 /// If a choice skips more members because they cannot serve the target, leases for this target get their own ranking, which
 /// has only the members that can serve them.
 pub(super) const MAX_SKIPPED: usize = 64;
+/// A choice for a lease that spreads compares so many members. In a larger group, such leases need their own ranking.
+pub(super) const MAX_SEARCHED: usize = 128;
 /// Most classes of leases with their own ranking. For others, members are skipped.
 const MAX_CLASS_RANKINGS: usize = 64;
-/// A ranking that so many choices did not use can be replaced.
+/// A ranking that so many choices did not use can be replaced. A large group waits for so many for each member, so that
+/// the time for sorting is a small part of each choice.
 const MIN_UNUSED: u64 = 1000;
+const UNUSED_PER_MEMBER: u64 = 8;
 
 #[derive(Debug)]
 pub(super) struct CandidateGroup {
@@ -48,6 +54,8 @@ pub(super) struct CandidateGroup {
     pub(super) sessions: Counts,
     /// Members with a free slot that can serve certain leases.
     pub(super) free_by_class: HashMap<LeaseClass, RankedProxies>,
+    /// Number of choices up to the last one from this group.
+    last_used: u64,
 }
 
 /// The selector of a group whose members are selected by labels.
@@ -75,6 +83,7 @@ impl CandidateGroup {
             resting: Counts::default(),
             sessions: Counts::default(),
             free_by_class: HashMap::new(),
+            last_used: 0,
         }
     }
 
@@ -110,14 +119,20 @@ impl CandidateGroup {
 
     /// Adds a ranking for a class of leases if it needs one. `now` is the number of choices. If this returns `true`, the
     /// caller must update the ranks of all members.
-    pub(super) fn add_class_ranking(&mut self, class: &LeaseClass, now: u64) -> bool {
-        if !self.may_skip(class, MAX_SKIPPED) || self.free_by_class.contains_key(class) {
+    pub(super) fn add_class_ranking(
+        &mut self,
+        class: &LeaseClass,
+        now: u64,
+        limits: &ExitLimits,
+    ) -> bool {
+        self.last_used = now;
+        if !self.may_skip(class, MAX_SKIPPED, limits) || self.free_by_class.contains_key(class) {
             return false;
         }
         if self.free_by_class.len() >= MAX_CLASS_RANKINGS {
             let rankings = self.free_by_class.iter();
             let oldest = rankings.min_by_key(|(_, ranking)| ranking.last_used);
-            let unused = oldest.filter(|(_, ranking)| ranking.last_used + MIN_UNUSED <= now);
+            let unused = oldest.filter(|(_, ranking)| self.is_unused(ranking));
             let Some(unused) = unused.map(|(class, _)| class.clone()) else {
                 return false;
             };
@@ -126,6 +141,12 @@ impl CandidateGroup {
         let ranking = self.free_by_class.entry(class.clone()).or_default();
         ranking.last_used = now;
         true
+    }
+
+    fn is_unused(&self, ranking: &RankedProxies) -> bool {
+        let members = u64::try_from(self.members.len()).unwrap_or_default();
+        let choices = MIN_UNUSED.max(UNUSED_PER_MEMBER * members);
+        ranking.last_used + choices <= self.last_used
     }
 
     /// The ranking for a class of leases, or the one for the same leases in all namespaces. The latter also has members that
@@ -137,6 +158,7 @@ impl CandidateGroup {
 
     /// A lease is chosen from [`Self::ranking`]. `now` is the number of choices.
     pub(super) fn mark_used(&mut self, class: &LeaseClass, now: u64) {
+        self.last_used = now;
         for class in [class, &class.in_all_namespaces()] {
             if let Some(ranking) = self.free_by_class.get_mut(class) {
                 ranking.last_used = now;
@@ -146,18 +168,11 @@ impl CandidateGroup {
     }
 
     /// Updates the rank of a member in all rankings.
-    pub(super) fn update_rank(
-        &mut self,
-        id: ProxyId,
-        proxy: &TrackedProxy,
-        can_serve: impl Fn(&LeaseClass) -> bool,
-    ) {
+    pub(super) fn update_rank(&mut self, id: ProxyId, proxy: &TrackedProxy, limits: &ExitLimits) {
         self.slots
             .set(id, proxy.usage.used_slots(), proxy.free_slots());
-        let is_free = proxy.has_free_slot();
-        let any_target = is_free.then(|| self.rank(id, proxy, None)).flatten();
-        self.free.set(id, any_target);
-        self.update_class_ranks(id, proxy, |_| true, can_serve);
+        self.free.set(id, self.general_rank(id, proxy));
+        self.update_class_ranks(id, proxy, |_| true, limits);
     }
 
     /// Updates the rank of a member in the rankings for certain leases. Drops those that are no longer needed.
@@ -166,24 +181,20 @@ impl CandidateGroup {
         id: ProxyId,
         proxy: &TrackedProxy,
         is_affected: impl Fn(&LeaseClass) -> bool,
-        can_serve: impl Fn(&LeaseClass) -> bool,
+        limits: &ExitLimits,
     ) {
-        let is_free = proxy.has_free_slot();
+        let general = self.general_rank(id, proxy);
         let mut rankings = std::mem::take(&mut self.free_by_class);
         rankings.retain(|class, ranking| {
             if !is_affected(class) {
                 return true;
             }
             // The limit is lower than for adding, so that a ranking is not added and dropped again and again.
-            let needed = self.may_skip(class, MAX_SKIPPED / 4);
+            let needed = self.may_skip(class, MAX_SKIPPED / 4, limits)
+                && !(class.spreads && self.is_unused(ranking));
             if needed {
-                let target = class.target.as_deref();
-                let is_candidate = is_free && can_serve(class);
-                let rank = is_candidate.then(|| self.rank(id, proxy, target)).flatten();
-                let rank = rank.map(|(scheme, rank)| {
-                    let sessions = proxy.sessions_for(target);
-                    (scheme, Rank { sessions, ..rank })
-                });
+                let rank = general.filter(|_| limits.may_serve(class, id, proxy));
+                let rank = rank.map(|(scheme, rank)| (scheme, limits.rank_for(class, proxy, rank)));
                 ranking.set(id, rank);
             }
             needed
@@ -191,14 +202,10 @@ impl CandidateGroup {
         self.free_by_class = rankings;
     }
 
-    fn rank(
-        &self,
-        id: ProxyId,
-        proxy: &TrackedProxy,
-        target: Option<&str>,
-    ) -> Option<(Scheme, Rank)> {
-        let info = proxy.info.as_ref()?;
-        let last_release = proxy.last_release(target);
+    /// The rank of a member without regard to the target; `None` if it has no free slot.
+    fn general_rank(&self, id: ProxyId, proxy: &TrackedProxy) -> Option<(Scheme, Rank)> {
+        let info = proxy.info.as_ref().filter(|_| proxy.has_free_slot())?;
+        let last_release = proxy.last_release(None);
         let rank = Rank::new(
             self.policy,
             proxy.usage.used_slots(),
@@ -217,15 +224,19 @@ impl CandidateGroup {
         self.rotating > 0
     }
 
-    /// Whether a choice may skip at least `limit` members, because they cannot serve the leases or because sessions
-    /// remember their exits.
-    fn may_skip(&self, class: &LeaseClass, limit: usize) -> bool {
+    /// Whether a choice may skip at least `limit` members, because they cannot serve the leases, their exits are bad, sessions
+    /// remember their exits, or a lease that spreads has used them recently.
+    fn may_skip(&self, class: &LeaseClass, limit: usize, limits: &ExitLimits) -> bool {
+        if class.spreads {
+            return self.members.len() > MAX_SEARCHED;
+        }
         let target = class.target.as_deref();
         let count = |counts: &Counts| counts.get(Some(ALL_TARGETS)) + counts.get(target);
         let rotating = if class.has_session { self.rotating } else { 0 };
         self.targets.get(target)
             + count(&self.cooldowns)
             + count(&self.sessions)
+            + limits.bad_exits_for(class).map_or(0, SiteExits::len)
             + self.restricted
             + rotating
             >= limit

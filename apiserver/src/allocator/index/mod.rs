@@ -2,6 +2,7 @@
 
 mod candidate_group;
 pub mod denied_leases;
+mod exit_limits;
 pub(super) mod lease_index;
 pub(super) mod proxy_index;
 mod ranking;

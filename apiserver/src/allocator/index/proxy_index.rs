@@ -2,12 +2,10 @@
 //!
 //! Every [`CandidateGroup`] keeps its free proxies sorted, and a choice takes the first one that the rules allow,
 //! in O(log n). It takes O(n) for the first lease with a new selector, and when leases for a target get their own ranking.
-//! A lease that rotates compares all free proxies.
 
-mod choice;
+pub(crate) mod choice;
 mod exit_cooldowns;
 mod groups;
-pub(crate) mod least_used;
 mod paced_grants;
 mod session_exits;
 mod shares;
@@ -18,14 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::candidate_group::{CandidateGroup, LabelGroup};
+use super::exit_limits::ExitLimits;
 use super::record_state::FailedWrites;
 use super::record_write::Effect;
 use super::tracked_proxy::{GroupId, TrackedProxy};
 use super::wait_queue::QueueKey;
-use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, Cooldowns};
+use crate::allocator::limits::bad_exits::{BadExits, ExitKey};
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
 use crate::allocator::limits::fair_share::LeasedExits;
 use crate::allocator::limits::pacing::Pacing;
-use crate::allocator::limits::target_capacity::ExitIndex;
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::counts::{Counts, NestedCounts};
 use crate::allocator::model::grants_record::GrantsRecord;
@@ -66,56 +65,6 @@ pub(crate) struct ProxyIndex {
     inspected: usize,
     /// Number of proxies from which groups and rankings were built.
     sorted: usize,
-}
-
-/// What the rules read besides the proxy itself.
-#[derive(Debug, Default)]
-struct ExitLimits {
-    pools: HashMap<PoolKey, PoolInfo>,
-    exits: ExitIndex,
-    /// The proxies by [`TrackedProxy::alias`], without their leases.
-    aliases: ExitIndex,
-    cooldowns: Cooldowns,
-}
-
-impl ExitLimits {
-    fn facts<'a>(&'a self, id: ProxyId, proxy: &'a TrackedProxy) -> Option<ProxyFacts<'a>> {
-        let pool = proxy.pool().and_then(|pool| self.pools.get(pool));
-        Some(ProxyFacts {
-            id,
-            info: proxy.info()?,
-            exit: &proxy.exit,
-            alias: proxy.alias.as_deref(),
-            usage: &proxy.usage,
-            pool: pool.unwrap_or(&PoolInfo::DEFAULT),
-            missing_slots: 0,
-            exits: &self.exits,
-            cooldowns: &self.cooldowns,
-        })
-    }
-
-    /// The proxies that have this address, or an address in this /64.
-    fn proxies_within(&self, exit: &str) -> impl Iterator<Item = ProxyId> {
-        self.exits.proxies(exit).chain(self.aliases.proxies(exit))
-    }
-
-    /// The number of cooldowns that cover a proxy and that `is_counted`, by target.
-    fn count_cooldowns(
-        &self,
-        proxy: &TrackedProxy,
-        is_counted: impl Fn(&Cooldown) -> bool,
-    ) -> Counts {
-        let mut counts = Counts::default();
-        for exit in proxy.covering_exits() {
-            counts.add_all(&self.cooldowns.of_exit(exit, &is_counted));
-        }
-        counts
-    }
-
-    fn may_serve(&self, class: &LeaseClass, id: ProxyId, proxy: &TrackedProxy) -> bool {
-        self.facts(id, proxy)
-            .is_some_and(|proxy| rules::may_serve(class, &proxy))
-    }
 }
 
 impl ProxyIndex {
@@ -394,6 +343,24 @@ impl ProxyIndex {
     /// All proxies whose leases count for an exit.
     pub(crate) fn proxies_with_exit(&self, exit: &str) -> impl Iterator<Item = ProxyId> {
         self.limits.exits.proxies(exit)
+    }
+}
+
+/// Bad exits.
+impl ProxyIndex {
+    pub(crate) fn bad_exits(&self) -> &BadExits {
+        &self.limits.bad_exits
+    }
+
+    /// This is only for changes that affect no rank.
+    pub(crate) fn bad_exits_mut(&mut self) -> &mut BadExits {
+        &mut self.limits.bad_exits
+    }
+
+    /// Adds or removes a bad exit, and updates the ranks of its proxies.
+    pub(crate) fn change_bad_exit(&mut self, key: &ExitKey, change: impl FnOnce(&mut BadExits)) {
+        change(&mut self.limits.bad_exits);
+        self.update_ranks_of_exit(&key.exit, &key.target, None);
     }
 }
 

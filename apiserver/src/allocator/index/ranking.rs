@@ -13,8 +13,12 @@ use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 pub(super) struct Rank {
     /// Flapping proxies come last, whatever their load.
     pub(super) flapping: bool,
+    /// The number of the exit's bad result for the target; 0 if its latest result was not bad.
+    pub(super) bad_result: u64,
     /// Number of sessions that remember the exit for the target.
     pub(super) sessions: usize,
+    /// It is the same for all proxies, unless the lease spreads its requests over the pool.
+    pub(super) site_use: SiteUse,
     /// The fewer used slots the smaller (`LeastLoaded`), or the larger (`Pack`).
     pub(super) load: usize,
     /// Latency bucket; unknown comes last.
@@ -22,6 +26,14 @@ pub(super) struct Rank {
     /// Sequence number of the last release; 0 if there is none.
     pub(super) last_release: u64,
     pub(super) proxy: ProxyId,
+}
+
+/// How an exit is used for the target.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SiteUse {
+    pub(super) leases: usize,
+    pub(super) last_use: u64,
+    pub(super) is_gateway: bool,
 }
 
 /// Free proxies by scheme, sorted by rank.
@@ -51,7 +63,9 @@ impl Rank {
         };
         Self {
             flapping: info.flapping,
+            bad_result: 0,
             sessions: 0,
+            site_use: SiteUse::default(),
             load,
             latency,
             last_release,
@@ -61,7 +75,11 @@ impl Rank {
 
     /// Whether it comes first, whatever the last releases of both proxies are.
     pub(super) fn precedes(&self, other: &Self) -> bool {
-        let key = |rank: &Self| (rank.flapping, rank.sessions, rank.load, rank.latency);
+        let key = |rank: &Self| Self {
+            last_release: 0,
+            proxy: 0,
+            ..*rank
+        };
         key(self) < key(other)
     }
 }

@@ -261,10 +261,10 @@ impl WaitQueue {
     }
 
     /// The request of a waiter, if it has no reserved slot.
-    pub(crate) fn unserved_at(&self, position: Position) -> Option<(Arc<str>, Arc<LeaseRequest>)> {
+    pub(crate) fn unserved_at(&self, position: Position) -> Option<Arc<LeaseRequest>> {
         let waiter = self.waiters.get(&position);
         let waiter = waiter.filter(|waiter| waiter.reserved.is_none())?;
-        Some((Arc::clone(&waiter.lease.uid), Arc::clone(&waiter.request)))
+        Some(Arc::clone(&waiter.request))
     }
 
     /// Reserves a slot of a proxy for a waiter.

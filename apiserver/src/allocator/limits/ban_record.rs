@@ -1,20 +1,26 @@
-//! What is stored of a ban beyond the end of its cooldown: its level, and that it counts for its reporter.
+//! What is stored of a ban beyond the end of its cooldown: its level, that it counts for its reporter, and that its exit
+//! comes last.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::bad_exits::ExitKey;
 use super::ban_history::{BanLevels, HistoryKey};
 use super::report_limit::ReportedExit;
 use crate::allocator::model::record_op::RecordOp;
 
-pub(crate) const KEY_PREFIX: &str = "/internal/bans/";
+const KEY_PREFIX: &str = "/internal/bans/";
+/// Releases before 0.5.0 would refuse to start if they found these records among the others.
+const BAD_EXIT_PREFIX: &str = "/internal/bad-exits/";
+pub(crate) const KEY_PREFIXES: [&str; 2] = [KEY_PREFIX, BAD_EXIT_PREFIX];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum BanKey {
     Levels(HistoryKey),
     Reported(ReportedExit),
+    BadExit(ExitKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +28,7 @@ pub(crate) enum BanKey {
 pub(crate) enum BanFact {
     Levels(HistoryKey, BanLevels),
     Reported(ReportedExit),
+    BadExit(ExitKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +50,11 @@ impl BanKey {
         let digest = Sha256::digest(json(self));
         let hash = digest.iter().map(|byte| format!("{byte:02x}"));
         let hash: String = hash.collect();
-        let key = format!("{KEY_PREFIX}{hash}").into();
+        let prefix = match self {
+            Self::Levels(_) | Self::Reported(_) => KEY_PREFIX,
+            Self::BadExit(_) => BAD_EXIT_PREFIX,
+        };
+        let key = format!("{prefix}{hash}").into();
         match record {
             Some(record) => RecordOp::Put(key, json(record).into()),
             None => RecordOp::Delete(key),
@@ -68,6 +79,7 @@ mod tests {
         for fact in [
             r#"{"levels":[{"exit":"e","target":"t","namespace":"n","shared":true},{"rateLimits":0,"bans":2}]}"#,
             r#"{"reported":{"reporter":"r","pool":{"pool":{"namespace":"n","name":"eu"}},"exit":"e"}}"#,
+            r#"{"badExit":{"namespace":"n","target":"t","exit":"e"}}"#,
         ] {
             let stored = format!(r#"{{"fact":{fact},"until":"2030-01-01T00:00:00Z"}}"#);
             assert_eq!(

@@ -1,5 +1,6 @@
 //! The data and arithmetic of each limit. None of them knows the proxies or leases in memory.
 
+pub(crate) mod bad_exits;
 pub mod ban_history;
 pub(crate) mod ban_record;
 pub mod closed_pools;

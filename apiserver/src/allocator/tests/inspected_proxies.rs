@@ -1,18 +1,23 @@
-//! How many proxies a create looks at. This must not depend on the size of the pool.
+//! How many proxies a create, an exchange or a report looks at. This must not depend on the size of the pool.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::denial;
+use crawl_api::pace::PaceReport;
 
+use super::fair_shares::start;
+use super::rotation::{crawl, rotate, take};
 use super::setting;
 use super::simulation::{Simulation, TTL, for_session, for_target};
+use crate::allocator::BadResult;
 use crate::allocator::constraints::LeaseConstraints;
 use crate::allocator::cooldowns::{Cooldown, CooldownKey};
 use crate::allocator::disposition::LeaseDisposition;
 use crate::allocator::lease::{LeaseKey, StoredLease, StoredState};
 use crate::allocator::proxy_info::exit_id;
 use crate::allocator::sessions::{SessionExit, SessionRecord};
+use crate::allocator::sites::Refusal;
 use crate::allocator::testing::proxy;
 
 /// `ALLOCATOR_PROXIES` sets another size of the busy pools.
@@ -185,16 +190,17 @@ fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
 }
 
 fn check_creates(mut simulation: Simulation, proxies: usize) {
-    let new_sessions = (0..100).map(|number| for_session(SHOP, &format!("new-{number}")));
+    let new_sessions = (0..80).map(|number| for_session(SHOP, &format!("new-{number}")));
     let known_sessions =
-        (0..100).map(|number| for_session(SHOP, &format!("uid-{}", proxies * 6 / 10 + number)));
+        (0..80).map(|number| for_session(SHOP, &format!("uid-{}", proxies * 6 / 10 + number)));
     for (name, creates) in [
-        ("for the shop", vec![for_target(SHOP); 100]),
+        ("for the shop", vec![for_target(SHOP); 80]),
         (
             "for another site",
-            vec![for_target(Some("other.example")); 100],
+            vec![for_target(Some("other.example")); 80],
         ),
-        ("without a site", vec![for_target(None); 100]),
+        ("of a crawl", vec![crawl("crawlers", "a"); 80]),
+        ("without a site", vec![for_target(None); 80]),
         ("with a new session", new_sessions.collect()),
         ("with a known session", known_sessions.collect()),
     ] {
@@ -203,5 +209,80 @@ fn check_creates(mut simulation: Simulation, proxies: usize) {
         let inspected = inspected(&mut simulation, &creates[1..]);
         println!("{name}: {inspected}");
         assert!(inspected < 64, "{name}: {inspected}");
+    }
+}
+
+/// The average number of proxies and exits that one call of `step` looks at or sorts.
+fn work_of(simulation: &mut Simulation, mut step: impl FnMut(&mut Simulation, usize)) -> usize {
+    const STEPS: usize = 50;
+    let count = |simulation: &Simulation| {
+        let state = simulation.allocator.shared().read();
+        state.proxies().examined() + state.sites().inspected("crawlers", "shop.example")
+    };
+    let before = count(simulation);
+    for number in 0..STEPS {
+        step(simulation, number);
+    }
+    (count(simulation) - before) / STEPS
+}
+
+/// Lets a crawl visit every exit of a pool, of which only the last `good` ones work. Returns the work for a pace report, an
+/// exchange and a create.
+fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
+    const LEASES: usize = 4;
+    let mut simulation = start(false, &vec![1; proxies]);
+    let (constraints, mut page) = (crawl("crawlers", "a"), PaceReport::default());
+    (page.successes, page.milliseconds) = (1, 1000);
+    let refusal = Some(Refusal::default());
+    for number in 0..proxies {
+        let uid = take(&mut simulation, &constraints);
+        assert_eq!(*simulation.leases[&uid].proxy, format!("uid-{number}"));
+        let allocator = &simulation.allocator;
+        match number {
+            _ if number >= proxies - good => drop(allocator.report_pace(&uid, &page, None)),
+            _ if number % 2 == 0 => {
+                drop(allocator.report_pace(&uid, &PaceReport::default(), refusal))
+            },
+            _ => allocator.count_bad_result(&uid, BadResult::Slow),
+        }
+        simulation.start_release(&uid);
+        simulation.settle();
+    }
+    let is_good = |proxy: &str| proxy["uid-".len()..].parse::<usize>().unwrap() >= proxies - good;
+    let leases: Vec<_> = (0..LEASES)
+        .map(|_| take(&mut simulation, &constraints))
+        .collect();
+    let reports = work_of(&mut simulation, |simulation, number| {
+        simulation
+            .allocator
+            .report_pace(&leases[number % LEASES], &page, None);
+    });
+    let exchanges = work_of(&mut simulation, |simulation, number| {
+        let uid = &leases[number % LEASES];
+        simulation.allocator.free_exits(uid, &constraints);
+        assert!(is_good(&rotate(simulation, uid, false).unwrap()));
+    });
+    let creates = work_of(&mut simulation, |simulation, _| {
+        let uid = take(simulation, &constraints);
+        assert_eq!(is_good(&simulation.leases[&uid].proxy), good > LEASES);
+        simulation.start_release(&uid);
+        simulation.settle();
+    });
+    [reports, exchanges, creates]
+}
+
+#[test]
+fn a_crawl_that_has_used_a_large_pool_causes_no_more_work_than_in_a_small_one() {
+    let proxies = setting("ALLOCATOR_PROXIES", PROXIES / 5);
+    // With four good exits, the crawl holds all of them, so every search for another one fails.
+    for (few, many) in [(99, proxies - 1), (10, proxies / 10), (4, 4)] {
+        let (small, large) = (
+            work_in_used_pool(100, few),
+            work_in_used_pool(proxies, many),
+        );
+        println!("{few} of 100 exits are good: {small:?}; {many} of {proxies}: {large:?}");
+        for (small, large) in small.into_iter().zip(large) {
+            assert!(large <= 2 * small, "{large} against {small}");
+        }
     }
 }

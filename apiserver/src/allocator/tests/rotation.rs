@@ -19,7 +19,7 @@ use crate::allocator::testing::{pool, proxy};
 
 const SHOP: Option<&str> = Some("shop.example");
 
-fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
+pub(super) fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
     let key = CrawlKey {
         namespace: namespace.into(),
         id: id.into(),
@@ -33,7 +33,7 @@ fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
     }
 }
 
-fn take(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
+pub(super) fn take(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
     simulation.start_grant(constraints).unwrap().unwrap();
     simulation.settle();
     format!("lease-{}", simulation.lease_count).into()
@@ -58,7 +58,11 @@ fn start_rotation(simulation: &mut Simulation, uid: &Arc<str>, only_if_needed: b
 }
 
 /// Returns the proxy that the lease has afterwards.
-fn rotate(simulation: &mut Simulation, uid: &Arc<str>, only_if_needed: bool) -> Option<String> {
+pub(super) fn rotate(
+    simulation: &mut Simulation,
+    uid: &Arc<str>,
+    only_if_needed: bool,
+) -> Option<String> {
     start_rotation(simulation, uid, only_if_needed);
     simulation.settle();
     simulation.start_bindings();
@@ -92,8 +96,15 @@ fn shares(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usi
 
 #[test]
 fn a_crawl_uses_all_exits_equally_whatever_their_latency_and_their_other_sites() {
+    // The larger pool has a ranking for the crawl.
+    for exits in [100, 300] {
+        check_equal_use(exits);
+    }
+}
+
+fn check_equal_use(exits: u32) {
     let mut simulation = start(false, &[]);
-    for number in 0..100 {
+    for number in 0..exits {
         let latency_bucket = 16 << (number % 5);
         simulation.allocator.observe_proxy(ProxyInfo {
             latency_bucket,
@@ -107,12 +118,15 @@ fn a_crawl_uses_all_exits_equally_whatever_their_latency_and_their_other_sites()
         .map(|_| take(&mut simulation, &crawl("crawlers", "a")))
         .collect();
     let mut visits = BTreeMap::new();
-    for uid in leases.iter().cycle().take(300) {
+    for uid in leases.iter().cycle().take(3 * exits as usize) {
         *visits
             .entry(rotate(&mut simulation, uid, false))
             .or_insert(0) += 1;
     }
-    assert_eq!(visits.into_values().collect::<Vec<_>>(), [3; 100]);
+    assert_eq!(
+        visits.into_values().collect::<Vec<_>>(),
+        vec![3; exits as usize]
+    );
 }
 
 #[test]

@@ -102,6 +102,10 @@ impl LeaseStrategy {
     }
 
     fn note_news(&self, binding: &Binding, news: Option<HostNews>) {
+        if matches!(news, Some(HostNews::Page | HostNews::PagesAndRefusals)) {
+            self.allocator
+                .count_page(&binding.lease.uid, &binding.proxy_uid);
+        }
         if let Some((host, news)) = binding.host.as_ref().zip(news) {
             self.allocator
                 .observe_host(&binding.lease.namespace, host, news);

@@ -29,7 +29,7 @@ use super::{LeaseStrategy, failure, fallback, pace, response_metadata, rotation}
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::sites::Verdict;
-use crate::allocator::{Allocator, joined};
+use crate::allocator::{Allocator, BadResult, joined};
 use crate::binding_log::{BindingLog, EndedBinding, ROTATED};
 use crate::metrics::Metrics;
 use crate::proxy_traffic::counted_result;
@@ -207,6 +207,15 @@ fn judged(spec: &LeaseReportSpec, verdict: Verdict) -> ReportResult {
         ReportResult::Banned
     } else {
         spec.result
+    }
+}
+
+/// Why a lease leaves its exit after `Replace`. A crawl asks for that only if requests fail.
+fn bad_result(lease: &ProxyLease, spec: &LeaseReportSpec) -> BadResult {
+    if spec.failure.is_some() || spec.result == ReportResult::Error || lease.spec.crawl.is_some() {
+        BadResult::Failed
+    } else {
+        BadResult::Rejected
     }
 }
 
@@ -423,18 +432,20 @@ impl LeaseStrategy {
             let exit = self
                 .allocator
                 .counted_exit(&binding.proxy_uid, &binding.exit);
-            if report.report.failure.is_some() {
-                self.allocator.note_left_exit(&binding.lease.uid, exit);
-            } else if !is_gateway
-                && !has_fallen_back
-                && report.report.then == Some(AfterReport::Replace)
-            {
+            let has_failure = report.report.failure.is_some();
+            let is_given_up =
+                !is_gateway && !has_fallen_back && report.report.then == Some(AfterReport::Replace);
+            if is_given_up && !has_failure {
                 self.allocator
                     .avoid_exit(&binding.lease, &exit, &binding.target);
             }
             // After a rate limit, the session returns to its exit when that has rested. At a gateway, no exit rests.
             let is_rate_limit = report.report.result == ReportResult::RateLimited
                 && !pace::is_unexplained(&report.report);
+            if has_failure || (is_given_up && !is_rate_limit) {
+                let result = bad_result(&before, &report.report);
+                self.allocator.count_bad_result(&binding.lease.uid, result);
+            }
             if is_gateway || !is_rate_limit {
                 self.replace_session_exit(&binding);
             }

@@ -6,6 +6,7 @@ mod apply;
 mod binding_log;
 mod cooldowns;
 mod demand;
+mod exit_order;
 mod fallback;
 mod foreign_bans;
 mod full_store;

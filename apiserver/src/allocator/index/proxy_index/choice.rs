@@ -3,10 +3,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use crawl_api::pool::LeasePolicy;
+
 use super::ProxyIndex;
-use crate::allocator::index::candidate_group::{CandidateGroup, MAX_SKIPPED};
-use crate::allocator::index::ranking::Rank;
+use crate::allocator::index::candidate_group::{CandidateGroup, MAX_SEARCHED, MAX_SKIPPED};
+use crate::allocator::index::ranking::{Rank, SiteUse};
 use crate::allocator::index::tracked_proxy::{GroupId, TrackedProxy};
+use crate::allocator::limits::bad_exits::SiteExits;
 use crate::allocator::limits::cooldowns::ALL_TARGETS;
 use crate::allocator::model::constraints::SchemeSet;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
@@ -20,30 +23,119 @@ const MAX_COMPARED: usize = 32;
 /// Free exits are counted among so many proxies.
 const MAX_COUNTED: usize = 1024;
 
+/// How many proxies a choice may look at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Search {
+    Complete,
+    /// It ends after [`MAX_SEARCHED`] proxies, because the caller can do without a result.
+    Short,
+}
+
+/// A proxy with a free slot, as a lease sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) exit: &'a str,
+    pub(crate) is_bad: bool,
+    /// The leases that its exit has for the site.
+    pub(crate) leases: usize,
+    /// Whether a crawl may take it although it has working exits. A session would have to move if it found its exit in
+    /// use, and the traffic of a gateway costs money.
+    pub(crate) is_spare: bool,
+}
+
 /// What a choice has found.
 #[derive(Default)]
 struct Found {
     best: Option<ProxyId>,
     /// Number of proxies that it has looked at.
     inspected: usize,
-    /// Number of those that cannot serve the lease, or whose exits sessions remember.
+    /// Number of those that a ranking for the target would have spared it.
     skipped: usize,
 }
 
 impl ProxyIndex {
-    /// The best proxy that the rules allow, among those whose exit `is_wanted`.
+    /// The best proxy that the rules allow, among those that are wanted.
     pub(crate) fn choose(
         &mut self,
         lease: &LeaseFacts<'_>,
-        is_wanted: impl Fn(&str) -> bool,
+        search: Search,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
     ) -> Option<ProxyId> {
         let (group, class) = self.prepare_choice(lease.request);
-        let found = self.find_best(group, &class, lease, is_wanted);
-        self.inspected += found.inspected;
-        if found.skipped > MAX_SKIPPED {
-            self.add_class_ranking(group, &class);
+        loop {
+            let found = self.find_best(group, &class, lease, search, &is_wanted);
+            self.inspected += found.inspected;
+            if found.skipped <= MAX_SKIPPED || !self.add_class_ranking(group, &class) {
+                return found.best;
+            }
         }
-        found.best
+    }
+
+    /// How many wanted proxies the rules allow, as far as a short search finds them. It stops when it has `enough`.
+    pub(crate) fn count_wanted(
+        &mut self,
+        lease: &LeaseFacts<'_>,
+        enough: usize,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
+    ) -> usize {
+        let (group, class) = self.prepare_choice(lease.request);
+        let group = self.groups.get(&group).into_iter();
+        let rankings = group.map(|group| group.ranking(&class).unwrap_or(&group.free));
+        let ranks = rankings.flat_map(|ranking| ranking.iter(lease.request.schemes));
+        let mut inspected = 0;
+        let wanted = ranks.take(MAX_SEARCHED).filter(|rank| {
+            inspected += 1;
+            self.can_take(lease, rank.proxy, &is_wanted)
+        });
+        let number = wanted.take(enough).count();
+        self.inspected += inspected;
+        number
+    }
+
+    /// A spare proxy with this exit that the rules allow, if nobody uses the exit for the site.
+    pub(crate) fn choose_with_exit(
+        &mut self,
+        lease: &LeaseFacts<'_>,
+        exit: &str,
+    ) -> Option<ProxyId> {
+        let group = self.group_id(&lease.request.candidates);
+        self.inspected += 1;
+        self.proxies_with_exit(exit).find(|id| {
+            let is_free = |it: &TrackedProxy| it.groups.contains(&group) && it.has_free_slot();
+            self.get(*id).is_some_and(is_free)
+                && self.can_take(lease, *id, |it| it.is_spare && it.leases == 0)
+        })
+    }
+
+    fn can_take(
+        &self,
+        lease: &LeaseFacts<'_>,
+        id: ProxyId,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
+    ) -> bool {
+        self.candidate(lease.request, id).is_some_and(is_wanted) && self.check(lease, id).is_ok()
+    }
+
+    pub(crate) fn candidate(&self, request: &LeaseRequest, id: ProxyId) -> Option<Candidate<'_>> {
+        let (proxy, target) = (self.get(id)?, request.target.as_deref());
+        let info = proxy.info()?;
+        let bad_exits = self.bad_exits_for(request);
+        Some(Candidate {
+            exit: &proxy.exit,
+            is_bad: bad_exits.is_some_and(|it| it.get(&proxy.exit).is_some()),
+            leases: self.limits.exits.leases(&proxy.exit, target),
+            is_spare: proxy.sessions_for(target) == 0 && !info.flapping && !info.is_gateway(),
+        })
+    }
+
+    pub(crate) fn bad_exits_for(&self, request: &LeaseRequest) -> Option<&SiteExits> {
+        let target = request.target.as_deref().unwrap_or(ALL_TARGETS);
+        self.bad_exits().of_site(&request.namespace, target)
+    }
+
+    /// Whether a lease gets the least recently used exit. For other leases, the load and the latency count first.
+    pub(crate) fn spreads(&mut self, request: &LeaseRequest) -> bool {
+        request.crawl.is_some() && self.prepare_choice(request).1.spreads
     }
 
     /// Returns the group and the class of a lease.
@@ -66,12 +158,18 @@ impl ProxyIndex {
             .differ_for(namespace, target.as_deref());
         let group = self.groups.get(&id);
         let has_lists = group.is_some_and(CandidateGroup::has_target_lists);
+        let spreads =
+            request.crawl.is_some() && group.is_some_and(|it| it.policy != LeasePolicy::Pack);
+        // A crawl keeps its ranking when its first exit turns out to be bad.
+        let may_have_bad_exits = spreads || self.bad_exits_for(request).is_some();
         LeaseClass {
             host: if has_lists { &request.host } else { target }.clone(),
             target: target.clone(),
             namespace: is_different.then(|| Arc::clone(namespace)),
             has_session: request.session.is_some()
                 && group.is_some_and(CandidateGroup::has_rotating),
+            spreads,
+            bad_exits_of: may_have_bad_exits.then(|| Arc::clone(namespace)),
         }
     }
 
@@ -80,19 +178,22 @@ impl ProxyIndex {
         id: GroupId,
         class: &LeaseClass,
         lease: &LeaseFacts<'_>,
-        is_wanted: impl Fn(&str) -> bool,
+        search: Search,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
     ) -> Found {
         let Some(group) = self.groups.get(&id) else {
             return Found::default();
         };
-        let request = lease.request;
-        let can_take = |id| {
-            self.get(id).is_some_and(|proxy| is_wanted(&proxy.exit))
-                && self.check(lease, id).is_ok()
+        let can_take = |id| self.can_take(lease, id, &is_wanted);
+        let most = match search {
+            Search::Complete => usize::MAX,
+            Search::Short => MAX_SEARCHED,
         };
-        match group.ranking(class) {
-            Some(ranking) => Self::find_first(ranking.iter(request.schemes), can_take),
-            None => self.compare(group, class, request, can_take),
+        let ranking = group.ranking(class);
+        let ranks = ranking.unwrap_or(&group.free).iter(lease.request.schemes);
+        match ranking {
+            Some(_) => Self::find_first(ranks.take(most), can_take),
+            None => self.compare(group, class, ranks.take(most), can_take),
         }
     }
 
@@ -114,14 +215,14 @@ impl ProxyIndex {
         &self,
         group: &CandidateGroup,
         class: &LeaseClass,
-        request: &LeaseRequest,
+        ranks: impl Iterator<Item = Rank>,
         can_take: impl Fn(ProxyId) -> bool,
     ) -> Found {
         let target = class.target.as_deref();
         let mut found = Found::default();
         let mut best: Option<Rank> = None;
         let mut compared = 0;
-        for sorted in group.free.iter(request.schemes) {
+        for sorted in ranks {
             if best.is_some_and(|best| best.precedes(&sorted)) {
                 break;
             }
@@ -129,11 +230,7 @@ impl ProxyIndex {
             let Some(proxy) = self.proxies.get(&sorted.proxy) else {
                 continue;
             };
-            let rank = Rank {
-                sessions: proxy.sessions_for(target),
-                last_release: proxy.last_release(target),
-                ..sorted
-            };
+            let rank = self.limits.rank_for(class, proxy, sorted);
             // The rank is compared first, because `can_take` costs much more.
             if best.is_none_or(|best| rank < best) {
                 if !can_take(rank.proxy) {
@@ -142,12 +239,21 @@ impl ProxyIndex {
                 }
                 best = Some(rank);
             }
-            if rank.sessions > 0 {
+            if rank.bad_result > 0 || rank.sessions > 0 {
                 found.skipped += 1;
                 continue;
             }
             compared += 1;
-            if rank.last_release == 0 || target.is_none() || compared >= MAX_COMPARED {
+            let is_unused = proxy.last_release(target) == 0;
+            let is_good_enough = if class.spreads {
+                found.skipped += usize::from(!is_unused);
+                // In a crawl of many sites, most sites need only one lease, and proxies soon forget them.
+                let is_first_lease = is_unused && group.targets.get(target) == 0;
+                rank.site_use == SiteUse::default() || is_first_lease || compared >= MAX_SEARCHED
+            } else {
+                is_unused || target.is_none() || compared >= MAX_COMPARED
+            };
+            if is_good_enough {
                 break;
             }
         }
@@ -161,6 +267,8 @@ impl ProxyIndex {
         let class = LeaseClass {
             namespace: None,
             has_session: false,
+            spreads: false,
+            bad_exits_of: None,
             ..self.class_of(id, request)
         };
         let key = (id, class.clone());
@@ -201,19 +309,21 @@ impl ProxyIndex {
         (exits.len(), inspected)
     }
 
-    /// The next leases of this class are chosen from a ranking of their own, if that helps.
-    pub(super) fn add_class_ranking(&mut self, id: GroupId, class: &LeaseClass) {
-        if let Some(group) = self.groups.get_mut(&id)
-            && group.add_class_ranking(class, self.group_lookups)
-        {
+    /// The next leases of this class are chosen from a ranking of their own, if that helps. Returns whether it is new.
+    pub(super) fn add_class_ranking(&mut self, id: GroupId, class: &LeaseClass) -> bool {
+        let group = self.groups.get_mut(&id);
+        let is_new =
+            group.is_some_and(|it| it.add_class_ranking(class, self.group_lookups, &self.limits));
+        if is_new {
             let target = class.target.clone().unwrap_or_else(|| ALL_TARGETS.into());
             self.ranked_groups.entry(target).or_default().insert(id);
             self.rankings += 1;
             if self.rankings.is_multiple_of(1024) {
                 self.forget_removed_rankings();
             }
-            self.update_group(id);
+            self.sort_group(id, Some(class));
         }
+        is_new
     }
 
     fn forget_removed_rankings(&mut self) {

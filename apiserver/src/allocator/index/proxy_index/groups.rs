@@ -24,7 +24,7 @@ impl ProxyIndex {
         };
         for group in &proxy.groups {
             if let Some(group) = self.groups.get_mut(group) {
-                group.update_rank(id, proxy, |class| self.limits.may_serve(class, id, proxy));
+                group.update_rank(id, proxy, &self.limits);
             }
         }
     }
@@ -59,28 +59,27 @@ impl ProxyIndex {
                 };
                 let group = self.groups.get_mut(&group_id);
                 if let Some(group) = group.filter(|group| group.members.contains(&id)) {
-                    group.update_class_ranks(id, proxy, is_affected, |class| {
-                        self.limits.may_serve(class, id, proxy)
-                    });
+                    group.update_class_ranks(id, proxy, is_affected, &self.limits);
                 }
             }
         }
     }
 
-    /// Updates the ranks of all members of a group, only in this group.
-    pub(super) fn update_group(&mut self, id: GroupId) {
-        let Some(mut group) = self.groups.remove(&id) else {
+    /// Ranks all members of a group in its new ranking: the one for a class of leases, or else the general one.
+    pub(super) fn sort_group(&mut self, id: GroupId, class: Option<&LeaseClass>) {
+        let Some(group) = self.groups.get_mut(&id) else {
             return;
         };
         self.sorted += group.members.len();
         for member in group.members.clone() {
-            if let Some(proxy) = self.proxies.get(&member) {
-                group.update_rank(member, proxy, |class| {
-                    self.limits.may_serve(class, member, proxy)
-                });
+            match (self.proxies.get(&member), class) {
+                (Some(proxy), Some(class)) => {
+                    group.update_class_ranks(member, proxy, |it| it == class, &self.limits);
+                },
+                (Some(proxy), None) => group.update_rank(member, proxy, &self.limits),
+                (None, _) => {},
             }
         }
-        self.groups.insert(id, group);
     }
 
     /// Creates the group if there is none.
@@ -139,7 +138,7 @@ impl ProxyIndex {
         }
         let groups = self.label_groups.entry(Arc::clone(namespace)).or_default();
         groups.push(label_group);
-        self.update_group(id);
+        self.sort_group(id, None);
     }
 
     /// Removes the least recently used groups of a namespace until `left` are left.

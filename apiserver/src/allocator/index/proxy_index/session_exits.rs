@@ -58,7 +58,7 @@ impl ProxyIndex {
         proxies
     }
 
-    /// One of the best free proxies whose exit is in a country, and which no session remembers for the target.
+    /// One of the best free proxies whose exit is in a country, is not bad, and is remembered by no session for the target.
     pub(crate) fn choose_in_country(
         &mut self,
         lease: &LeaseFacts<'_>,
@@ -79,6 +79,7 @@ impl ProxyIndex {
             let info = proxy.info.as_ref();
             info.and_then(ProxyInfo::country) == Some(country)
                 && proxy.sessions_for(target) == 0
+                && self.candidate(request, *id).is_some_and(|it| !it.is_bad)
                 && self.check(lease, *id).is_ok()
         });
         found.map(|(id, _)| id)

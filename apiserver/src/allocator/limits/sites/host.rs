@@ -3,16 +3,16 @@
 //! A refused exit pauses, and the pauses grow. If it works again, the learner gets its cycle. If the pauses run out while
 //! other exits work, it needs a cooldown. If no exit works, the host is down or closed to us, and nobody gets one.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::pace::{Evidence, HostReport, MAX_PAUSE, RateLimit};
 use crawl_api::site::RateChange;
 
-use super::exit::{Cycle, Exit, Pause, Stretch};
+use super::exit::{Cycle, Pause, Stretch};
 use super::learner::{Learned, Learner, Sent};
 use super::shares::{self, Demand, Division, Held};
+use super::visitors::{SILENT_SECONDS, Visitor, Visitors};
 
 /// Exits that have not reported for so many seconds are forgotten: working ones, and refused ones. A later crawl can
 /// confirm the ban of a refused one.
@@ -20,8 +20,6 @@ pub(super) const EXIT_MEMORY: f64 = 600.0;
 const REFUSED_EXIT_MEMORY: f64 = 3600.0;
 /// A host that has a learned rate is remembered for so many seconds after its last refusal.
 const RATE_MEMORY: f64 = 7.0 * 24.0 * 3600.0;
-/// A lease that has not reported for so many seconds gets no share of a learned rate.
-const SILENT_SECONDS: f64 = 30.0;
 /// A host that has refused an exit within so many seconds of one that it has banned is banning one exit after another.
 const WAVE_SECONDS: f64 = 30.0;
 /// After so many seconds of refusals without a success, the status says that the host refuses every exit.
@@ -33,6 +31,8 @@ const REPEATED_SECONDS: f64 = 180.0;
 /// A crawl that rotates returns so many seconds after its pause to an exit that looks banned, and to so many at a time.
 const REVISIT_SECONDS: f64 = 60.0;
 const MAX_REVISITS: usize = 4;
+/// A choice looks at so many of the exits that are due, for each kind of refusal.
+const MAX_DUE_EXITS: usize = 32;
 
 /// A refusal that a holder reports.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,12 +60,9 @@ pub enum Verdict {
     Cooldown,
 }
 
-/// How suitable an exit is for a new lease. The best comes first.
+/// Whether a host refuses an exit. The best comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
-    /// Its next request will teach a rate or prove a ban. In a large pool, a crawl that rotates would return too late.
-    Due,
-    /// It has not been refused, or one more request will show whether it is banned.
     Open,
     /// Its pause is over, but it has not worked since.
     Doubtful,
@@ -95,22 +92,10 @@ pub(super) struct Reporter<'a> {
     pub(super) rotates: bool,
 }
 
-/// An exit, with what is known about its present refusals, and the leases that use it for this host.
-#[derive(Debug)]
-struct Visitor {
-    exit: Exit,
-    /// When the holder got the rate at which the exit was refused. It is `None` if the refusal teaches no rate.
-    refused_rate_at: Option<f64>,
-    /// Whether another exit has worked for the same crawler since they began.
-    has_witness: bool,
-    cured_at: f64,
-    leases: HashMap<Arc<str>, (Demand, f64)>,
-}
-
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) learner: Learner,
-    visitors: HashMap<Arc<str>, Visitor>,
+    pub(super) visitors: Visitors,
     last_success: f64,
     last_refusal: f64,
     last_cure: f64,
@@ -124,7 +109,7 @@ impl Host {
     pub(super) fn new(state: &HostState, now: f64) -> Self {
         Self {
             learner: Learner::restored(state.learned, state.last_change, now),
-            visitors: HashMap::new(),
+            visitors: Visitors::default(),
             last_success: f64::MIN,
             last_refusal: state.last_refusal,
             last_cure: f64::MIN,
@@ -145,11 +130,11 @@ impl Host {
         let stretch = Stretch::default().plus(report.successes.into(), seconds);
         let kept = self.rate_for(from.uid, from.exit, now).map(|it| it.0);
         let known = self.visitors.remove(from.exit);
-        let mut visitor = known.unwrap_or_else(|| Visitor::new(now - seconds));
+        let mut visitor = known.map_or_else(|| Visitor::new(now - seconds), |(_, known)| known);
         let (demand, reported_at) = visitor.leases.entry(Arc::clone(from.uid)).or_default();
         demand.update(stretch, report.held_back, kept);
         *reported_at = now;
-        let others = self.visitors.values().filter(|it| it.is_sending(now));
+        let others = self.visitors.leased().filter(|it| it.is_sending(now));
         let sent = Sent {
             exit: from.exit,
             stretch,
@@ -209,7 +194,7 @@ impl Host {
             .retry_after
             .filter(|asked| *asked <= MAX_PAUSE || !is_first);
         let asked = asked.unwrap_or_default();
-        let pause = visitor.exit.refuse(asked, now);
+        let pause = pause(visitor, asked, (now, patience));
         let (_, until) = self.closed.get_or_insert((now, now));
         *until = until.max(now + asked.as_secs_f64());
 
@@ -238,14 +223,19 @@ impl Host {
     }
 
     /// A refusal that is reported after the lease has left the exit teaches no rate, and proves no ban.
-    pub(super) fn pause_exit(&mut self, exit: &str, refusal: Refusal, now: f64) {
+    pub(super) fn pause_exit(
+        &mut self,
+        exit: &str,
+        refusal: Refusal,
+        times @ (now, _): (f64, f64),
+    ) {
         self.last_refusal = now;
         if refusal.evidence.is_none_or(|it| !it.has_passed) {
-            let visitor = self.visitors.entry(exit.into());
-            let visitor = visitor.or_insert_with(|| Visitor::new(now));
+            let known = self.visitors.remove(exit);
+            let (exit, mut visitor) = known.unwrap_or_else(|| (exit.into(), Visitor::new(now)));
             visitor.has_witness &= visitor.exit.pause().is_some();
-            let asked = refusal.retry_after.unwrap_or_default();
-            visitor.exit.refuse(asked, now);
+            pause(&mut visitor, refusal.retry_after.unwrap_or_default(), times);
+            self.visitors.insert(exit, visitor);
         }
     }
 
@@ -261,32 +251,32 @@ impl Host {
     }
 
     fn has_tried_enough(&self) -> bool {
-        let left = self.visitors.values().filter(|it| it.leases.is_empty());
-        let pauses = left.filter_map(|visitor| visitor.exit.pause());
-        pauses.filter(|it| it.began > self.last_success).count() >= MAX_LEFT_EXITS
+        let oldest = self.visitors.left_pauses().nth(MAX_LEFT_EXITS - 1);
+        oldest.is_some_and(|it| it.began > self.last_success)
     }
 
-    /// Tells the standing of each exit that has been refused, and has not worked since.
-    pub(super) fn standings(
-        &self,
-        rotates: bool,
-        (now, patience): (f64, f64),
-    ) -> impl Fn(&str) -> Option<Standing> {
-        let leased = self.visitors.values().filter(|it| !it.leases.is_empty());
-        let may_revisit = rotates && leased.filter_map(|it| it.exit.pause()).count() < MAX_REVISITS;
-        move |exit| {
-            let pause = self.pause_of(exit)?;
-            let runs_out = pause.began + patience;
-            let is_due = pause.looks_like_limit()
-                || (may_revisit && now >= runs_out.min(pause.ends + REVISIT_SECONDS));
-            Some(match pause {
-                _ if now < pause.ends => Standing::Paused,
-                _ if rotates && is_due && self.works(now) => Standing::Due,
-                _ if self.closed.is_some() => Standing::Paused,
-                _ if now < runs_out || (rotates && !may_revisit) => Standing::Doubtful,
-                _ => Standing::Open,
-            })
+    pub(super) fn standing(&self, exit: &str, now: f64) -> Standing {
+        match self.pause_of(exit) {
+            None => Standing::Open,
+            Some(pause) if now < pause.ends || self.closed.is_some() => Standing::Paused,
+            Some(_) => Standing::Doubtful,
         }
+    }
+
+    /// The refused exits whose next request will teach a rate or, `with_bans`, prove a ban. In a large pool, a crawl that
+    /// rotates would return to them too late.
+    pub(super) fn due_exits(&self, with_bans: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
+        let revisited = || self.visitors.leased().filter_map(|it| it.exit.pause());
+        let with_bans = with_bans && revisited().take(MAX_REVISITS).count() < MAX_REVISITS;
+        let due = |is_wanted: bool, looks_like_limit| {
+            let most = if is_wanted && self.works(now) {
+                MAX_DUE_EXITS
+            } else {
+                0
+            };
+            self.visitors.due(looks_like_limit, now).take(most)
+        };
+        due(true, true).chain(due(with_bans, false))
     }
 
     /// Whether its server cannot keep up now. That shows before a rate is learned.
@@ -317,7 +307,7 @@ impl Host {
         let own = visitor.and_then(|visitor| visitor.leases.get(uid));
         let own = own.map_or_else(Demand::default, |(demand, _)| *demand);
         let (sharing, limit): (Vec<_>, _) = if self.learner.learned().is_total {
-            (self.visitors.values().collect(), RateLimit::SiteTotal)
+            (self.visitors.leased().collect(), RateLimit::SiteTotal)
         } else {
             (visitor.into_iter().collect(), RateLimit::SitePerExit)
         };
@@ -334,33 +324,36 @@ impl Host {
 
     /// A lease has got the exit. It has no share of the rate before its first report.
     pub(super) fn join(&mut self, uid: &Arc<str>, exit: &str) {
-        if let Some(visitor) = self.visitors.get_mut(exit) {
+        if let Some((exit, mut visitor)) = self.visitors.remove(exit) {
             visitor
                 .leases
                 .insert(Arc::clone(uid), (Demand::default(), f64::MIN));
+            self.visitors.insert(exit, visitor);
         }
     }
 
     pub(super) fn leave(&mut self, uid: &str, exit: &str) {
-        if let Some(visitor) = self.visitors.get_mut(exit) {
+        if let Some((exit, mut visitor)) = self.visitors.remove(exit) {
             visitor.leases.remove(uid);
+            self.visitors.insert(exit, visitor);
         }
     }
 
     /// The requests a second that its leases have sent recently.
     pub(super) fn present_rate(&self, now: f64) -> f64 {
-        let demands = self.visitors.values().flat_map(|it| it.demands(now));
+        let demands = self.visitors.leased().flat_map(|it| it.demands(now));
         demands.map(|(_, demand)| demand.used).sum()
     }
 
     /// Forgets the exits that have not reported for a long time. Returns whether anything is left to remember.
     pub(super) fn forget_old(&mut self, now: f64) -> bool {
-        self.visitors.retain(|_, Visitor { exit, .. }| {
+        self.visitors.retain(|Visitor { exit, .. }| {
             now < exit.last_report + exit.pause().map_or(EXIT_MEMORY, |_| REFUSED_EXIT_MEMORY)
         });
         let rate = self.learner.learned().rate;
         now < self.last_refusal + rate.map_or(EXIT_MEMORY, |_| RATE_MEMORY)
-            || self.visitors.values().any(|it| it.exit.pause().is_some())
+            || self.visitors.left_pauses().next().is_some()
+            || self.visitors.leased().any(|it| it.exit.pause().is_some())
             || self.closed.is_some_and(|(_, until)| now < until)
     }
 
@@ -380,25 +373,13 @@ impl Host {
     }
 }
 
-impl Visitor {
-    fn new(began: f64) -> Self {
-        Self {
-            exit: Exit::new(began),
-            refused_rate_at: None,
-            has_witness: false,
-            cured_at: f64::MIN,
-            leases: HashMap::new(),
-        }
-    }
-
-    fn demands(&self, now: f64) -> impl Iterator<Item = (&Arc<str>, Demand)> {
-        let leases = self.leases.iter();
-        let reporting = leases.filter(move |(_, (_, at))| now < at + SILENT_SECONDS);
-        reporting.map(|(uid, (demand, _))| (uid, *demand))
-    }
-
-    fn is_sending(&self, now: f64) -> bool {
-        let mut demands = self.demands(now);
-        demands.any(|(_, demand)| !demand.is_idle() || self.exit.pause().is_some())
-    }
+/// Pauses an exit, and plans when a crawl returns to it.
+fn pause(visitor: &mut Visitor, asked: Duration, (now, patience): (f64, f64)) -> Pause {
+    let pause = visitor.exit.refuse(asked, now);
+    visitor.revisit_at = if pause.looks_like_limit() {
+        pause.ends
+    } else {
+        (pause.began + patience).clamp(pause.ends, pause.ends + REVISIT_SECONDS)
+    };
+    pause
 }

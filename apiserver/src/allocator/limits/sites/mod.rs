@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! exit      the runs and the pauses of one exit on one host
+//! visitors  the exits that a host has seen
 //! learner   learns the rate of a host from its refusals
 //! host      the rule for refusals: a pause, a rate, a cooldown, or a host that is down
 //! scope     what one namespace has set or learned for a site
@@ -23,22 +24,23 @@ mod shares;
 mod site;
 #[cfg(test)]
 mod tests;
+mod visitors;
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate};
+use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit};
 
 pub(crate) use self::holder::SiteLease;
+use self::host::Host;
 pub(crate) use self::host::Standing;
 pub use self::host::{HostState, Refusal, Verdict};
 pub use self::learner::Learned;
 pub use self::scope::{SiteLimits, SiteState};
 pub(crate) use self::shares::Held;
 use self::site::Site;
-use crate::allocator::model::request::LeaseRequest;
 
 /// The server learns the rates of so many sites in a namespace. Rate limits of further sites start cooldowns.
 pub const MAX_LEARNED_SITES: usize = 5000;
@@ -65,6 +67,8 @@ pub(crate) struct Sites {
     /// After so much time, the pauses of an exit run out. By default, that is [`MAX_PAUSE`].
     pub(crate) patience: Option<Duration>,
     by_domain: HashMap<Arc<str>, Site>,
+    /// The domains for which some namespace has set a ceiling or a block.
+    limited: BTreeSet<Arc<str>>,
     /// The number of sites that are being learned, by namespace.
     learning: HashMap<Arc<str>, usize>,
     /// Objects that users have written, and whose spec must be read again.
@@ -91,9 +95,24 @@ impl Sites {
     }
 
     pub(crate) fn set_limits(&mut self, key: &SiteKey, limits: SiteLimits) {
-        if let Some(site) = self.by_domain.get_mut(&*spelling(&key.domain)) {
+        let domain = spelling(&key.domain);
+        if let Some(site) = self.by_domain.get_mut(&*domain) {
             site.scope(&key.namespace).limits = limits;
+            if site
+                .scopes
+                .values()
+                .any(|it| it.limits != SiteLimits::default())
+            {
+                self.limited.insert(domain.into());
+            } else {
+                self.limited.remove(&*domain);
+            }
         }
+    }
+
+    fn limited_sites(&self) -> impl Iterator<Item = (&Arc<str>, &Site)> {
+        let domains = self.limited.iter();
+        domains.filter_map(|domain| self.by_domain.get_key_value(domain))
     }
 
     /// Goes on from the status of an object. An empty state forgets what was learned.
@@ -128,7 +147,7 @@ impl Sites {
     }
 
     pub(crate) fn limited(&self, namespace: &str, proxy_namespace: &str) -> Vec<String> {
-        let limited = self.by_domain.iter().filter(|(_, site)| {
+        let limited = self.limited_sites().filter(|(_, site)| {
             let mut scopes = site.scopes_of(namespace, proxy_namespace);
             scopes.any(|(_, scope)| scope.limits.blocked || scope.limits.has_ceiling())
         });
@@ -137,7 +156,7 @@ impl Sites {
 
     /// Whether a namespace has blocked any site.
     pub(crate) fn blocks_any(&self, namespace: &str) -> bool {
-        self.by_domain.values().any(|site| {
+        self.limited_sites().any(|(_, site)| {
             let mut scopes = site.scopes_of(namespace, namespace);
             scopes.any(|(_, scope)| scope.limits.blocked)
         })
@@ -145,7 +164,7 @@ impl Sites {
 
     /// The uids of the leases that have a proxy although their site is blocked.
     pub(crate) fn blocked_leases(&self) -> impl Iterator<Item = &Arc<str>> {
-        let sites = self.by_domain.values();
+        let sites = self.limited_sites().map(|(_, site)| site);
         let sites = sites.filter(|site| site.scopes.values().any(|scope| scope.limits.blocked));
         sites.flat_map(|site| {
             let blocked = site.leases().filter(|(_, lease)| {
@@ -267,6 +286,7 @@ impl Sites {
         refusal: Refusal,
         now: Duration,
     ) {
+        let patience = self.patience();
         if let Some(site) = self.by_domain.get_mut(&*spelling(domain))
             && let Some(own) = site.lease(uid).filter(|it| it.exit.is_some()).cloned()
             && (site.is_learning(&own.namespace) || count_site(&mut self.learning, &own.namespace))
@@ -275,7 +295,7 @@ impl Sites {
             let scope = site.scope(&own.namespace);
             let name = scope.host_of_lease(&own.host, own.is_whole_domain);
             if let Some((_, host)) = scope.host_for_report(&name, true, now) {
-                host.pause_exit(exit, refusal, now);
+                host.pause_exit(exit, refusal, (now, patience));
             }
             site.count(&own, 0, true, now);
         }
@@ -285,24 +305,60 @@ impl Sites {
         self.patience.unwrap_or(MAX_PAUSE).as_secs_f64()
     }
 
-    /// Tells how the hosts of its site treat each exit that a lease could get.
+    /// The hosts of a site that have refused leases of a namespace.
+    fn hosts(&self, namespace: &str, domain: &str) -> impl Iterator<Item = &Host> + use<'_> {
+        let scope = self.site(domain).and_then(|it| it.scopes.get(namespace));
+        scope.into_iter().flat_map(|scope| scope.hosts.values())
+    }
+
+    /// Tells how the hosts of a site treat each exit.
     pub(crate) fn standings<'a>(
         &'a self,
-        request: &LeaseRequest,
+        namespace: &str,
+        domain: &str,
         now: Duration,
     ) -> impl Fn(&str) -> Standing + use<'a> {
-        let site = request.target.as_ref().and_then(|domain| self.site(domain));
-        let scope = site.and_then(|site| site.scopes.get(&request.namespace));
-        let (times, rotates) = (
-            (now.as_secs_f64(), self.patience()),
-            request.crawl.is_some(),
-        );
-        let hosts = scope.into_iter().flat_map(|scope| scope.hosts.values());
-        let hosts: Vec<_> = hosts.map(|host| host.standings(rotates, times)).collect();
+        let hosts: Vec<_> = self.hosts(namespace, domain).collect();
         move |exit: &str| {
-            let standings = hosts.iter().filter_map(|of| of(exit));
+            let standings = hosts.iter().map(|it| it.standing(exit, now.as_secs_f64()));
             standings.max().unwrap_or(Standing::Open)
         }
+    }
+
+    /// Whether a host of the site refuses an exit in a way that does not look like a rate limit.
+    pub(crate) fn may_have_banned(&self, namespace: &str, domain: &str, exit: &str) -> bool {
+        let hosts = self.hosts(namespace, domain);
+        let mut pauses = hosts.filter_map(|host| host.pause_of(exit));
+        pauses.any(|pause| !pause.looks_like_limit())
+    }
+
+    /// The refused exits to which a crawl should return now, as [`Host::due_exits`] explains.
+    pub(crate) fn due_exits(
+        &self,
+        namespace: &str,
+        domain: &str,
+        with_bans: bool,
+        now: Duration,
+    ) -> Vec<Arc<str>> {
+        let (hosts, now) = (|| self.hosts(namespace, domain), now.as_secs_f64());
+        let pauses =
+            |exit: &str| hosts().any(|it| it.pause_of(exit).is_some_and(|it| now < it.ends));
+        let due = hosts().flat_map(|host| host.due_exits(with_bans, now));
+        due.filter(|exit| !pauses(exit)).cloned().collect()
+    }
+
+    /// Whether the requests of a lease wait for a limit that further exits would raise.
+    pub(crate) fn waits_for_rate(&self, domain: &str, uid: &str, now: Duration) -> bool {
+        let holder = self.site(domain).and_then(|site| site.holders.get(uid));
+        let limit = holder.and_then(|holder| holder.limited_by(now.as_secs_f64()));
+        limit.is_some_and(RateLimit::yields_to_more_exits)
+    }
+
+    /// The number of exits that the reports and the choices for a site have looked at.
+    #[cfg(test)]
+    pub(crate) fn inspected(&self, namespace: &str, domain: &str) -> usize {
+        let hosts = self.hosts(namespace, domain);
+        hosts.map(|host| host.visitors.inspected.get()).sum()
     }
 
     fn site(&self, domain: &str) -> Option<&Site> {

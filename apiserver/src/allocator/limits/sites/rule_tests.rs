@@ -338,13 +338,11 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     assert_eq!(crawl.pace("a/next").pause_milliseconds, 1000);
     let standings = [0, 5, 600].map(|seconds| {
         crawl.pass(seconds);
-        crawl.sites.site(SITE).unwrap().scopes["crawlers"].hosts[SITE]
-            .standings(false, (crawl.now.as_secs_f64(), 120.0))("a")
-        .unwrap()
+        crawl.sites.standings("crawlers", SITE, crawl.now)("a")
     });
     assert_eq!(
         standings,
-        [Standing::Paused, Standing::Doubtful, Standing::Open]
+        [Standing::Paused, Standing::Doubtful, Standing::Doubtful]
     );
     assert_eq!(
         crawl.report("a/next", 0, observed(true, false)),

@@ -1,0 +1,198 @@
+//! Which new exit a lease gets, and what makes an exit bad or good again. docs/rotation.md describes the order.
+
+use std::sync::Arc;
+
+use super::State;
+use crate::allocator::index::proxy_index::choice::Search;
+use crate::allocator::limits::bad_exits::{BadResult, ExitKey};
+use crate::allocator::limits::cooldowns::ALL_TARGETS;
+use crate::allocator::limits::sites::{Refusal, SiteKey, Standing};
+use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::LeaseFacts;
+
+/// The search for a bad exit that can be tried looks at so many of them.
+const MAX_TRIED: usize = 32;
+/// One change forgets so many bad exits at most.
+const MAX_FORGOTTEN: usize = 256;
+
+fn site_of(request: &LeaseRequest) -> &str {
+    request.target.as_deref().unwrap_or(ALL_TARGETS)
+}
+
+/// The choice.
+impl State {
+    /// The best proxy that the rules allow. One whose exit pauses comes after all others.
+    pub(super) fn choose_in_order(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        let has_limit = self.sites.has(site_of(lease.request));
+        let unpaused = has_limit.then(|| self.choose_unpaused(lease)).flatten();
+        unpaused.or_else(|| self.proxies.choose(lease, Search::Complete, |_| true))
+    }
+
+    pub(super) fn choose_unpaused(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        self.choose_due(lease).or_else(|| {
+            let request = lease.request;
+            let standing = (self.sites).standings(&request.namespace, site_of(request), self.now);
+            self.proxies.choose(lease, Search::Short, |it| {
+                standing(it.exit) < Standing::Paused
+            })
+        })
+    }
+
+    /// A proxy whose refusals the next request of a crawl will explain.
+    pub(super) fn choose_due(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        let exits = self.due_exits(lease.request);
+        (exits.iter()).find_map(|exit| self.proxies.choose_with_exit(lease, exit))
+    }
+
+    /// The first lease of a crawl gets no exit that looks banned.
+    pub(super) fn due_exits(&self, request: &LeaseRequest) -> Vec<Arc<str>> {
+        let Some(crawl) = request.crawl.as_deref() else {
+            return Vec::new();
+        };
+        let with_bans = self.leases.held_by(Some(crawl)) > 0;
+        (self.sites).due_exits(&request.namespace, site_of(request), with_bans, self.now)
+    }
+
+    pub(super) fn is_trial_due(&self, request: &LeaseRequest) -> bool {
+        let has_exit =
+            |uid: &str, exit: &str| self.present_exit(uid).is_some_and(|it| *it.exit == *exit);
+        let bad_exits = self.proxies.bad_exits_for(request);
+        bad_exits.is_some_and(|it| it.is_trial_due(self.now, has_exit))
+    }
+
+    /// A proxy with the bad exit whose turn it is. Exits that are still refused return by [`Self::choose_due`].
+    pub(super) fn choose_bad(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        let request = lease.request;
+        let in_turn = self.proxies.bad_exits_for(request)?.in_turn();
+        let mut exits: Vec<_> = in_turn.take(MAX_TRIED).cloned().collect();
+        let standing = (self.sites).standings(&request.namespace, site_of(request), self.now);
+        let mut open = exits.iter().filter(|exit| standing(exit) == Standing::Open);
+        let found = open.find_map(|exit| self.proxies.choose_with_exit(lease, exit));
+        if found.is_none() && exits.len() == MAX_TRIED {
+            self.proxies.bad_exits_mut().skip_trial(&ExitKey {
+                namespace: Arc::clone(&request.namespace),
+                target: request.target.clone()?,
+                exit: exits.pop()?,
+            });
+        }
+        found
+    }
+
+    /// A lease gets this proxy in an exchange. If [`Self::choose_bad`] has chosen it, that begins a trial.
+    pub(super) fn count_trial(&mut self, uid: &str, next: ProxyId) {
+        if let Some(key) = self.exit_key(uid, next)
+            && self.proxies.bad_exits().get(&key).is_some()
+            && !self.is_exit_refused(&key)
+        {
+            self.proxies
+                .bad_exits_mut()
+                .start_trial(&key, uid, self.now);
+        }
+    }
+}
+
+/// The results.
+impl State {
+    /// The exit that a lease has and is not about to leave.
+    pub(super) fn present_exit(&self, uid: &str) -> Option<ExitKey> {
+        let lease = self.leases.get(uid).filter(|lease| !lease.releasing)?;
+        self.exit_key(uid, lease.proxy?)
+    }
+
+    pub(super) fn exit_key(&self, uid: &str, proxy: ProxyId) -> Option<ExitKey> {
+        let lease = self.leases.get(uid)?;
+        Some(ExitKey {
+            namespace: Arc::clone(&lease.key.namespace),
+            target: lease.target.clone().unwrap_or_else(|| ALL_TARGETS.into()),
+            exit: Arc::clone(self.proxies.get(proxy)?.exit()),
+        })
+    }
+
+    fn is_exit_refused(&self, key: &ExitKey) -> bool {
+        self.sites.standings(&key.namespace, &key.target, self.now)(&key.exit) != Standing::Open
+    }
+
+    pub(super) fn add_bad_exit(&mut self, key: &ExitKey, result: BadResult) {
+        let now = self.now;
+        self.proxies
+            .change_bad_exit(key, |exits| exits.add(key, result, now));
+        self.forget_old_results(&key.namespace);
+    }
+
+    pub(super) fn remove_bad_exit(&mut self, key: &ExitKey) {
+        self.proxies.change_bad_exit(key, |exits| exits.remove(key));
+    }
+
+    /// A lease is about to leave its exit because of this result.
+    pub(crate) fn count_bad_result(&mut self, uid: &str, result: BadResult) {
+        if let Some(key) = self.present_exit(uid) {
+            self.add_bad_exit(&key, result);
+        }
+    }
+
+    /// A refusal has paused an exit. A rate limit does not make it bad.
+    pub(super) fn count_pause(&mut self, key: &ExitKey, refusal: Refusal) {
+        if (self.sites).may_have_banned(&key.namespace, &key.target, &key.exit) {
+            let is_unexplained = refusal.evidence.is_some_and(|it| it.unexplained);
+            let result = if is_unexplained && !refusal.is_error {
+                BadResult::Banned
+            } else {
+                BadResult::Rejected
+            };
+            self.add_bad_exit(key, result);
+        }
+    }
+
+    /// A page has come through a proxy. That counts only if the lease still has it, because counts may arrive late.
+    pub(crate) fn count_page(&mut self, uid: &str, proxy_uid: &str) {
+        let proxy = self.leases.get(uid).and_then(|lease| lease.proxy);
+        if proxy == self.proxies.id(proxy_uid) {
+            self.count_good_result(uid, false);
+        }
+    }
+
+    /// Makes the exit of a lease good again, unless it is still refused or in cooldown. A slow exit serves pages too, so it
+    /// needs a whole visit that was not slow.
+    pub(super) fn count_good_result(&mut self, uid: &str, is_whole_visit: bool) {
+        let Some(key) = self.present_exit(uid) else {
+            return;
+        };
+        self.proxies.bad_exits_mut().count_page(&key);
+        let has_cooldown = || {
+            let proxy = self.proxies.facts(self.leases.get(uid)?.proxy?)?;
+            proxy.cooldown_end(Some(&key.target), &key.namespace)
+        };
+        if let Some(bad) = self.proxies.bad_exits().get(&key)
+            && (is_whole_visit || bad.result != BadResult::Slow)
+            && !self.is_exit_refused(&key)
+            && has_cooldown().is_none()
+        {
+            self.remove_bad_exit(&key);
+        }
+    }
+
+    pub(super) fn forget_old_results(&mut self, namespace: &str) {
+        for _ in 0..MAX_FORGOTTEN {
+            let Some(key) = self.proxies.bad_exits().first_outdated(namespace, self.now) else {
+                return;
+            };
+            self.remove_bad_exit(&key);
+        }
+    }
+
+    pub(crate) fn forget_bad_exits(&mut self, site: &SiteKey) {
+        let known = self
+            .proxies
+            .bad_exits()
+            .of_site(&site.namespace, &site.domain);
+        let exits: Vec<_> = known.iter().flat_map(|it| it.in_turn()).cloned().collect();
+        for exit in exits {
+            self.remove_bad_exit(&ExitKey {
+                namespace: Arc::clone(&site.namespace),
+                target: Arc::clone(&site.domain),
+                exit,
+            });
+        }
+    }
+}

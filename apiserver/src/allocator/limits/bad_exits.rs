@@ -1,0 +1,233 @@
+//! The exits whose latest result for a site was bad. They come last for the leases of the namespace that has reported it.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// A ban is remembered for so long that a daily or a weekly job knows of it. Other results are forgotten sooner.
+const BAN_MEMORY: Duration = Duration::from_hours(8 * 24);
+const MEMORY: Duration = Duration::from_hours(1);
+/// While no exit gets a page, as in a vendor's outage, a failure only has to send the lease on to the next exit.
+const OUTAGE_MEMORY: Duration = Duration::from_mins(1);
+/// The time between two trials of a site's bad exits, unless the first one has succeeded.
+const TRIAL_INTERVAL: Duration = Duration::from_mins(1);
+/// If a namespace has more bad exits over all its sites, those that would be forgotten first are forgotten at once.
+const MAX_BAD_EXITS: usize = 50_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BadResult {
+    /// A lease has left the exit because requests failed.
+    Failed,
+    /// The site has refused the exit in a way that may pass, or a holder has asked for another exit.
+    Rejected,
+    Slow,
+    /// Only this result is stored.
+    Banned,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ExitKey {
+    /// The namespace of the leases.
+    pub(crate) namespace: Arc<str>,
+    /// A registrable domain, or [`ALL_TARGETS`](super::cooldowns::ALL_TARGETS) for leases without a target.
+    pub(crate) target: Arc<str>,
+    pub(crate) exit: Arc<str>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BadExit {
+    pub(crate) result: BadResult,
+    /// Later results have higher numbers. The first one is 1.
+    pub(crate) number: u64,
+    pub(crate) forgotten_at: Duration,
+}
+
+/// The bad exits of one site.
+#[derive(Debug, Default)]
+pub(crate) struct SiteExits {
+    exits: BTreeMap<Arc<str>, BadExit>,
+    /// Whether no page has come since the last failure.
+    is_failing: bool,
+    /// Bad exits are tried in the order of their names, and this one came last.
+    last_tried: Arc<str>,
+    /// The uid of the lease that has got that exit, unless the exit has worked since.
+    trial_lease: Option<Arc<str>>,
+    next_trial: Duration,
+}
+
+#[derive(Debug, Default)]
+struct NamespaceExits {
+    sites: HashMap<Arc<str>, SiteExits>,
+    by_end: BTreeSet<(Duration, ExitKey)>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BadExits {
+    namespaces: HashMap<Arc<str>, NamespaceExits>,
+    last_number: u64,
+    /// The bans whose stored record is outdated.
+    changed: BTreeSet<ExitKey>,
+}
+
+impl SiteExits {
+    pub(crate) fn len(&self) -> usize {
+        self.exits.len()
+    }
+
+    pub(crate) fn get(&self, exit: &str) -> Option<BadExit> {
+        self.exits.get(exit).copied()
+    }
+
+    /// All its exits, beginning with the one whose turn it is to be tried.
+    pub(crate) fn in_turn(&self) -> impl Iterator<Item = &Arc<str>> {
+        let last = &*self.last_tried;
+        let later = (Bound::Excluded(last), Bound::Unbounded);
+        let earlier = (Bound::Unbounded, Bound::Included(last));
+        let ranges = [later, earlier].map(|range| self.exits.range::<str, _>(range));
+        ranges.into_iter().flatten().map(|(exit, _)| exit)
+    }
+
+    /// Only one trial runs at a time. `has_exit` says whether the lease with a uid still has an exit.
+    pub(crate) fn is_trial_due(
+        &self,
+        now: Duration,
+        has_exit: impl Fn(&str, &str) -> bool,
+    ) -> bool {
+        let lease = self.trial_lease.as_ref();
+        now >= self.next_trial && !lease.is_some_and(|uid| has_exit(uid, &self.last_tried))
+    }
+}
+
+impl BadExits {
+    pub(crate) fn of_site(&self, namespace: &str, target: &str) -> Option<&SiteExits> {
+        self.namespaces.get(namespace)?.sites.get(target)
+    }
+
+    fn site_mut(&mut self, key: &ExitKey) -> Option<&mut SiteExits> {
+        let sites = &mut self.namespaces.get_mut(&key.namespace)?.sites;
+        sites.get_mut(&key.target)
+    }
+
+    pub(crate) fn get(&self, key: &ExitKey) -> Option<BadExit> {
+        self.of_site(&key.namespace, &key.target)?.get(&key.exit)
+    }
+
+    /// Puts the exit behind all others. An earlier ban stays a ban.
+    pub(crate) fn add(&mut self, key: &ExitKey, result: BadResult, now: Duration) {
+        let is_outage = self.site_mut(key).is_some_and(|site| site.is_failing);
+        let end = now
+            + match result {
+                BadResult::Failed if is_outage => OUTAGE_MEMORY,
+                BadResult::Failed | BadResult::Rejected | BadResult::Slow => MEMORY,
+                BadResult::Banned => BAN_MEMORY,
+            };
+        let (kept, end) = match self.get(key) {
+            // The refusals that prove one ban need only one write.
+            Some(old) if old.result == BadResult::Banned && end < old.forgotten_at + MEMORY => {
+                (old.result, old.forgotten_at)
+            },
+            old => {
+                if result == BadResult::Banned {
+                    self.changed.insert(key.clone());
+                }
+                (result, old.map_or(end, |old| old.forgotten_at.max(end)))
+            },
+        };
+        let site = self.insert(key, kept, end);
+        site.is_failing |= result == BadResult::Failed;
+        if site.len() == 1 || site.last_tried == key.exit {
+            site.next_trial = now + TRIAL_INTERVAL;
+        }
+    }
+
+    /// Adds a ban that was read at start. The next crawl begins with good exits, and tries a bad one later.
+    pub(crate) fn restore_ban(&mut self, key: &ExitKey, forgotten_at: Duration, now: Duration) {
+        self.insert(key, BadResult::Banned, forgotten_at).next_trial = now + TRIAL_INTERVAL;
+    }
+
+    fn insert(&mut self, key: &ExitKey, result: BadResult, end: Duration) -> &mut SiteExits {
+        self.last_number += 1;
+        let bad = BadExit {
+            result,
+            number: self.last_number,
+            forgotten_at: end,
+        };
+        let namespace = self.namespaces.entry(Arc::clone(&key.namespace));
+        let NamespaceExits { sites, by_end } = namespace.or_default();
+        let site = sites.entry(Arc::clone(&key.target)).or_default();
+        if let Some(old) = site.exits.insert(Arc::clone(&key.exit), bad) {
+            by_end.remove(&(old.forgotten_at, key.clone()));
+        }
+        by_end.insert((end, key.clone()));
+        site
+    }
+
+    /// If the exit was on trial, the next trial may begin at once.
+    pub(crate) fn remove(&mut self, key: &ExitKey) {
+        let Some(NamespaceExits { sites, by_end }) = self.namespaces.get_mut(&key.namespace) else {
+            return;
+        };
+        if let Some(site) = sites.get_mut(&key.target)
+            && let Some(old) = site.exits.remove(&key.exit)
+        {
+            by_end.remove(&(old.forgotten_at, key.clone()));
+            if old.result == BadResult::Banned {
+                self.changed.insert(key.clone());
+            }
+            if site.last_tried == key.exit {
+                (site.trial_lease, site.next_trial) = (None, Duration::ZERO);
+            }
+            if site.exits.is_empty() {
+                sites.remove(&key.target);
+            }
+        }
+        if sites.is_empty() {
+            self.namespaces.remove(&key.namespace);
+        }
+    }
+
+    /// An exit that should be forgotten, because its result is old or its namespace has too many.
+    pub(crate) fn first_outdated(&self, namespace: &str, now: Duration) -> Option<ExitKey> {
+        let by_end = &self.namespaces.get(namespace)?.by_end;
+        let (end, key) = by_end.first()?;
+        (*end <= now || by_end.len() > MAX_BAD_EXITS).then(|| key.clone())
+    }
+
+    pub(crate) fn namespaces(&self) -> Vec<Arc<str>> {
+        self.namespaces.keys().cloned().collect()
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
+    }
+}
+
+/// These changes do not affect the order of the exits.
+impl BadExits {
+    pub(crate) fn count_page(&mut self, key: &ExitKey) {
+        if let Some(site) = self.site_mut(key) {
+            site.is_failing = false;
+        }
+    }
+
+    pub(crate) fn start_trial(&mut self, key: &ExitKey, lease_uid: &str, now: Duration) {
+        if let Some(site) = self.site_mut(key) {
+            site.last_tried = Arc::clone(&key.exit);
+            (site.trial_lease, site.next_trial) = (Some(lease_uid.into()), now + TRIAL_INTERVAL);
+        }
+    }
+
+    /// The exits up to this one cannot be leased now, so the next trial takes a later one.
+    pub(crate) fn skip_trial(&mut self, key: &ExitKey) {
+        if let Some(site) = self.site_mut(key) {
+            (site.last_tried, site.trial_lease) = (Arc::clone(&key.exit), None);
+        }
+    }
+
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<ExitKey> {
+        std::mem::take(&mut self.changed)
+    }
+}

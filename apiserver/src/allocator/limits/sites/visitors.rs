@@ -1,0 +1,134 @@
+//! The exits that one host has seen. Rotation makes that the whole pool, so no report and no choice may look at all of them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::exit::{Exit, Pause};
+use super::shares::Demand;
+
+/// A lease that has not reported for so many seconds gets no share of a learned rate.
+pub(super) const SILENT_SECONDS: f64 = 30.0;
+
+/// An exit, with what is known about its present refusals, and the leases that use it for this host.
+#[derive(Debug)]
+pub(super) struct Visitor {
+    pub(super) exit: Exit,
+    /// When the holder got the rate at which the exit was refused. It is `None` if the refusal teaches no rate.
+    pub(super) refused_rate_at: Option<f64>,
+    /// Whether another exit has worked for the same crawler since they began.
+    pub(super) has_witness: bool,
+    pub(super) cured_at: f64,
+    /// When a crawl should return to the exit, if it is refused.
+    pub(super) revisit_at: f64,
+    pub(super) leases: HashMap<Arc<str>, (Demand, f64)>,
+}
+
+/// Whether the refusals of an exit look like a rate limit, when a crawl should return to it, and the exit.
+type Revisit = (bool, Duration, Arc<str>);
+
+#[derive(Debug, Default)]
+pub(super) struct Visitors {
+    all: HashMap<Arc<str>, Visitor>,
+    leased: BTreeSet<Arc<str>>,
+    /// The refused exits that have no lease.
+    revisits: BTreeSet<Revisit>,
+    /// The same exits, by the time of their first refusal.
+    left: BTreeSet<(Duration, Arc<str>)>,
+    /// The number of exits that reports and choices have looked at.
+    #[cfg(test)]
+    pub(super) inspected: std::cell::Cell<usize>,
+}
+
+impl Visitors {
+    pub(super) fn get(&self, exit: &str) -> Option<&Visitor> {
+        #[cfg(test)]
+        self.inspected.set(self.inspected.get() + 1);
+        self.all.get(exit)
+    }
+
+    /// To change a visitor, remove it and insert it again.
+    pub(super) fn remove(&mut self, exit: &str) -> Option<(Arc<str>, Visitor)> {
+        let (exit, visitor) = self.all.remove_entry(exit)?;
+        self.leased.remove(&exit);
+        if let Some(pause) = visitor.exit.pause() {
+            self.revisits.remove(&visitor.revisit(&exit, pause));
+            self.left.remove(&(time(pause.began), Arc::clone(&exit)));
+        }
+        Some((exit, visitor))
+    }
+
+    pub(super) fn insert(&mut self, exit: Arc<str>, visitor: Visitor) {
+        if !visitor.leases.is_empty() {
+            self.leased.insert(Arc::clone(&exit));
+        } else if let Some(pause) = visitor.exit.pause() {
+            self.revisits.insert(visitor.revisit(&exit, pause));
+            self.left.insert((time(pause.began), Arc::clone(&exit)));
+        }
+        self.all.insert(exit, visitor);
+    }
+
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&Visitor) -> bool) {
+        let others = self.all.iter().filter(|(_, visitor)| !is_kept(visitor));
+        for exit in others.map(|(exit, _)| Arc::clone(exit)).collect::<Vec<_>>() {
+            self.remove(&exit);
+        }
+    }
+
+    pub(super) fn leased(&self) -> impl Iterator<Item = &Visitor> {
+        self.leased.iter().filter_map(|exit| self.get(exit))
+    }
+
+    /// The pauses of the exits that leases have left, the latest first.
+    pub(super) fn left_pauses(&self) -> impl Iterator<Item = Pause> {
+        let exits = self.left.iter().rev();
+        exits.filter_map(|(_, exit)| self.get(exit)?.exit.pause())
+    }
+
+    /// The exits of one kind to which a crawl should return now, beginning with the one that has waited longest.
+    pub(super) fn due(&self, looks_like_limit: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
+        let revisits = self
+            .revisits
+            .range((looks_like_limit, Duration::ZERO, Arc::default())..);
+        revisits
+            .take_while(move |(kind, at, _)| *kind == looks_like_limit && *at <= time(now))
+            .map(|(.., exit)| exit)
+    }
+}
+
+impl Visitor {
+    pub(super) fn new(began: f64) -> Self {
+        Self {
+            exit: Exit::new(began),
+            refused_rate_at: None,
+            has_witness: false,
+            cured_at: f64::MIN,
+            revisit_at: began,
+            leases: HashMap::new(),
+        }
+    }
+
+    fn revisit(&self, exit: &Arc<str>, pause: Pause) -> Revisit {
+        (
+            pause.looks_like_limit(),
+            time(self.revisit_at),
+            Arc::clone(exit),
+        )
+    }
+
+    pub(super) fn demands(&self, now: f64) -> impl Iterator<Item = (&Arc<str>, Demand)> {
+        let leases = self.leases.iter();
+        let reporting = leases.filter(move |(_, (_, at))| now < at + SILENT_SECONDS);
+        reporting.map(|(uid, (demand, _))| (uid, *demand))
+    }
+
+    pub(super) fn is_sending(&self, now: f64) -> bool {
+        let mut demands = self.demands(now);
+        demands.any(|(_, demand)| !demand.is_idle() || self.exit.pause().is_some())
+    }
+}
+
+/// Seconds in a form that can be sorted.
+fn time(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds).unwrap_or_default()
+}

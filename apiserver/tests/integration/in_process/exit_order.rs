@@ -1,0 +1,297 @@
+//! An exit whose latest result for a site was bad comes last.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::Server;
+use super::sites::{CRAWLER, SITE, paced};
+use crate::lease;
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+fn plain() -> Value {
+    json!({"target": SITE, "ttlSeconds": 3600, "waitSeconds": 60})
+}
+
+fn of_crawl() -> Value {
+    let mut spec = plain();
+    (spec["keepsPace"], spec["crawl"]) = (true.into(), json!({"id": "a"}));
+    spec
+}
+
+fn proxy_failure() -> Value {
+    let failure = json!({"owner": "Proxy", "host": SITE, "answer": "502 Bad Gateway"});
+    json!({"result": "OK", "failure": failure, "then": "Replace"})
+}
+
+/// The offer of an exit after ten pages, with these flags.
+fn offer(flags: &[&str]) -> Value {
+    let mut rotation = json!({"traffic": {"ok": 10}});
+    for flag in flags {
+        rotation[flag] = true.into();
+    }
+    json!({"result": "OK", "rotation": rotation})
+}
+
+fn number(status: &Value) -> u32 {
+    status["proxy"]["name"].as_str().unwrap().parse().unwrap()
+}
+
+impl Server {
+    /// The proxies are named by numbers, and the first one has the lowest latency.
+    fn ever_slower_exits(&self, exits: u32) {
+        for exit in 0..exits {
+            let mut proxy = Self::proxy_info(&exit.to_string(), 9);
+            proxy.latency_bucket = exit + 1;
+            self.context.allocator.observe_proxy(proxy);
+        }
+    }
+
+    async fn take_exit(&self, name: &str, spec: &Value) -> u32 {
+        let (code, made) = self.create(&CRAWLER, &lease(name, spec)).await;
+        assert_eq!(code, 201, "{made}");
+        number(&made["status"])
+    }
+
+    /// The exit that a new lease would get.
+    async fn next_exit(&self, namespace: &str, spec: &Value) -> u32 {
+        let path = format!(
+            "/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/proxyleases?dryRun=All"
+        );
+        let body = json!({"metadata": {"name": "next"}, "spec": spec});
+        let (code, made) = self
+            .call(&CRAWLER, "POST", &path, "application/json", Some(&body))
+            .await;
+        assert_eq!(code, 201, "{made}");
+        number(&made["status"])
+    }
+
+    /// The exit that the lease `a` has after each of these reports.
+    async fn exits_after(&self, reports: &[Value]) -> Vec<u32> {
+        let mut exits = Vec::new();
+        for report in reports {
+            self.report_status("a", report).await;
+            let bound = async || {
+                self.get("a")
+                    .await
+                    .filter(|it| it["status"]["phase"] == "Bound")
+            };
+            exits.push(number(&self.until("an exit", bound).await["status"]));
+        }
+        exits
+    }
+
+    /// Bans the first exits, uses the next one, and lets the cooldowns end.
+    async fn crawl_yesterday(&self, banned: u32) {
+        for exit in 0..=banned {
+            assert_eq!(self.take_exit("a", &of_crawl()).await, exit);
+            let result = if exit < banned { "Banned" } else { "OK" };
+            self.report_status("a", &json!({"result": result})).await;
+            assert_eq!(self.delete(&CRAWLER, "a").await.0, 200);
+            // While most exits are in cooldown, leases are granted slowly.
+            self.clock.advance(MINUTE);
+        }
+        self.clock.advance(MINUTE * 60 * 25);
+        let ended = async || self.cooldowns().await.is_empty().then_some(());
+        self.until("the end of the cooldowns", ended).await;
+    }
+
+    async fn wait_for_stored_bans(&self, bans: usize) {
+        let stored = async || {
+            let list = self
+                .context
+                .store
+                .list("/internal/bad-exits/", None, None, None);
+            (list.await.unwrap().records.len() == bans).then_some(())
+        };
+        self.until("the records of the bans", stored).await;
+    }
+}
+
+#[tokio::test]
+async fn banned_exits_come_last_after_their_cooldowns_and_after_a_restart() {
+    let server = Server::start().await;
+    server.ever_slower_exits(4);
+    server.crawl_yesterday(3).await;
+    for spec in [plain(), of_crawl()] {
+        assert_eq!(server.next_exit("crawlers", &spec).await, 3);
+    }
+    let other_site = json!({"target": "other.example"});
+    assert_eq!(server.next_exit("crawlers", &other_site).await, 0);
+    server.wait_for_stored_bans(3).await;
+
+    let server = server.restarted(MINUTE * 60 * 24).await;
+    server.ever_slower_exits(4);
+    assert_eq!(server.take_exit("a", &of_crawl()).await, 3);
+    assert_eq!(server.exits_after(&[offer(&["canRetry"])]).await, [3]);
+    let banned = server.take_exit("b", &plain()).await;
+    server.report_status("b", &json!({"result": "OK"})).await;
+    server.wait_for_stored_bans(2).await;
+    server.delete(&CRAWLER, "b").await;
+    assert_eq!(server.next_exit("crawlers", &plain()).await, banned);
+
+    let server = server.restarted(MINUTE * 60 * 24 * 8).await;
+    server.ever_slower_exits(4);
+    assert_eq!(server.next_exit("crawlers", &plain()).await, 0);
+    server.wait_for_stored_bans(0).await;
+}
+
+#[tokio::test]
+async fn a_refusal_that_no_cooldown_has_followed_is_remembered_unless_it_looks_like_a_rate_limit() {
+    for (earlier_pages, next) in [(0, 1), (5, 0)] {
+        let server = Server::start().await;
+        server.ever_slower_exits(2);
+        server.take_exit("a", &of_crawl()).await;
+        let mut refusal = paced("RateLimited", &Value::Null, earlier_pages);
+        (refusal["httpStatus"], refusal["pace"]["evidence"]) =
+            (403.into(), json!({"unexplained": true}));
+        server.report_status("a", &refusal).await;
+        server.delete(&CRAWLER, "a").await;
+        server.clock.advance(MINUTE * 60 * 2);
+        let forgotten = async || {
+            server
+                .context
+                .allocator
+                .site_states()
+                .is_empty()
+                .then_some(())
+        };
+        server.until("the end of the pause", forgotten).await;
+        assert_eq!(server.next_exit("crawlers", &plain()).await, next);
+    }
+}
+
+#[tokio::test]
+async fn deleting_the_cooldown_or_the_site_forgets_a_ban() {
+    let server = Server::start().await;
+    server.ever_slower_exits(4);
+    server.crawl_yesterday(1).await;
+    assert_eq!(server.take_exit("a", &plain()).await, 1);
+    server
+        .report_status("a", &json!({"result": "Banned", "then": "Release"}))
+        .await;
+    let name = server.cooldowns().await[0]["metadata"]["name"].clone();
+    server
+        .delete_cooldown(&CRAWLER, name.as_str().unwrap())
+        .await;
+    assert_eq!(server.next_exit("crawlers", &plain()).await, 1);
+    server.create_site("crawlers", SITE, &json!({})).await;
+    server.delete_site("crawlers").await;
+    assert_eq!(server.next_exit("crawlers", &plain()).await, 0);
+}
+
+#[tokio::test]
+async fn the_results_of_one_namespace_do_not_change_the_order_for_another() {
+    let server = Server::start().await;
+    server.foreign_pool(0..3);
+    let mut spec = plain();
+    spec["poolRef"] = json!({"namespace": "fleet", "name": "eu"});
+    assert_eq!(server.take_exit("a", &spec).await, 0);
+    server
+        .report_status("a", &json!({"result": "Banned", "then": "Release"}))
+        .await;
+    assert_eq!(server.take_exit("b", &spec).await, 1);
+    server.delete(&CRAWLER, "b").await;
+    assert_eq!(server.take_exit("c", &spec).await, 2);
+    server.delete(&CRAWLER, "c").await;
+    server.clock.advance(MINUTE * 21);
+    assert_eq!(server.next_exit("crawlers", &spec).await, 1);
+    assert_eq!(server.next_exit("fleet", &spec).await, 0);
+}
+
+#[tokio::test]
+async fn a_lease_returns_to_a_replaced_exit_only_after_it_has_had_all_others() {
+    let replace = json!({"result": "OK", "then": "Replace"});
+    for report in [replace, proxy_failure()] {
+        for session in [Value::Null, "account".into()] {
+            let server = Server::start().await;
+            server.ever_slower_exits(3);
+            let mut spec = plain();
+            spec["session"] = session;
+            assert_eq!(server.take_exit("a", &spec).await, 0);
+            let exits = server.exits_after(&vec![report.clone(); 5]).await;
+            assert_eq!(exits, [1, 2, 0, 1, 2], "{spec} {report}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_slow_exit_is_tried_once_a_minute_by_a_crawl_that_can_retry() {
+    let server = Server::start().await;
+    server.ever_slower_exits(4);
+    server.take_exit("a", &of_crawl()).await;
+    let (slow, quick, trying) = (offer(&["slow"]), offer(&[]), offer(&["canRetry"]));
+    let reports = [slow.clone(), slow.clone(), trying.clone(), trying.clone()];
+    assert_eq!(server.exits_after(&reports).await, [1, 2, 3, 2]);
+
+    server.clock.advance(MINUTE);
+    let page = json!({"result": "OK"});
+    let reports = [quick.clone(), trying.clone(), page, slow, trying.clone()];
+    assert_eq!(server.exits_after(&reports).await, [3, 0, 0, 2, 3]);
+
+    // After a good visit, the next trial follows at once.
+    server.clock.advance(MINUTE);
+    let reports = [
+        trying.clone(),
+        quick.clone(),
+        trying,
+        quick.clone(),
+        quick.clone(),
+        quick,
+    ];
+    assert_eq!(server.exits_after(&reports).await, [1, 2, 0, 3, 1, 2]);
+}
+
+#[tokio::test]
+async fn any_crawl_tries_a_bad_exit_if_no_good_one_is_free() {
+    let server = Server::start().await;
+    server.ever_slower_exits(2);
+    server.take_exit("a", &of_crawl()).await;
+    assert_eq!(
+        server.exits_after(&[proxy_failure(), offer(&[])]).await,
+        [1, 1]
+    );
+    server.clock.advance(MINUTE);
+    assert_eq!(server.exits_after(&[offer(&[])]).await, [0]);
+}
+
+#[tokio::test]
+async fn a_crawl_that_waits_for_a_rate_uses_slow_exits() {
+    let server = Server::start().await;
+    server.ever_slower_exits(3);
+    let ceiling = json!({"maxRequestsPerSecondPerExit": 0.125});
+    server.take_exit("a", &of_crawl()).await;
+    server.create_site("crawlers", SITE, &ceiling).await;
+    assert_eq!(
+        server.exits_after(&[offer(&["slow"]), offer(&[])]).await,
+        [1, 2]
+    );
+    let kept = &server.report_status("a", &offer(&[])).await["rotation"];
+    assert_eq!(
+        (&kept["outcome"], &kept["freeExits"]),
+        (&json!("Kept"), &json!(2))
+    );
+
+    // The slow exit is ready, whereas the good one has just been used.
+    server.clock.advance(Duration::from_secs(8));
+    let mut waiting = paced("OK", &Value::Null, 1);
+    waiting["rotation"] = json!({});
+    assert_eq!(server.exits_after(&[offer(&[]), waiting]).await, [1, 0]);
+}
+
+#[tokio::test]
+async fn an_outage_of_the_vendor_does_not_make_all_its_exits_bad() {
+    let server = Server::start().await;
+    server.ever_slower_exits(5);
+    server.take_exit("a", &of_crawl()).await;
+    assert_eq!(
+        server.exits_after(&vec![proxy_failure(); 4]).await,
+        [1, 2, 3, 4]
+    );
+    server.clock.advance(MINUTE);
+    assert_eq!(
+        server.exits_after(&vec![offer(&[]); 5]).await,
+        [1, 2, 3, 4, 1]
+    );
+}
