@@ -19,11 +19,21 @@ impl HeldLease {
         grant: &Grant,
         only_if_needed: bool,
     ) -> Result<Rotation, Error> {
-        let mut spec = LeaseReportSpec {
+        self.preview_offer_with(grant, plain_request(only_if_needed))
+            .await
+    }
+
+    /// Shows what [`Self::offer_exit_with`] would do now.
+    pub async fn preview_offer_with(
+        &self,
+        grant: &Grant,
+        request: RotationRequest,
+    ) -> Result<Rotation, Error> {
+        let spec = LeaseReportSpec {
             binding: Some(grant.binding.clone()),
+            rotation: Some(request),
             ..LeaseReportSpec::default()
         };
-        spec.rotation.get_or_insert_default().only_if_needed = only_if_needed;
         let status = self
             .keeper
             .client
@@ -37,9 +47,17 @@ impl HeldLease {
     ///
     /// This needs [`Grant::can_rotate`]. Send no request through the lease meanwhile, and do not drop the future.
     pub async fn offer_exit(&self, grant: &Grant, only_if_needed: bool) -> Result<Rotation, Error> {
+        self.offer_exit_with(grant, plain_request(only_if_needed))
+            .await
+    }
+
+    /// Like [`Self::offer_exit`], for a caller that also sets `slow` or `can_retry`. The lease fills in its traffic and its idle time.
+    pub async fn offer_exit_with(
+        &self,
+        grant: &Grant,
+        mut request: RotationRequest,
+    ) -> Result<Rotation, Error> {
         let keeper = &self.keeper;
-        let mut request = RotationRequest::default();
-        request.only_if_needed = only_if_needed;
         request.traffic = keeper.traffic.take().unwrap_or_default();
         let offer = Box::pin(keeper.offer_exit(grant, request));
         let answer = keeper.client.within(OFFER_TIMEOUT, offer).await;
@@ -55,6 +73,12 @@ impl HeldLease {
         }
         answer
     }
+}
+
+fn plain_request(only_if_needed: bool) -> RotationRequest {
+    let mut request = RotationRequest::default();
+    request.only_if_needed = only_if_needed;
+    request
 }
 
 impl Keeper {

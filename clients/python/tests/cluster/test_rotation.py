@@ -11,7 +11,7 @@ from crawling.web import FORBIDDEN, WORKER
 
 from crawl_leases import ConfigurationError
 from crawl_leases._crawling import adapter
-from crawl_leases._leases import lease_set, rotation
+from crawl_leases._leases import lease_set, rotation, speed
 from crawl_leases.requests import LeaseSession
 
 POOL = "turning"
@@ -116,3 +116,20 @@ def test_a_crawl_that_rotates_finds_a_ban(shop):
     shop.policy, shop.delay = lambda visit: FORBIDDEN if visit.address == EXITS[3] else None, 0.2
     with LeaseSession(POOL, max_leases=2) as session:
         assert wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop)) == {EXITS[3]}
+
+
+def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, monkeypatch):
+    def has_left():
+        fetch(session, shop.http)
+        return slow in shop.addresses() and shop.visits[-1].address != slow
+
+    monkeypatch.setattr(speed, "FEWEST_PAGES", 2)
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+        wait_for("two exits", lambda: fetch(session, shop.http) and len(shop.addresses()) >= 2)
+        slow = next(exit for exit in EXITS if exit not in shop.addresses())
+        shop.latency = lambda exit: 1.5 if exit == slow else 0
+        wait_for("the end of the slow visit", has_left)
+    for _ in EXITS:
+        with LeaseSession(POOL) as session:
+            fetch(session, shop.http)
+        assert shop.visits[-1].address != slow

@@ -17,6 +17,7 @@ from crawl_leases._leases.exit import Exit
 from crawl_leases._leases.lease_set import ExitHistory, Use
 from crawl_leases._leases.login import Login, LoginSign
 from crawl_leases._leases.pace import MAX_PAUSE, Gate, Timekeeper
+from crawl_leases._leases.speed import PageTimes
 from crawl_leases._leases.turns import Turns
 
 SITE = "https://shop.example.com"
@@ -96,7 +97,7 @@ class Simulation:
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
         exit = Exit("", None if self._is_gateway else str(member.number), "", member.number)
-        leases = SimpleNamespace(wanted=self._wanted, login=Login(), kept=None)
+        leases = SimpleNamespace(wanted=self._wanted, login=Login(), kept=None, page_times=PageTimes())
         return Use(leases, member, exit, member.history, member.pacer, self.now)
 
     def put_back_soon(self, use, result, **_):

@@ -100,9 +100,9 @@ fn carry_out(fleet: &Arc<Fleet>, table: &mut Table, effect: Effect, now: Duratio
 async fn send_offer(fleet: Arc<Fleet>, exit: Arc<Exit>, offer: Offer) {
     let (lease, grant) = (&exit.lease, exit.grant());
     let answer = if offer.is_dry_run {
-        lease.preview_offer(&grant, offer.only_if_needed).await
+        lease.preview_offer_with(&grant, offer.request).await
     } else {
-        lease.offer_exit(&grant, offer.only_if_needed).await
+        lease.offer_exit_with(&grant, offer.request).await
     };
     // After an error the lease keeps its exit. Its renewals warn of an outage.
     let answer = answer.as_ref().ok();

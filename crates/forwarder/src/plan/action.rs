@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crawl_api::rotation::RotationRequest;
+
 use super::lease::LeaseId;
 use super::request::{ConnectionId, Purpose, WaiterId};
 use super::route::{RequestId, RouteId};
@@ -41,6 +43,6 @@ pub(super) enum Action {
 pub(crate) struct Offer {
     pub(super) route: RouteId,
     pub(crate) lease: LeaseId,
-    pub(crate) only_if_needed: bool,
+    pub(crate) request: RotationRequest,
     pub(crate) is_dry_run: bool,
 }

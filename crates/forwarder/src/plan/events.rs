@@ -17,6 +17,7 @@ use super::request::{
     WaitingConnection,
 };
 use super::route::{FailedPath, RequestId, Route, RouteId, RouteKey, Visit, VisitRecord};
+use super::speed::VisitTimes;
 use super::state::State;
 use crate::destination::Destination;
 use crate::refusal::{Kind, Refusal};
@@ -304,6 +305,8 @@ impl State {
             backoff: request.backoff,
             replaces: request.replaces,
             has_worked: false,
+            times: VisitTimes::default(),
+            had_single_attempt: false,
             refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,
             is_in_contact: true,

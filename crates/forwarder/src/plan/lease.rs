@@ -8,6 +8,7 @@ use crawl_api::lease::LeasedProxy;
 use crawl_api::lease_report::LeaseBinding;
 use lease_client::Outlook;
 
+use super::speed::VisitTimes;
 use crate::destination::Destination;
 use crate::retry::LeaseBackoff;
 
@@ -101,6 +102,9 @@ pub(super) struct Lease {
     pub(super) replaces: Option<LeaseId>,
     /// Whether a page of a turn has come through it.
     pub(super) has_worked: bool,
+    pub(super) times: VisitTimes,
+    /// Whether it has carried a turn that could not have been repeated through another exit.
+    pub(super) had_single_attempt: bool,
     /// When a client has reported a refusal, if that was its last report.
     pub(super) refused_at: Option<Duration>,
     /// It gets no new connections, and is released when its last one has ended.

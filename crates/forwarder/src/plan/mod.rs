@@ -5,6 +5,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | [`speed`] | which exits are slow |
 //! | [`lease`], [`route`], [`request`], [`state`] | the data |
 //! | [`choice`] | which lease is the best one for a connection |
 //! | [`action`] | what a plan can ask for |
@@ -31,6 +32,7 @@ mod route;
 mod settle;
 #[cfg(test)]
 mod simulation;
+mod speed;
 mod state;
 mod upkeep;
 

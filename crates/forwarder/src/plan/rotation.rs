@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use crawl_api::rotation::{Rotation, RotationOutcome};
+use crawl_api::rotation::{Rotation, RotationOutcome, RotationRequest};
 
 use super::action::{Action, Offer};
-use super::lease::{Lease, OfferStep};
+use super::lease::{Lease, LeaseId, OfferStep};
 use super::room::is_spare;
 use super::route::Route;
 use super::state::State;
+use crate::retry::{Attempt, Kind};
 
 /// A lease wants another exit after so many connections and the shorter time, or after the longer time.
 const VISIT_CONNECTIONS: u64 = 10;
@@ -51,6 +52,29 @@ fn is_idle(route: &Route, lease: &Lease, now: Duration) -> bool {
         .is_some_and(|idle| idle >= REPORT_TIME || route.is_reported_crawl())
 }
 
+/// A timeout is no refusal that the server would have to judge, unless the exit pauses.
+fn must_stay(lease: &Lease) -> bool {
+    if lease.times.is_slow {
+        lease.pace.is_some_and(|pace| pace.is_refused)
+    } else {
+        lease.is_refused()
+    }
+}
+
+fn build_request(
+    state: &State,
+    route: &Route,
+    lease: &Lease,
+    only_if_needed: bool,
+) -> RotationRequest {
+    let mut leases = state.leases_in(&route.leases);
+    let mut request = RotationRequest::default();
+    request.only_if_needed = only_if_needed;
+    request.slow = lease.times.is_slow;
+    request.can_retry = lease.has_worked && leases.all(|(_, it)| !it.had_single_attempt);
+    request
+}
+
 fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     state.leases_in(&route.leases).find_map(|(id, lease)| {
         let OfferStep::Emptying {
@@ -61,11 +85,11 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
             return None;
         };
         if is_idle(route, lease, now) {
-            let only_if_needed = only_if_needed || lease.is_refused();
+            let only_if_needed = only_if_needed || must_stay(lease);
             return Some(Action::Offer(Offer {
                 route: route.id,
                 lease: id,
-                only_if_needed,
+                request: build_request(state, route, lease, only_if_needed),
                 is_dry_run: false,
             }));
         }
@@ -125,16 +149,41 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     let holds_up_nobody = is_spare || lease.open_connections <= 1;
     let is_done = (lease.total_connections >= VISIT_CONNECTIONS && holds_up_nobody)
         || now >= lease.granted_at + LONGEST_VISIT
+        || lease.times.is_slow
         || skips_wait(lease);
+    let only_if_needed = !is_done || must_stay(lease) || state.settings.leases_per_site == 1;
     Some(Action::Offer(Offer {
         route: route.id,
         lease: id,
-        only_if_needed: !is_done || lease.is_refused() || state.settings.leases_per_site == 1,
+        request: build_request(state, route, lease, only_if_needed),
         is_dry_run: !(is_spare && skips_wait(lease)),
     }))
 }
 
 impl State {
+    /// Records the time of a turn's request, and whether a failure would have been repeated through another exit.
+    pub(crate) fn record_attempt(
+        &mut self,
+        id: LeaseId,
+        attempt: &Attempt,
+        is_retry: bool,
+        can_retry: bool,
+    ) {
+        let Some((route, lease)) = self.leases.get_mut(&id) else {
+            return;
+        };
+        lease.had_single_attempt |= !can_retry;
+        let Some(Route { page_times, .. }) = self.routes.get_mut(route) else {
+            return;
+        };
+        let seconds = attempt.ended - attempt.started;
+        if attempt.kind == Kind::Ok {
+            page_times.add_page(&mut lease.times, seconds);
+        } else if attempt.status.is_none() && !is_retry {
+            page_times.add_loss(&mut lease.times, seconds);
+        }
+    }
+
     /// Records the server's answer to an offer, if there was one. If the lease has left its exit, the caller must also
     /// call [`Self::record_replacement`] or [`Self::record_loss`], before or afterwards.
     pub(crate) fn record_answer(&mut self, offer: Offer, answer: Option<&Rotation>, now: Duration) {
@@ -144,7 +193,7 @@ impl State {
         let free = answer.and_then(|it| it.free_exits.try_into().ok());
         route.available_exits = route.leases.len() + free.unwrap_or(0);
         let (outcome, wait) = (answer.map(|it| it.outcome), self.settings.wait);
-        if !offer.only_if_needed {
+        if !offer.request.only_if_needed {
             route.finds_exits = outcome == Some(RotationOutcome::Exchanged);
         }
         let may_give_way =
@@ -159,7 +208,7 @@ impl State {
             let last_turn = lease.pace.unwrap_or_default().next_turn;
             lease.offer = leaves.then_some(OfferStep::Emptying {
                 until: last_turn.clamp(now, now + wait) + EMPTYING_TIME,
-                only_if_needed: offer.only_if_needed,
+                only_if_needed: offer.request.only_if_needed,
             });
             lease.next_offer = now + SHORTEST_VISIT;
         }

@@ -16,6 +16,7 @@ use crawl_api::target;
 use proxy_dial::Target;
 
 use super::lease::{ExitIdentity, LeaseId};
+use super::speed::PageTimes;
 use crate::destination::Destination;
 use crate::user::Selection;
 
@@ -104,6 +105,7 @@ pub(super) struct Route {
     /// A turn has worked, or it had connections before its first turn.
     pub(super) may_have_logged_in: bool,
     pub(super) has_reported_success: bool,
+    pub(super) page_times: PageTimes,
     pub(super) requests: Vec<RequestId>,
     /// The latest first.
     pub(super) visits: VecDeque<VisitRecord>,
@@ -143,6 +145,7 @@ impl Route {
             reported_sites: BTreeSet::new(),
             may_have_logged_in: false,
             has_reported_success: false,
+            page_times: PageTimes::default(),
             requests: Vec::new(),
             visits: VecDeque::new(),
             failed_paths: VecDeque::new(),

@@ -250,12 +250,15 @@ class Holding:
         # An exit that the lease has left gets no report, which would start a cooldown instead of a pause.
         return await self.next_exit()
 
-    async def offer_exit(self, used: Exit, *, only_if_needed: bool, dry_run: bool) -> Answer | None:
+    async def offer_exit(
+        self, used: Exit, *, only_if_needed: bool, dry_run: bool, is_slow: bool = False, can_retry: bool = False
+    ) -> Answer | None:
         """Lets the server exchange the exit, or give it to a waiting lease. Returns None if it does not answer."""
         if not (bound := self._bound_to(used)) or (self._api.outage and not dry_run):
             return None
         idle = monotonic() - bound.pacer.keeper.last_start if bound.pacer else 0
         request = {"onlyIfNeeded": only_if_needed, "idleMilliseconds": int(1000 * min(idle, REPORT_SECONDS))}
+        request |= {"slow": is_slow, "canRetry": can_retry}
         counts: Counter[str] = Counter()
         try:
             async with asyncio.timeout(OFFER_SECONDS), bound.sending_counts:

@@ -22,6 +22,7 @@ from .member import ExitHistory, Member
 from .pacer import Pacer
 from .retry_exits import Tried, best_for_retry
 from .rotation import GIVE_WAY_SECONDS, Policy, Rotation
+from .speed import PageTimes
 from .wanted import Wanted
 
 log = logging.getLogger("crawl_leases")
@@ -174,6 +175,8 @@ class LeaseSet:
         #: Whether it would keep the exit of a login. That ends when it sends the login through several at a time.
         self._may_keep = not (self._spreads or wanted.session)
         self.login = Login()
+        #: The threads of the crawler use it, under the lock of the crawl.
+        self.page_times = PageTimes()
         #: Whether its last requests have all failed. In a full pool, other sites then come first.
         self.is_failing = False
         self._has_warned_of_rate = False

@@ -100,7 +100,14 @@ class Rotation:
 
     def _start_offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
         async def offer() -> None:
-            answer = await member.holding.offer_exit(exit, only_if_needed=not wants_other, dry_run=is_dry_run)
+            can_retry = all(it.history.can_retry for it in ready)
+            answer = await member.holding.offer_exit(
+                exit,
+                only_if_needed=not wants_other,
+                dry_run=is_dry_run,
+                is_slow=history.times.is_slow,
+                can_retry=can_retry,
+            )
             self._offering.discard(member)
             if answer is not None:
                 wants_extras = self.takes_extras and any(it.has_own_rate for it in ready)
@@ -147,5 +154,7 @@ def _is_due(member: Member, now: float) -> bool:
 
 def _is_done(member: Member, now: float) -> bool:
     """Whether its exit has had its part of the requests. One that is refused stays, until the server has judged it."""
+    if member.history.times.is_slow and not (member.history.was_refused or member.has_paused):
+        return now >= member.history.began + SHORTEST_VISIT
     least = SHORTEST_VISIT if member.history.requests >= VISIT_REQUESTS else LONGEST_VISIT
     return now >= member.history.began + least and member.works

@@ -169,6 +169,15 @@ impl Attempts {
                 pacer.record_uncounted_requests();
             }
         }
+        let can_retry =
+            attempt.may_repeat && !attempt.is_gateway && !reported.report.response.is_post;
+        let is_retry = self.last_answer.is_some();
+        (self.fleet.table.lock().state).record_attempt(
+            reported.lease,
+            attempt,
+            is_retry,
+            can_retry,
+        );
         if has_no_tunnel {
             return;
         }

@@ -168,7 +168,7 @@ impl Server {
         });
         let free = (0..self.proxies.len()).filter(|it| self.leases_on(*it).count() == 0);
         answer.free_exits = free.take(16).count().try_into().unwrap();
-        let moves = !offer.only_if_needed || self.proxies[own].closed.is_some();
+        let moves = !offer.request.only_if_needed || self.proxies[own].closed.is_some();
         if has_heir {
             answer.outcome = RotationOutcome::GaveWay;
         } else if let Some(next) = self.choose(spec).ok().filter(|_| moves) {

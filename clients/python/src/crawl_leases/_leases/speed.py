@@ -1,0 +1,54 @@
+"""Finds the exits through which pages take several times as long as through the others. No I/O and no clock.
+
+The forwarder has the same rule in `plan/speed.rs`.
+"""
+
+import math
+from collections import deque
+from dataclasses import dataclass
+
+#: An exit is compared with so many of the crawl's latest pages, once there are enough of them.
+COMPARED_PAGES, FEWEST_PAGES = 64, 16
+#: A page is slow if it takes so many times the median, so many times the upper quartile, and so many seconds. The
+#: quartile allows for sites that have many large pages.
+TIMES_MEDIAN, TIMES_QUARTILE, SHORTEST_SLOW_PAGE = 3.0, 2.0, 0.5
+#: Requests without a response make a visit slow if they have taken as long as so many slow pages, and so many seconds.
+LOST_PAGES, SHORTEST_LOSS = 10.0, 30.0
+
+
+@dataclass
+class VisitTimes:
+    """What a lease has seen on its present exit, in seconds."""
+
+    pages: int = 0
+    fastest: float = math.inf
+    #: The time of first attempts that got no response. A retry may hang because of its page.
+    lost: float = 0.0
+    is_slow: bool = False
+
+
+class PageTimes:
+    """How long the latest pages of a crawl have taken."""
+
+    def __init__(self) -> None:
+        self._seconds: deque[float] = deque(maxlen=COMPARED_PAGES)
+
+    def add_page(self, visit: VisitTimes, seconds: float) -> None:
+        visit.pages, visit.fastest = visit.pages + 1, min(visit.fastest, seconds)
+        visit.is_slow = self._is_slow(visit)
+        self._seconds.append(seconds)
+
+    def add_loss(self, visit: VisitTimes, seconds: float) -> None:
+        visit.lost += seconds
+        visit.is_slow = self._is_slow(visit)
+
+    def _is_slow(self, visit: VisitTimes) -> bool:
+        """One slow page may just be a large one, so even the fastest of several must be slow."""
+        fastest = visit.fastest if visit.pages > 1 else 0.0
+        may_be_slow = fastest > SHORTEST_SLOW_PAGE or visit.lost > SHORTEST_LOSS
+        if not may_be_slow or len(self._seconds) < FEWEST_PAGES:
+            return False
+        times = sorted(self._seconds)
+        median, quartile = times[len(times) // 2], times[len(times) * 3 // 4]
+        slow_page = max(TIMES_MEDIAN * median, TIMES_QUARTILE * quartile, SHORTEST_SLOW_PAGE)
+        return fastest > slow_page or visit.lost > max(SHORTEST_LOSS, LOST_PAGES * slow_page)
