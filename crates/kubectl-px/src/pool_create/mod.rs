@@ -36,8 +36,8 @@ Examples:
   # Create a pool, or give it a changed list
   kubectl px pool create vendor --from-file proxies.txt --price-per-gb 0.60
 
-  # The list has one line, which is a gateway with sessions
-  kubectl px pool create vendor --from-file proxies.txt --gateway '{{username}}-session-{{session}}'
+  # The list has one line, which is a vendor's gateway
+  kubectl px pool create vendor --from-file proxies.txt --gateway rotating
 
   # Print manifests without passwords, for GitOps
   kubectl px pool create vendor --from-file proxies.txt --dry-run=client -o yaml";
