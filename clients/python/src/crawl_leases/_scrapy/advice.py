@@ -52,7 +52,7 @@ class Advice:
         names = []
         if slot.delay:
             names.append("AUTOTHROTTLE_ENABLED" if settings.getbool("AUTOTHROTTLE_ENABLED") else "DOWNLOAD_DELAY")
-        # The leases of a rotating gateway share one slot, so their requests wait there.
+        # The leases of a rotating gateway may share one slot, so their requests wait there.
         if len(slot.transferring) >= slot.concurrency or (
             use.leases.waiters and use.member.requests >= slot.concurrency
         ):
@@ -63,9 +63,11 @@ class Advice:
         seconds = max(slot.delay, use.history.page_seconds / slot.concurrency)
         if use.member.rate < math.inf and use.member.rate * seconds <= 1:
             return None
+        is_shared = not use.exit.is_fixed and sum(it.exit.url == use.exit.url for it in use.leases.members) > 1
+        scope = "for the whole gateway" if is_shared else "for each exit"
         if request.meta[SLOT] in downloader.per_slot_settings:
-            return "DOWNLOAD_SLOTS, for each exit"
-        return " and ".join(f"{name} = {settings[name]}" for name in names) + ", for each exit"
+            return f"DOWNLOAD_SLOTS, {scope}"
+        return " and ".join(f"{name} = {settings[name]}" for name in names) + f", {scope}"
 
     def _read_delay(self, robotparser: Any, request: Request) -> None:
         settings = self._crawler.settings

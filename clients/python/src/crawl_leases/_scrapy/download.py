@@ -53,6 +53,8 @@ class Download:
     control: Outcome | None = None
     #: The handler of scrapy-playwright, if it has the request.
     browser: Any = None
+    #: The connection through which the response has come, if Scrapy's default handler has the request.
+    connection: Any = None
     #: The spider's values of the keys in `meta` that are changed for the moment.
     saved: dict[str, Any] = field(default_factory=dict)
 
@@ -99,6 +101,7 @@ class Downloads:
         #: Proxies whose connections may lead to a banned exit, and cannot be closed.
         self._without_keep_alive: set[str] = set()
         crawler.signals.connect(self._add_login, signal=signals.request_reached_downloader)
+        crawler.signals.connect(self._note_connection, signal=signals.headers_received)
         crawler.signals.connect(self._count_chunk, signal=signals.bytes_received)
         crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
@@ -180,6 +183,10 @@ class Downloads:
         if exit.proxy_uid in self._without_keep_alive:
             request.headers["Connection"] = "close"
 
+    def _note_connection(self, request: Request) -> None:
+        if download := self.active.get(request):
+            download.connection = self.handlers.receiving
+
     def _count_chunk(self, data: bytes, request: Request) -> None:
         if (download := self.active.get(request)) and download.was_sent:
             download.has_counted_body = True
@@ -204,7 +211,7 @@ class Downloads:
         exit = download.use.exit
         # A rotating gateway changes the exit only with the connection.
         may_rotate = download.outcome.result != Result.OK and exit.exit_ip is None
-        if may_rotate and not self.handlers.close_idle_connections(request):
+        if may_rotate and not self.handlers.close_connection(request, download.connection):
             self._without_keep_alive.add(exit.proxy_uid)
 
     def _remove_login(self, request: Request) -> None:

@@ -50,6 +50,8 @@ class Handlers:
         self._refuses_others = crawler.settings.get(ALLOWED) is not None
         #: The tunnels that no request has counted yet, by the site's host and by the host and port of the proxy.
         self._new_tunnels: Counter[tuple[object, ...]] = Counter()
+        #: The connection of the default handler whose data is being read at this moment.
+        self.receiving: Any = None
         self.check("http")
         self.check("https")
 
@@ -106,12 +108,14 @@ class Handlers:
             _path, type(self._instance(request)).__mro__
         )
 
-    def close_idle_connections(self, request: Request) -> bool:
-        """Returns false if the handler has no way to do that."""
-        close = getattr(getattr(self._instance(request), "_pool", None), "closeCachedConnections", None)
-        if close is not None:
-            close()
-        return close is not None
+    def close_connection(self, request: Request, connection: Any) -> bool:
+        """Closes the connection of this response, unless another request has it by now.
+
+        Returns false if the handler has no way to do that.
+        """
+        if connection is not None and connection.state == "QUIESCENT":
+            connection.abort()
+        return hasattr(getattr(self._instance(request), "_pool", None), "_newConnection")
 
     def close_unused_connections(self) -> None:
         """Only the default handler can do that. Each scheme has its own instance."""
@@ -130,15 +134,29 @@ class Handlers:
     def watch_tunnels(self, request: Request) -> None:
         """Only the connection pool of the default handler knows whether a request needs a TLS handshake."""
 
+        def watch_data(connection: Any) -> Any:
+            connection.dataReceived = partial(self._receive, connection)
+            return connection
+
         def connect(key: tuple[Any, ...], endpoint: object) -> Any:
             if key[0] == b"https" and len(key) > 4:
                 self._new_tunnels[key[1].decode().lower(), *key[3:5]] += 1
             start = partial(type(pool)._newConnection, pool, key, endpoint)
-            return _explain_failure(start, endpoint) if key[0] == b"http-proxy" or len(key) > 4 else start()
+            has_proxy = key[0] == b"http-proxy" or len(key) > 4
+            return _explain_failure(start, endpoint).addCallback(watch_data) if has_proxy else start()
 
         pool: Any = getattr(self._instance(request), "_pool", None)
         if hasattr(pool, "_newConnection"):
             pool._newConnection = connect
+            # All leases of a rotating gateway count as one host here, and a good connection may have been hard to find.
+            pool.maxPersistentPerHost = max(pool.maxPersistentPerHost, MAX_IDLE_CONNECTIONS)
+
+    def _receive(self, connection: Any, data: bytes) -> None:
+        self.receiving = connection
+        try:
+            type(connection).dataReceived(connection, data)
+        finally:
+            self.receiving = None
 
     def take_new_tunnels(self, request: Request) -> int:
         if self.uses_curl(request):
