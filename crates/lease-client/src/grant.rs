@@ -38,6 +38,8 @@ pub struct Grant {
     pub probe_target: Option<String>,
     /// Whether a lease of this namespace has recently got a page from the host of the target.
     pub host_has_worked: bool,
+    /// Whether the proxy is a gateway, and the credentials have the ID of `spec.session`.
+    pub has_vendor_session: bool,
     allowed_targets: Vec<String>,
     denied_targets: Vec<String>,
     pacing: Pacing,
@@ -98,6 +100,7 @@ impl Grant {
             can_rotate: is_fixed && spec.crawl.is_some(),
             probe_target: status.probe_target,
             host_has_worked: status.host_has_worked == Some(true),
+            has_vendor_session: status.vendor_session.is_some(),
             allowed_targets: status.allowed_targets,
             denied_targets: status.denied_targets,
         })

@@ -13,6 +13,7 @@ use nix::errno::Errno;
 use proxy_dial::{Connection, Fault};
 use tokio::time::timeout;
 
+use super::dead_peer::KEPT_PEER;
 use super::pace::take_turn;
 use super::shared::Fleet;
 use super::usage::{Caller, Usage, lease_has_ended, pin};
@@ -94,6 +95,7 @@ impl Attempt for Tunnel {
     ) -> Result<Connection, AttemptError> {
         let tunnel = dial_proxy(usage, grant, Some(to)).await?;
         usage.record_tunnel();
+        usage.watch_peer(false);
         Ok(tunnel)
     }
 
@@ -232,6 +234,7 @@ async fn try_exit<A: Attempt>(
                 retry::Kind::ProxyError
             },
         };
+        usage.watch_peer(true);
         usage.note_failure(to, kind, attempt.failure_status(), problem);
         let is_solved = may_work_now && blame == Blame::Credentials;
         return Err((refusal, if is_solved { Blame::Nobody } else { blame }));
@@ -267,28 +270,6 @@ pub(crate) async fn dial_proxy(
     }
 }
 
-/// Whether the proxy opens a tunnel to the target of its health check. If it has no such target, that counts as a success.
-pub(super) async fn control_connect(usage: &Usage) -> bool {
-    let grant = usage.exit.grant();
-    let target = grant
-        .probe_target
-        .as_ref()
-        .and_then(|it| Destination::parse(it, None).ok());
-    let Some(to) = target.filter(|to| grant.allows(&to.host)) else {
-        return true;
-    };
-    match Box::pin(dial_proxy(usage, &grant, Some(&to))).await {
-        // Many proxies allow tunnels only to port 443, and the health check needs none for an http:// URL.
-        Err(AttemptError::Dial(error)) => {
-            to.target.port() != 443
-                && error
-                    .status()
-                    .is_some_and(|it| matches!(it.as_u16(), 403 | 405))
-        },
-        dialed => dialed.is_ok(),
-    }
-}
-
 /// Whether the proxy has answered with a status that it would give for any site.
 fn names_proxy_fault(failure: &AttemptError) -> bool {
     let (AttemptError::Dial(error) | AttemptError::ErrorPage(error)) = failure else {
@@ -307,7 +288,7 @@ async fn judge(
     to: &Destination,
     failure: AttemptError,
 ) -> (Refusal, Blame, String) {
-    let (kind, blame, problem) = match failure {
+    let (kind, blame, mut problem) = match failure {
         AttemptError::Invalid(refusal) => {
             return (refusal.clone(), Blame::Nobody, refusal.to_string());
         },
@@ -346,6 +327,9 @@ async fn judge(
             (kind, blame, error.to_string())
         },
     };
+    if usage.exit.peer.lock().is_kept {
+        problem = format!("the session waits: {KEPT_PEER} ({problem})");
+    }
     let text = format!(
         "{} through proxy {}: {problem}",
         to.target, grant.proxy.name

@@ -111,6 +111,15 @@ impl TurnRecord {
     }
 }
 
+/// What is known about the peer behind the ID of a session, while all connections through it fail.
+#[derive(Default)]
+pub(super) struct PeerRecord {
+    pub(super) failing_since: Option<Duration>,
+    pub(super) tested_at: Duration,
+    /// Whether it is dead, and the session may not leave it.
+    pub(super) is_kept: bool,
+}
+
 pub(crate) struct Exit {
     /// After a ban the lease lives on, in another exit.
     pub(super) lease: Arc<HeldLease>,
@@ -119,6 +128,7 @@ pub(crate) struct Exit {
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) pacer: Option<Arc<Pacer>>,
     pub(super) turns: Mutex<TurnRecord>,
+    pub(super) peer: Mutex<PeerRecord>,
     /// Whether the forwarder has seen refusals itself, so that those which a client reports are counted already.
     pub(super) sees_refusals: AtomicBool,
     /// When the server last heard that a host has sent this exit a block page.
@@ -151,6 +161,7 @@ impl Exit {
             headers,
             pacer,
             turns: Mutex::default(),
+            peer: Mutex::default(),
             sees_refusals: AtomicBool::new(false),
             named_blocks: Mutex::default(),
             view: watch::Sender::new(view),

@@ -13,6 +13,8 @@
 //! | [`limits`] | finds out which sites have a ceiling or a block |
 //! | [`leases`] | creates leases, and follows them until they end |
 //! | [`task`] | runs the plan, and carries out its effects |
+//! | [`control_connect`] | tests whether a proxy opens any tunnel |
+//! | [`dead_peer`] | gives a session a new ID at a gateway |
 //! | [`usage`] | gives a connection its exit |
 //! | [`pace`] | lets a connection wait for its turn, and pauses exits |
 //! | [`dial`] | connects, assigns the blame for a failure, and tries another exit |
@@ -20,7 +22,9 @@
 //! | [`turns`] | guides a client that reports every response through the attempts at a page |
 
 mod blocks;
+mod control_connect;
 mod cooldowns;
+mod dead_peer;
 mod dial;
 mod exit;
 mod hosts;

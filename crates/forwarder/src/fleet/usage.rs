@@ -7,6 +7,7 @@ use std::time::Duration;
 use lease_client::{BlockName, ReportResult, Traffic, Turn};
 use tokio::sync::oneshot;
 
+use super::dead_peer::watch_peer;
 use super::exit::{Exit, GENERATION_MARK, MOVED_HEADER, SeenFailure, is_header_value};
 use super::hosts::Extent;
 use super::shared::{Fleet, Reply};
@@ -208,6 +209,7 @@ impl Usage {
     /// Notes the status of a response of plain HTTP for the log, and counts it as a success or a refusal.
     pub(crate) fn set_status(&mut self, status: u16, block: Option<BlockName>) {
         *self.has_response.get_mut() = true;
+        self.watch_peer(status >= 500);
         match (result_of(status), block) {
             _ if self.is_reported() || self.has_error_page => {},
             (_, Some(block)) => {
@@ -299,6 +301,11 @@ impl Usage {
             let answer = format!("the proxy or the site answers {status}");
             self.note_failure(to, retry::Kind::NoTunnel, Some(status), answer);
         }
+    }
+
+    pub(super) fn watch_peer(&self, has_failed: bool) {
+        let failed_from = has_failed.then_some(self.admitted_at);
+        watch_peer(&self.fleet, self.visit.lease, &self.exit, failed_from);
     }
 
     pub(super) fn count_error(&self) {

@@ -17,10 +17,12 @@ from .._leases.login import LoginSign
 from .._leases.retry_exits import Tried
 from .._leases.wanted import Wanted
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, FailedAttempt, GoodPage, R
+from .dead_peer import watch_peer
 from .fallback import Fallback
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict, is_ban_by_redirect
 from .paced import PacedRule
 from .page_state import PageState
+from .rule.attempt import DEFAULT_RETRIES
 from .rule.retry import Owner
 from .site_record import Blackout
 from .tunnel import control_connect
@@ -204,6 +206,7 @@ class Page(PageState[R]):
                 outcome = replace(outcome, is_challenge=False)
             may_be_ban = method in SAFE_METHODS and self.crawl.redirects_to_refusal(outcome)
             evidence = Evidence(outcome, is_last_attempt=not may_retry, redirects_to_refusal=may_be_ban)
+            self._note_for_rotation(use, outcome)
             if use.pacer is None and (outcome.result != Result.OK or may_be_ban):
                 evidence = self._unpaced.add_evidence(use, evidence)
             if self._shows_state_of_page(use, outcome):
@@ -216,6 +219,16 @@ class Page(PageState[R]):
                 is_needed = needs_control(evidence) if use.pacer is None else self._paced.needs_control(use, evidence)
             self.control = self.crawl.most_similar(self.key, self.url) if is_needed else None
         return evidence, self.control.request() if self.control else None
+
+    def _note_for_rotation(self, use: Use, outcome: Outcome) -> None:
+        """The server needs to know whether an exit is slow, and whether a page could survive the trial of a bad one."""
+        history, seconds = use.history, monotonic() - use.started
+        has_retries = use.pacer is not None and self.crawl.retries >= DEFAULT_RETRIES
+        history.can_retry &= has_retries and self.may_repeat and self.is_idempotent
+        if outcome.result == Result.OK:
+            use.leases.page_times.add_page(history.times, seconds)
+        elif outcome.status is None and not self.failures:
+            use.leases.page_times.add_loss(history.times, seconds)
 
     def _shows_state_of_page(self, use: Use, outcome: Outcome) -> bool:
         """A rate limit or an error says nothing about a page, unless requests are redirected there."""
@@ -256,6 +269,7 @@ class Page(PageState[R]):
             else:
                 counted, tries_again = self._fail(use, evidence, control)
             _update_history(use, evidence, control)
+            watch_peer(self.crawl.leases, use, control or evidence.outcome)
             for failure in self.failures:
                 failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if tries_again else 0
             # A suspected exit keeps its lease, so that the next pages can test it.

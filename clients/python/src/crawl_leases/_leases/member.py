@@ -10,6 +10,7 @@ from .exit import Exit
 from .holding import Bound, Holding
 from .pace import Pace
 from .pacer import Pacer
+from .speed import VisitTimes
 
 #: The weight of the last page in the mean time of a page.
 PAGE_WEIGHT = 0.1
@@ -25,12 +26,18 @@ class ExitHistory:
     was_refused: bool = False
     #: Pages that failed here and then came through another exit, since the last success.
     strikes: int = 0
+    #: For a session at a gateway: since when all its requests have had errors, and when its peer was last tested.
+    failing_since: float = math.inf
+    peer_tested_at: float = -math.inf
     #: Changes when open connections must not be used again.
     generation: int = 0
     #: Until then the lease is kept, so that the server gives a retry another exit.
     keep_until: float = 0.0
     #: The mean time of a page.
     page_seconds: float = 0.0
+    times: VisitTimes = field(default_factory=VisitTimes)
+    #: Whether a failure of each of its requests would have been repeated through another exit.
+    can_retry: bool = True
     #: When the site last refused a request that had started beside an unusually slow one.
     overlap_refused_at: float = -math.inf
     #: The exit that the lease has given for this one at a rotation.
@@ -92,12 +99,12 @@ class Member:
 
     @property
     def is_plain(self) -> bool:
-        """Whether its exit works, and has neither a pace nor a pause."""
+        """Whether its exit works, is not slow, and has neither a pace nor a pause."""
         state = self.holding.state
         works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
         keepers = self.pacer.turns.all if self.pacer else ()
         is_held = self.has_paused or any(keeper.pace for keeper in keepers)
-        return works and not self.history.has_failed and not is_held
+        return works and not (self.history.has_failed or self.history.times.is_slow or is_held)
 
     @property
     def pace(self) -> Pace | None:

@@ -9,7 +9,7 @@ use crawl_api::pace::Evidence;
 use lease_client::{AfterReport, BlockName, LeaseReportSpec, RateRefusal};
 
 use super::{Attempts, Reported};
-use crate::fleet::dial::control_connect;
+use crate::fleet::control_connect::control_connect;
 use crate::fleet::hosts::{Extent, HostRecord};
 use crate::fleet::leases::{await_replacement, failure_report};
 use crate::fleet::pace::LOOK_INTERVAL;
@@ -99,7 +99,7 @@ impl Attempts {
         self.retries.is_robots_txt = last.report.response.is_robots_txt;
         last.attempt.is_pausing = last.has_paused();
         let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
-        if needs_connect && !control_connect(&usage).await {
+        if needs_connect && !control_connect(&self.fleet.config, &usage.exit.grant()).await {
             last.attempt.kind = Kind::ProxyError;
         }
         let needs_control = self

@@ -1,0 +1,167 @@
+"""A gateway whose peers die, and one whose addresses are partly banned."""
+
+import asyncio
+import re
+import subprocess
+import uuid
+from base64 import b64decode
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from urllib.parse import urlsplit
+
+import pytest
+from crawling.node import connect
+from crawling.run import Run, crawl, pages
+from crawling.system import objects, pools, wait_for
+from crawling.web import FORBIDDEN, PASSWORD, Site, Web, _copy
+
+from crawl_leases._crawling import dead_peer
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+NEW_ID = "gets a new ID"
+#: A session needs a minute to leave its peer.
+PATIENCE = 240
+
+
+class Gateway:
+    """Stands in front of the usual gateway with sessions. Its peers have the names of their users."""
+
+    def __init__(self, web: Web) -> None:
+        self.pool, self.is_down = f"peers-{uuid.uuid4().hex[:6]}", False
+        self._web, self._dead = web, set()
+        self._users_of_site, self._connections = defaultdict(set), defaultdict(list)
+        self.url = f"http://me:{PASSWORD}@127.0.0.1:{web._listen(self._serve, '127.0.0.1')}"
+
+    def kill_peer(self, site: Site) -> None:
+        """The peers that have served this site reach no host any more."""
+        for user in self._users_of_site[site.host].copy():
+            self._dead.add(user)
+            for writer in self._connections[user].copy():
+                self._web._loop.call_soon_threadsafe(writer.close)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await reader.readuntil(b"\r\n\r\n")
+        login = re.search(rb"(?i)proxy-authorization: basic (\S+)", head)
+        user = b64decode(login[1]) if login else b""
+        if self.is_down or user in self._dead:
+            writer.write(b"HTTP/1.1 502 No Peer\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+            return
+        if host := re.match(rb"\S+ (?:http://)?([\d.]+)", head):
+            self._users_of_site[host[1].decode()].add(user)
+        self._connections[user].append(writer)
+        from_proxy, to_proxy = await asyncio.open_connection("127.0.0.1", urlsplit(self._web.sessions).port)
+        to_proxy.write(head)
+        await asyncio.gather(_copy(reader, to_proxy), _copy(from_proxy, writer))
+
+
+@contextmanager
+def gateway_with(web: Web, slots: int = 10) -> Iterator[Gateway]:
+    gateway, exit = Gateway(web), {"mode": "Session", "session": {"usernameTemplate": "{{username}}-{{session}}"}}
+    with pools(web, {gateway.pool: ([gateway.url], {"maxLeases": slots, "exit": exit})}):
+        yield gateway
+
+
+@pytest.fixture
+def peer_tests(monkeypatch: pytest.MonkeyPatch) -> list[None]:
+    """Shortens the minute, and gets an item when a test of a peer has ended."""
+    ended, test = [], dead_peer._test
+
+    async def counted(*arguments: object) -> None:
+        ended.append(await test(*arguments))
+
+    monkeypatch.setattr(dead_peer, "TEST_SECONDS", 0.5)
+    monkeypatch.setattr(dead_peer, "_test", counted)
+    return ended
+
+
+@pytest.mark.parametrize(("scheme", "slots"), [("https", 10), ("http", 10), ("https", 1)])
+def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, scheme, slots):
+    url = getattr(shop, scheme)
+    with gateway_with(web, slots) as gateway:
+        with LeaseSession(gateway.pool, session=gateway.pool) as session:
+            first = session.get(url, verify=False).text
+            gateway.kill_peer(shop)
+            second = session.get(url, verify=False).text
+            wait_for("the release of the lease for the test", lambda: len(objects("proxyleases")) == 1)
+        with LeaseSession(gateway.pool, session=gateway.pool) as session:
+            assert session.get(url, verify=False).text == second != first
+    assert second.startswith("Hello") and caplog.text.count(NEW_ID) == 1
+
+
+@pytest.mark.parametrize("broken", ["gateway", "site"])
+def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, broken):
+    shop.page = (200, {"Connection": "close"}, "Hello")
+    with gateway_with(web) as gateway, LeaseSession(gateway.pool, session=gateway.pool) as session:
+        session.get(shop.https, verify=False)
+        gateway.is_down, shop.proxy_error = broken == "gateway", lambda _: 502
+        with ThreadPoolExecutor() as threads:
+            response = threads.submit(session.get, shop.https, verify=False)
+            wait_for("two tests of the peer", lambda: len(peer_tests) >= 2)
+            gateway.is_down, shop.proxy_error = False, lambda _: None
+        assert response.result().ok
+    assert len(shop.addresses()) == 1 and NEW_ID not in caplog.text
+
+
+def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, shop, tmp_path, capfd):
+    """They run side by side, because each needs a minute."""
+    tunnelled, plain, kept = (web.site() for _ in range(3))
+
+    def get(forwarder: str, site: Site) -> str:
+        """Returns the headers and the page. Unlike requests, curl shows those of a refused tunnel."""
+        command = ["curl", "-isk", "--noproxy", "", "--proxy", forwarder, "--proxy-user", f"{site.host}:any"]
+        return subprocess.run(
+            [*command, site.http if site is plain else site.https], capture_output=True
+        ).stdout.decode()
+
+    shop.page = (200, {"Connection": "close"}, "Hello")
+    urls = [(url, {"lease_account": "spider"}) for url in pages(shop.https, 5)]
+    with (
+        gateway_with(web) as gateway,
+        connect(gateway.pool) as usual,
+        connect(gateway.pool, "--session-policy=required") as strict,
+    ):
+        shop.policy = lambda _: gateway.kill_peer(shop) if len(shop.visits) == 2 else None
+        clients = [(usual, tunnelled), (usual, plain), (strict, kept)]
+        for forwarder, site in clients:
+            assert "Hello" in get(forwarder, site)
+            gateway.kill_peer(site)
+
+        def have_ended() -> bool:
+            *pages, refusal = [get(forwarder, site) for forwarder, site in clients]
+            return all("Hello" in page for page in pages) and "--session-policy required" in refusal
+
+        with Run(tmp_path, urls, CRAWL_LEASES_POOL=gateway.pool) as run:
+            wait_for("the new IDs", have_ended, PATIENCE)
+    assert [len(site.addresses()) for site in (shop, tunnelled, plain, kept)] == [2, 2, 2, 1]
+    assert len(run.parsed) == len(urls) and run.log.count(NEW_ID) == 1
+    log = capfd.readouterr().err
+    assert log.count(NEW_ID) == 2 and f'session "{kept.host}" waits' in log
+
+
+@pytest.fixture(scope="module")
+def rotating(web: Web) -> Iterator[str]:
+    with pools(web, {"wide": ([web.rotating], {"maxLeases": 100, "exit": {"mode": "Rotating"}})}):
+        yield "wide"
+
+
+@pytest.mark.parametrize("scheme", ["https", "http"])
+def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotating, shop, tmp_path, scheme):
+    shop.policy = lambda visit: FORBIDDEN if shop.addresses().index(visit.address) % 3 else None
+    shop.delay, urls = 0.05, pages(getattr(shop, scheme), 100)
+    run = crawl(tmp_path, urls, CRAWL_LEASES_POOL=rotating, CONCURRENT_REQUESTS=4)
+    good = {visit.address for visit in shop.visits if not visit.was_refused}
+    refusals = Counter(visit.address for visit in shop.visits if visit.was_refused)
+    assert run.parsed == set(urls) and len(good) <= 4
+    # A request may take a connection just before it is closed.
+    assert refusals.total() <= 2 * len(refusals)
+
+
+@pytest.mark.parametrize("limit", [{}, {"CONCURRENT_REQUESTS_PER_DOMAIN": 2}, {"DOWNLOAD_DELAY": 0.01}])
+def test_only_limits_that_the_user_sets_hold_for_a_whole_rotating_gateway(rotating, shop, tmp_path, limit):
+    shop.delay = 0.1
+    run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_POOL=rotating, **limit)
+    slots = {result["meta"]["download_slot"] for result in run.results.values()}
+    assert len(run.parsed) == 100 and (len(slots) == 1) == bool(limit)

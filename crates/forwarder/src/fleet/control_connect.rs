@@ -1,0 +1,33 @@
+//! A control CONNECT shows whether the proxy or the site has made another connection fail.
+
+use lease_client::Grant;
+use tokio::time::timeout;
+
+use crate::config::Config;
+use crate::destination::Destination;
+
+/// Whether the proxy opens a tunnel to the target of its health check. If it has no such target, that counts as a success.
+pub(super) async fn control_connect(config: &Config, grant: &Grant) -> bool {
+    let target = grant
+        .probe_target
+        .as_ref()
+        .and_then(|it| Destination::parse(it, None).ok());
+    let Some(to) = target.filter(|to| grant.allows(&to.host)) else {
+        return true;
+    };
+    let open = async {
+        let mut connection = config.dialer.connect(&grant.endpoint).await?;
+        let credentials = grant.credentials.as_ref();
+        connection.open_tunnel(&to.target, credentials).await
+    };
+    match timeout(config.connect_timeout, Box::pin(open)).await {
+        // Many proxies allow tunnels only to port 443, and the health check needs none for an http:// URL.
+        Ok(Err(error)) => {
+            to.target.port() != 443
+                && error
+                    .status()
+                    .is_some_and(|it| matches!(it.as_u16(), 403 | 405))
+        },
+        opened => opened.is_ok(),
+    }
+}
