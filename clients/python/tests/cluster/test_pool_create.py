@@ -83,8 +83,9 @@ def test_an_unknown_placeholder_and_a_missing_geoip_database_are_named(web: Web)
         patch_template("typo", exit={"session": {"usernameTemplate": "{{username}}-{{country}}-{{session}}"}})
         for kind in "proxypools", "proxies":
             wait_for("the condition", lambda kind=kind: "{{country}} is no placeholder" in conditions(kind))
-        assert "{{country}}" in px("doctor", "typo")
         assert "1 of 1 proxies work" in create_pool("typo", web.sessions)
+        wait_for_slots("typo", 1000)
+        assert "{{country}}" in px("doctor", "typo")
         create_pool("typo", web.sessions, SESSIONS)
         wait_for("its end", lambda: "placeholder" not in conditions("proxypools,proxies"))
         patch_template("typo", healthCheck={"expect": {"country": "DE"}, "intervalSeconds": 5, "failureThreshold": 1})
@@ -94,6 +95,7 @@ def test_an_unknown_placeholder_and_a_missing_geoip_database_are_named(web: Web)
 def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop: Site) -> None:
     meter, shop.page = Meter(web, web.sessions), (200, {}, "x" * 30_000)
     with created_pool("paid", meter.lines(3), "--price-per-gb=4", f"--probe-url={shop.http}") as output:
+        wait_for_slots("paid", 15)
         assert meter.connections == 3
         real = meter.bytes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
@@ -106,6 +108,7 @@ def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: W
     with created_pool("older", web.rotating):
         before = estimated_bytes(create_pool("older", web.rotating, "--price-per-gb=4"), "older")
         assert "healthyIntervalSeconds" not in template("older")["healthCheck"]
+        wait_for_slots("older", 5)
         (command,) = re.findall("kubectl (patch .*)", px("doctor", "older"))
         kubectl(*shlex.split(command))
         wait_for("a lower estimate", lambda: estimated_bytes(px("doctor", "older"), "older") < before / 100)
