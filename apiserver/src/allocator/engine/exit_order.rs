@@ -24,9 +24,25 @@ fn site_of(request: &LeaseRequest) -> &str {
 impl State {
     /// The best proxy that the rules allow. One whose exit pauses comes after all others.
     pub(super) fn choose_in_order(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        if let Some(proven) = self.choose_proven(lease) {
+            return Some(proven);
+        }
         let has_limit = self.sites.has(site_of(lease.request));
         let unpaused = has_limit.then(|| self.choose_unpaused(lease)).flatten();
         unpaused.or_else(|| self.proxies.choose(lease, Search::Complete, |_| true))
+    }
+
+    fn choose_proven(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
+        let exits = self.proxies.bad_exits_for(lease.request)?.proven_exits();
+        self.choose_open(lease, &exits)
+    }
+
+    /// A proxy with the first of these exits that is free, and that the site does not refuse.
+    fn choose_open(&mut self, lease: &LeaseFacts<'_>, exits: &[Arc<str>]) -> Option<ProxyId> {
+        let request = lease.request;
+        let standing = (self.sites).standings(&request.namespace, site_of(request), self.now);
+        let mut open = exits.iter().filter(|exit| standing(exit) == Standing::Open);
+        open.find_map(|exit| self.proxies.choose_with_exit(lease, exit))
     }
 
     pub(super) fn choose_unpaused(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
@@ -66,9 +82,7 @@ impl State {
         let request = lease.request;
         let in_turn = self.proxies.bad_exits_for(request)?.in_turn();
         let mut exits: Vec<_> = in_turn.take(MAX_TRIED).cloned().collect();
-        let standing = (self.sites).standings(&request.namespace, site_of(request), self.now);
-        let mut open = exits.iter().filter(|exit| standing(exit) == Standing::Open);
-        let found = open.find_map(|exit| self.proxies.choose_with_exit(lease, exit));
+        let found = self.choose_open(lease, &exits);
         if found.is_none() && exits.len() == MAX_TRIED {
             self.proxies.bad_exits_mut().skip_trial(&ExitKey {
                 namespace: Arc::clone(&request.namespace),

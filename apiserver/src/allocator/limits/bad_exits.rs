@@ -1,6 +1,6 @@
 //! The exits whose latest result for a site was bad. They come last for the leases of the namespace that has reported it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,9 @@ const MEMORY: Duration = Duration::from_hours(1);
 const OUTAGE_MEMORY: Duration = Duration::from_mins(1);
 /// The time between two trials of a site's bad exits, unless the first one has succeeded.
 const TRIAL_INTERVAL: Duration = Duration::from_mins(1);
+/// After so many bad results without a page, leases return to the exits that have worked. A site remembers so many of those.
+const BAD_IN_A_ROW: usize = 3;
+const MAX_WORKING_EXITS: usize = 16;
 /// If a namespace has more bad exits over all its sites, those that would be forgotten first are forgotten at once.
 const MAX_BAD_EXITS: usize = 50_000;
 
@@ -49,8 +52,9 @@ pub(crate) struct BadExit {
 #[derive(Debug, Default)]
 pub(crate) struct SiteExits {
     exits: BTreeMap<Arc<str>, BadExit>,
-    /// Whether no page has come since the last failure.
-    is_failing: bool,
+    /// The number of bad results since the last page, and the exits that have served the latest pages.
+    bad_in_a_row: usize,
+    working: VecDeque<Arc<str>>,
     /// Bad exits are tried in the order of their names, and this one came last.
     last_tried: Arc<str>,
     /// The uid of the lease that has got that exit, unless the exit has worked since.
@@ -90,6 +94,16 @@ impl SiteExits {
         ranges.into_iter().flatten().map(|(exit, _)| exit)
     }
 
+    /// The exits that come first because one after another has failed. If a site bans most of a pool, the untried exits are
+    /// probably banned too, and a crawl that went on to them would take the site for dead.
+    pub(crate) fn proven_exits(&self) -> Vec<Arc<str>> {
+        let working = self
+            .working
+            .iter()
+            .filter(|_| self.bad_in_a_row >= BAD_IN_A_ROW);
+        working.cloned().collect()
+    }
+
     /// Only one trial runs at a time. `has_exit` says whether the lease with a uid still has an exit.
     pub(crate) fn is_trial_due(
         &self,
@@ -117,7 +131,7 @@ impl BadExits {
 
     /// Puts the exit behind all others. An earlier ban stays a ban.
     pub(crate) fn add(&mut self, key: &ExitKey, result: BadResult, now: Duration) {
-        let is_outage = self.site_mut(key).is_some_and(|site| site.is_failing);
+        let is_outage = self.site_mut(key).is_some_and(|site| site.bad_in_a_row > 0);
         let end = now
             + match result {
                 BadResult::Failed if is_outage => OUTAGE_MEMORY,
@@ -137,7 +151,8 @@ impl BadExits {
             },
         };
         let site = self.insert(key, kept, end);
-        site.is_failing |= result == BadResult::Failed;
+        site.bad_in_a_row += usize::from(result != BadResult::Slow);
+        site.working.retain(|exit| *exit != key.exit);
         if site.len() == 1 || site.last_tried == key.exit {
             site.next_trial = now + TRIAL_INTERVAL;
         }
@@ -209,7 +224,12 @@ impl BadExits {
 impl BadExits {
     pub(crate) fn count_page(&mut self, key: &ExitKey) {
         if let Some(site) = self.site_mut(key) {
-            site.is_failing = false;
+            site.bad_in_a_row = 0;
+            site.working.retain(|exit| *exit != key.exit);
+            if site.working.len() == MAX_WORKING_EXITS {
+                site.working.pop_front();
+            }
+            site.working.push_back(Arc::clone(&key.exit));
         }
     }
 

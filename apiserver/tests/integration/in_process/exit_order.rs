@@ -295,3 +295,13 @@ async fn an_outage_of_the_vendor_does_not_make_all_its_exits_bad() {
         [1, 2, 3, 4, 1]
     );
 }
+
+#[tokio::test]
+async fn after_three_bad_exits_in_a_row_a_crawl_returns_to_one_that_has_worked() {
+    let server = Server::start().await;
+    server.ever_slower_exits(9);
+    server.take_exit("a", &of_crawl()).await;
+    let mut reports = vec![proxy_failure(); 5];
+    reports[1] = offer(&[]);
+    assert_eq!(server.exits_after(&reports).await, [1, 2, 3, 4, 1]);
+}
