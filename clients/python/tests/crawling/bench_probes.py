@@ -1,6 +1,6 @@
 """The case `idle-probes` of the benchmark `rate-limit`: python -m crawling.bench_probes
 
-It compares the estimate of `kubectl px pool create` with the bytes that pass the proxies.
+It compares the estimate of `kubectl px top` with the bytes that pass the proxies.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from .bench import RESULTS
 from .system import kubectl
-from .vendor_pools import DAY_SECONDS, Meter, create_pool, created_pool, estimated_bytes
+from .vendor_pools import DAY_SECONDS, Meter, create_pool, created_pool, estimated_bytes, px
 from .web import Web, _read, self_signed
 
 PRICE, GOAL = 4, 0.5
@@ -40,18 +40,20 @@ def start_target(web: Web) -> str:
 def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, float]:
     """Returns the estimated and the measured cost of a day. A pool that is not new gets its price later."""
     meter, price = Meter(web, web.sessions), f"--price-per-gb={PRICE}"
-    flags = [f"--probe-url={start_target(web)}", "--timeout=20m", *([price] if is_new else [])]
-    with created_pool(name, meter.lines(size), *flags) as output:
-        first_round = meter.bytes
+    flags = [f"--probe-url={start_target(web)}", "--timeout=0", *([price] if is_new else [])]
+    with created_pool(name, meter.lines(size), *flags):
         if not is_new:
-            output = create_pool(name, meter.lines(size), price)
+            create_pool(name, meter.lines(size), price, "--timeout=0")
+        # On a busy machine, some of the first probes time out, so `pool create` could end before all lines work.
+        kubectl("wait", f"--for=jsonpath={{.status.readyReplicas}}={size}", "--timeout=20m", f"proxypool/{name}")
+        output, one_probe = px("top", f"--pool={name}"), max(meter.counts.values())
         before = meter.bytes
         time.sleep(IDLE_SECONDS)
         daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
-        print(f"{name}: {first_round} bytes at first, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
-        # The next round of a new pool is hours away, so the first one stands for it.
+        print(f"{name}: {one_probe} bytes for a probe, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
+        # The next round of a new pool is hours away, so it is added here.
         if rare := kubectl("get", "proxypool", name, "-o", "jsonpath={..healthyIntervalSeconds}"):
-            daily += first_round * DAY_SECONDS / int(rare)
+            daily += size * one_probe * DAY_SECONDS / int(rare)
     return estimated_bytes(output, name) * PRICE / 1e9, daily * PRICE / 1e9
 
 

@@ -21,25 +21,28 @@ class Meter:
     def __init__(self, web: Web, proxy: str) -> None:
         self.connections = 0
         self.is_down = False
-        self._bytes: Counter[None] = Counter()
+        #: By the number of the connection.
+        self.counts: Counter[int] = Counter()
         self._behind = urlsplit(proxy)
         self._port = web._listen(self._serve, "127.0.0.1")
 
     @property
     def bytes(self) -> int:
-        return self._bytes.total()
+        return self.counts.total()
 
     def lines(self, count: int) -> str:
         return "".join(f"127.0.0.1:{self._port}:line{number}:{self._behind.password}\n" for number in range(count))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.connections += 1
+        number = self.connections = self.connections + 1
         if self.is_down:
             await reader.readuntil(b"\r\n\r\n")
             writer.write(b"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nContent-Length: 0\r\n\r\n")
             return
         from_proxy, to_proxy = await asyncio.open_connection(self._behind.hostname, self._behind.port)
-        await asyncio.gather(_copy(reader, to_proxy, self._bytes), _copy(from_proxy, writer, self._bytes))
+        await asyncio.gather(
+            _copy(reader, to_proxy, self.counts, number), _copy(from_proxy, writer, self.counts, number)
+        )
 
 
 def px(*arguments: str, lines: str | None = None) -> str:
