@@ -373,7 +373,9 @@ class Bench(Web):
         if client == "crawlee-list":
             return {"proxyUrls": self.proxies[: kind.exits]}
         if client == "scrapy":
-            return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool}
+            # A gateway counts as one exit, so the manual raises this limit for it.
+            limit = {"CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads} if kind.tunnel_seconds else {}
+            return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool, **limit}
         if client == "plain":
             retries = {"RETRY_TIMES": 5, "RETRY_HTTP_CODES": [403]}
             return {"PROXY": self.pools[kind.pool][0][0], "CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads, **retries}

@@ -52,7 +52,7 @@ class Advice:
         names = []
         if slot.delay:
             names.append("AUTOTHROTTLE_ENABLED" if settings.getbool("AUTOTHROTTLE_ENABLED") else "DOWNLOAD_DELAY")
-        # The leases of a rotating gateway may share one slot, so their requests wait there.
+        # The leases of a rotating gateway share one slot, so their requests wait there.
         if len(slot.transferring) >= slot.concurrency or (
             use.leases.waiters and use.member.requests >= slot.concurrency
         ):

@@ -33,9 +33,6 @@ class Slots:
         #: The slots that have taken over from that of the exit before.
         self._inherited: WeakValueDictionary[str, ExitHistory] = WeakValueDictionary()
         self._has_delay = settings.getbool("AUTOTHROTTLE_ENABLED") or settings.getfloat("DOWNLOAD_DELAY") > 0
-        limits = ("CONCURRENT_REQUESTS_PER_DOMAIN", "CONCURRENT_REQUESTS_PER_IP")
-        #: The leases of a rotating gateway share a slot if the user has limited the load on a site in any way.
-        self._is_limited = self.has_any_delay or any(map(settings.getpriority, limits))
         # The scheduler has a queue for each slot.
         crawler.signals.connect(forget_exit, signal=signals.request_scheduled)
 
@@ -61,8 +58,7 @@ class Slots:
     def assign(self, request: Request, place: Place, use: Use) -> None:
         downloader, settings = self._crawler.engine.downloader, self._slot_settings.get(place.name)
         site = place.name if place.is_own or settings is not None else use.leases.wanted.target
-        has_own_slot = not (use.exit.is_fixed or self._is_limited or place.is_own or settings is not None)
-        name = request.meta[SLOT] = _slot_name(site, use.exit) + (f" {use.exit.lease_name}" if has_own_slot else "")
+        name = request.meta[SLOT] = _slot_name(site, use.exit)
         if settings is not None:
             downloader.per_slot_settings[name] = settings
         # A rotation must not reset the delay, nor what AutoThrottle has found.
