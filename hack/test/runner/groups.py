@@ -94,7 +94,7 @@ GROUPS: Groups = {
         PYTHON + "test_(crawlee_robots|false_bans|gevent|pasted_rules|redirects|scrapy_settings|vendor_list)::": [],
         PYTHON + "test_(seeded|proxy)_failures::": [],
         PYTHON + "test_pool_create::(?!test_the_kind|test_three_commands)": [],
-        PYTHON + r"test_gateways::(?!.*(for_good\[https-10|refused_connections.*\[https))": [],
+        PYTHON + r"test_gateways::(?!.*(for_good\[https|refused_connections.*\[https))": [],
         PYTHON + "test_blocked_crawls::(?!test_no_page_is_lost.*imperva|test_the_server_learns)": [],
         PYTHON + "test_curl_cffi::(?!test_all_pages_come|test_no_argument)": [],
         PYTHON + r"test_forwarder_blocks::(?!.*\[imperva\]|test_a_post)": [],

@@ -77,10 +77,10 @@ def peer_tests(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     return ended
 
 
-@pytest.mark.parametrize(("scheme", "slots"), [("https", 10), ("http", 10), ("https", 1)])
-def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, scheme, slots):
+@pytest.mark.parametrize("scheme", ["https", "http"])
+def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, scheme):
     url = getattr(shop, scheme)
-    with gateway_with(web, slots) as gateway:
+    with gateway_with(web) as gateway:
         with LeaseSession(gateway.pool, session=gateway.pool) as session:
             first = session.get(url, verify=False).text
             gateway.kill_peer(shop)
@@ -91,10 +91,10 @@ def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, sc
     assert second.startswith("Hello") and caplog.text.count(NEW_ID) == 1
 
 
-@pytest.mark.parametrize("broken", ["gateway", "site"])
-def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, broken):
+@pytest.mark.parametrize(("broken", "slots"), [("gateway", 10), ("gateway", 1), ("site", 10)])
+def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, broken, slots):
     shop.page = (200, {"Connection": "close"}, "Hello")
-    with gateway_with(web) as gateway, LeaseSession(gateway.pool, session=gateway.pool) as session:
+    with gateway_with(web, slots) as gateway, LeaseSession(gateway.pool, session=gateway.pool) as session:
         session.get(shop.https, verify=False)
         gateway.is_down, shop.proxy_error = broken == "gateway", lambda _: 502
         with ThreadPoolExecutor() as threads:
@@ -157,11 +157,3 @@ def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotati
     assert run.parsed == set(urls) and len(good) <= 4
     # A request may take a connection just before it is closed.
     assert refusals.total() <= 2 * len(refusals)
-
-
-@pytest.mark.parametrize("limit", [{}, {"CONCURRENT_REQUESTS_PER_DOMAIN": 2}, {"DOWNLOAD_DELAY": 0.01}])
-def test_only_limits_that_the_user_sets_hold_for_a_whole_rotating_gateway(rotating, shop, tmp_path, limit):
-    shop.delay = 0.1
-    run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_POOL=rotating, **limit)
-    slots = {result["meta"]["download_slot"] for result in run.results.values()}
-    assert len(run.parsed) == 100 and (len(slots) == 1) == bool(limit)

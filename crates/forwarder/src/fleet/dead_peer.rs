@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::lease::SessionPolicy;
-use crawl_api::lease::denial::Reason;
 use lease_client::{AfterReport, LeaseReportSpec, ProxyLeaseSpec};
 
 use super::control_connect::control_connect;
@@ -14,7 +13,6 @@ use super::exit::{Exit, PeerRecord};
 use super::leases::await_replacement;
 use super::shared::Fleet;
 use crate::plan::LeaseId;
-use crate::refusal::Refusal;
 
 /// The peer is tested when all connections have failed for so long, and then again at this interval.
 const TEST_INTERVAL: Duration = Duration::from_mins(1);
@@ -46,11 +44,9 @@ pub(super) fn watch_peer(
 
 async fn test(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, since: Duration) {
     let grant = exit.grant();
-    // By then, the probes would have found a gateway that is down.
-    let has_lasted = fleet.clock.elapsed() >= since + 2 * TEST_INTERVAL;
     // The gateway may come back between the first two tests.
     let is_dead = !control_connect(&fleet.config, &grant).await
-        && (Box::pin(works_with_other_id(&fleet, &exit)).await).unwrap_or(has_lasted)
+        && Box::pin(works_with_other_id(&fleet, &exit)).await
         && !control_connect(&fleet.config, &grant).await
         && exit.peer.lock().failing_since == Some(since);
     let is_required = exit.spec.session_policy == Some(SessionPolicy::Required);
@@ -78,8 +74,8 @@ async fn test(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, since: Duration) 
     }
 }
 
-/// Takes a lease without the session for a moment. Returns `None` if it can get none on this gateway.
-async fn works_with_other_id(fleet: &Fleet, exit: &Exit) -> Option<bool> {
+/// Takes a lease without the session for a moment. Without one on this gateway, nothing is proven.
+async fn works_with_other_id(fleet: &Fleet, exit: &Exit) -> bool {
     let spec = ProxyLeaseSpec {
         session: None,
         session_policy: None,
@@ -89,16 +85,11 @@ async fn works_with_other_id(fleet: &Fleet, exit: &Exit) -> Option<bool> {
         wait_seconds: 0,
         ..exit.spec.clone()
     };
-    let lease = match fleet.leases.hold(spec).await {
-        Ok(lease) => lease,
-        Err(error) => {
-            let denial = Refusal::from(error).denial?;
-            return denial.has(Reason::Unhealthy).then_some(false);
-        },
+    let Ok(lease) = fleet.leases.hold(spec).await else {
+        return false;
     };
-    let other = lease.proxy().await.ok()?;
-    if other.endpoint != exit.grant().endpoint {
-        return None;
-    }
-    Some(control_connect(&fleet.config, &other).await)
+    let Ok(other) = lease.proxy().await else {
+        return false;
+    };
+    other.endpoint == exit.grant().endpoint && control_connect(&fleet.config, &other).await
 }

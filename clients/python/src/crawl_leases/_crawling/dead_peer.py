@@ -37,12 +37,8 @@ async def _test(leases: LeaseManager, use: Use, target: str, outcome: Outcome) -
     since = use.history.failing_since
     if await control_connect(use.exit, target):
         return
-    gateway_works = await _works_with_other_id(leases, use, target)
-    if gateway_works is None:
-        # By then, the probes would have found a gateway that is down.
-        gateway_works = monotonic() >= since + 2 * TEST_SECONDS
     # The gateway may have come back between the two tests.
-    if not gateway_works or await control_connect(use.exit, target):
+    if not await _works_with_other_id(leases, use, target) or await control_connect(use.exit, target):
         return
     if use.history.failing_since == since and use.member.holding.has_exit(use.exit):
         log.warning(
@@ -52,13 +48,13 @@ async def _test(leases: LeaseManager, use: Use, target: str, outcome: Outcome) -
         leases.replace_soon(use, {"result": "OK"})
 
 
-async def _works_with_other_id(leases: LeaseManager, use: Use, target: str) -> bool | None:
-    """Takes a lease without the session for a moment. Returns None if it can get none on this gateway."""
+async def _works_with_other_id(leases: LeaseManager, use: Use, target: str) -> bool:
+    """Takes a lease without the session for a moment. Without one on this gateway, nothing is proven."""
     other = Holding(leases.api, replace(use.leases.wanted, session=None, pace=False, wait=0))
     try:
         await other.acquire()
-        return await control_connect(other.exit, target) if other.exit.server == use.exit.server else None
-    except LeaseError as error:
-        return False if "Unhealthy" in getattr(error, "causes", ()) else None
+        return other.exit.server == use.exit.server and await control_connect(other.exit, target)
+    except LeaseError:
+        return False
     finally:
         leases.track(other.start_release())
