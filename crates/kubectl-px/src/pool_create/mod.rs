@@ -204,7 +204,9 @@ impl CreatePool {
         });
         if let Some(price) = &self.price_per_gb {
             spec["pricePerGB"] = json!(price);
-            if existing.is_none() && price_of(price).is_some() {
+            // A printed manifest may be applied to an existing pool, which has to keep its interval.
+            let is_new = existing.is_none() && self.dry_run != Some(DryRun::Client);
+            if is_new && price_of(price).is_some() {
                 spec["template"]["spec"]["healthCheck"]["healthyIntervalSeconds"] =
                     json!(HEALTHY_INTERVAL_SECONDS);
             }
