@@ -31,10 +31,6 @@ REFUSED_OPTIONS = {
 }
 
 
-def _random_session() -> str:
-    return f"browser-{uuid.uuid4()}"
-
-
 class LeasedContext(Adapter[Navigation, SiteResponse, None]):
     def __init__(self, pool: str | None, arguments: dict[str, Any], *, blocks: bool) -> None:
         """`arguments` has the options of the adapters, and those of `new_context`."""
@@ -47,7 +43,7 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self._may_search = not session_name(options.get("session"))
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
         self._retries_challenges = self._may_search and bool(options["raise_refused"])
-        options["session"] = session_name(options.get("session")) or _random_session()
+        options["session"] = session_name(options.get("session")) or f"browser-{uuid.uuid4()}"
         self._relay = Relay(self._lease_for, lambda use, size: self._crawl().leases.count_soon(use, bytes=size))
         kind = BlockingBrowser if blocks else Browser
         super().__init__(kind(self._relay.failures, has_rule=options.get("rule") is not None), pool, **options)
@@ -129,15 +125,9 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         use, response, outcome, tries_again = await super()._attempt(crawl, page, call)
         # After the first 403, the rule has already asked for another exit.
         is_banned = outcome.result == Result.BANNED and len(page.failures) > 1
-        if self._may_search and outcome.result == Result.OK:
-            self._may_search, self._session = False, page.wanted.session
-        elif self._may_search and (is_banned or outcome.is_proxy_at_fault) and page.wanted.session == self._session:
-            # The server gives a new session an exit that no other session has.
-            self._session = _random_session()
-        if tries_again and page.wanted.session != self._session:
-            self._relay.let_go()
-            page.move(replace(page.wanted, session=self._session))
-            page.key = page.wanted.pool, self._session, page.hostname
+        self._may_search &= outcome.result != Result.OK
+        if self._may_search and (is_banned or outcome.is_proxy_at_fault):
+            crawl.leases.replace_soon(use, {"result": "OK"})
         return use, response, outcome, tries_again
 
     async def _send(

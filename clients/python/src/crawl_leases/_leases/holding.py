@@ -489,7 +489,7 @@ class Holding:
     def _adopt(self, lease: Lease, url: str) -> Bound:
         self._name, self.rotates = lease.name, lease.rotates
         if moved := lease.condition("SessionMoved"):
-            log.warning("SessionMoved: %s", moved["message"])
+            log.warning("SessionMoved: %s (%s)", moved["message"], self._wanted.target or "no site")
         bound = Bound(Exit.of(lease, url), monotonic() + self._wanted.ttl)
         self._keeps_pace = self._wanted.pace and lease.keeps_pace
         if self._keeps_pace:
