@@ -11,7 +11,13 @@ from typing import Any
 REPOSITORY = Path(__file__).resolve().parents[2]
 SOURCE = "config/known-blocks.json"
 ORIGIN = f"`make manifests` generates this file from {SOURCE}."
-HELPS = ("exit", "browser", "either", "neither")
+#: The values of `helps`, and what the warnings say about each.
+HELPS = {
+    "exit": "Exits with other addresses may help.",
+    "browser": "Only a browser can help, and other exits will not.",
+    "either": "Other exits or a browser may help.",
+    "neither": "Neither other exits nor a browser will help.",
+}
 BLOCK_FIELDS = {"name", "title", "helps", "sources", "signs", "blockPages", "goodPages"}
 #: The fields of a sign, with the values that they have if they are left out.
 EMPTY_SIGN = {"statuses": [], "header": "", "value": "", "tag": "", "attribute": "", "texts": []}
@@ -28,6 +34,7 @@ PYTHON = '''"""The signs of known blocks. The first sign that matches names the 
 
 MAX_BODY_BYTES = {maxBodyBytes:_}
 SEARCHED_BYTES = {searchedBytes:_}
+ADVICE = {advice}
 
 #: Each row has the block's name, title and what helps, and then the statuses, header, value, tag, attribute and texts.
 ROWS: list[tuple[str, str, str, list[int], str, str, str, str, list[str]]] = [
@@ -55,6 +62,8 @@ export interface Sign {{
 
 export const MAX_BODY_BYTES = {maxBodyBytes:_};
 export const SEARCHED_BYTES = {searchedBytes:_};
+// biome-ignore format: It is generated.
+export const ADVICE = {advice};
 
 // biome-ignore format: Each sign has one line.
 export const SIGNS: Sign[] = [
@@ -76,6 +85,13 @@ pub(crate) enum Helps {{
     Either,
     /// Neither another exit nor a browser does.
     Neither,
+}}
+
+impl Helps {{
+    pub(crate) fn advice(self) -> &'static str {{
+        match self {{
+{advice_arms}        }}
+    }}
 }}
 
 /// A kind of block page.
@@ -169,6 +185,8 @@ def main() -> None:
     for name, block in zip(names, table["blocks"], strict=True):
         if mistake := "another entry has this name" if names.count(name) > 1 else find_mistake(block):
             sys.exit(f"{SOURCE}: {name}: {mistake}")
+    arms = "".join(f'            Self::{helps.title()} => "{text}",\n' for helps, text in HELPS.items())
+    table |= {"advice": json.dumps(HELPS), "advice_arms": arms}
     for path, template, row in COPIES:
         rows = "".join(row(block, EMPTY_SIGN | sign) for block in table["blocks"] for sign in block["signs"])
         text, copy = template.format(origin=ORIGIN, rows=rows, **table), REPOSITORY / path

@@ -19,6 +19,8 @@ export interface Sign {
 
 export const MAX_BODY_BYTES = 32_768;
 export const SEARCHED_BYTES = 8_192;
+// biome-ignore format: It is generated.
+export const ADVICE = {"exit": "Exits with other addresses may help.", "browser": "Only a browser can help, and other exits will not.", "either": "Other exits or a browser may help.", "neither": "Neither other exits nor a browser will help."};
 
 // biome-ignore format: Each sign has one line.
 export const SIGNS: Sign[] = [

@@ -1,5 +1,5 @@
 // Tells the user about known blocks, in the words of the forwarder's log. It works with every version of the forwarder.
-import type { Block } from "./block-table.js";
+import { ADVICE, type Block } from "./block-table.js";
 import { Recent } from "./recent.js";
 
 const MAX_HOSTS = 4096;
@@ -8,12 +8,6 @@ const IN_A_ROW = 3;
 const BLOCKED_MS = 10_000;
 /** How far a block is known to reach, from the least to the most. With `page`, a block page was not retried. */
 const EXTENTS = ["someExits", "page", "everyExit"] as const;
-const ADVICE = {
-  exit: "Exits with other addresses may help.",
-  browser: "Only a browser can help, and other exits will not.",
-  either: "Other exits or a browser may help.",
-  neither: "Neither other exits nor a browser will help.",
-};
 
 /** All crawlers and browser contexts of the process share this, so that the user gets one warning. */
 const warned = new Recent<string, number>(MAX_HOSTS);

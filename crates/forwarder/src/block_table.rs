@@ -15,6 +15,17 @@ pub(crate) enum Helps {
     Neither,
 }
 
+impl Helps {
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::Exit => "Exits with other addresses may help.",
+            Self::Browser => "Only a browser can help, and other exits will not.",
+            Self::Either => "Other exits or a browser may help.",
+            Self::Neither => "Neither other exits nor a browser will help.",
+        }
+    }
+}
+
 /// A kind of block page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Block {

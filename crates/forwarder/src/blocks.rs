@@ -11,13 +11,7 @@ pub(crate) const BLOCK_HEADER: &str = "Px-Block";
 /// Returns the title of a known block, such as "Vercel's challenge", and a sentence that says what can help against it.
 pub fn describe_block(name: &str) -> Option<(&'static str, &'static str)> {
     let block = Block::named(name)?;
-    let advice = match block.helps {
-        Helps::Exit => "Exits with other addresses may help.",
-        Helps::Browser => "Only a browser can help, and other exits will not.",
-        Helps::Either => "Other exits or a browser may help.",
-        Helps::Neither => "Neither other exits nor a browser will help.",
-    };
-    Some((block.title, advice))
+    Some((block.title, block.helps.advice()))
 }
 
 pub(crate) fn is_challenge(name: BlockName) -> bool {

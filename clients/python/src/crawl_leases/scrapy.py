@@ -447,7 +447,7 @@ class LeaseMiddleware:
             retry.priority = priority + (1 if page.is_urgent else max(1, page.retries) * self._retry_priority)
             return retry
         request.meta.pop(REFRESH, None)
-        may_restart = not (page.is_for_program or outcome.is_block_url)
+        may_restart = not (page.returns_challenge or outcome.is_block_url)
         if outcome.result == Result.OK and outcome.redirect:
             exit_works = control is not None and control.result == Result.OK and not control.redirect
             may_retry = self._may_retry(request, page, outcome) and (self._pace or not exit_works)

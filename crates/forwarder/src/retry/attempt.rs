@@ -69,7 +69,7 @@ impl Attempt {
     }
 
     /// Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address.
-    pub(crate) fn is_for_program(&self) -> bool {
+    pub(crate) fn returns_challenge(&self) -> bool {
         self.is_challenge && self.keeps_exit()
     }
 

@@ -108,7 +108,7 @@ impl Retries {
     pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
         if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel)
             || self.is_robots_txt
-            || attempt.is_for_program()
+            || attempt.returns_challenge()
         {
             return false;
         }
@@ -156,7 +156,7 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Decision {
-        if attempt.is_for_program() {
+        if attempt.returns_challenge() {
             // The host does not count it, or its circuit breaker would hold back the program's answer.
             lease.reset();
             return Decision::new(Owner::Unknown, None);

@@ -4,7 +4,8 @@ import logging
 import math
 from time import monotonic
 
-from .blocks import BLOCKS, Helps
+from .block_table import ADVICE
+from .blocks import BLOCKS
 from .rule.attempt import LONGEST_GAP
 from .rule.host import IN_A_ROW, MAX_EXITS, MEMORY
 
@@ -13,12 +14,6 @@ log = logging.getLogger("crawl_leases")
 #: Every exit counts as blocked after so many seconds of block pages. They come sooner than good ones.
 BLOCKED_SECONDS = 10.0
 
-_ADVICE = {
-    Helps.EXIT: "Exits with other addresses may help",
-    Helps.BROWSER: "Only a browser can help, and other exits will not",
-    Helps.EITHER: "Other exits or a browser may help",
-    Helps.NEITHER: "Neither other exits nor a browser will help",
-}
 #: What the warning can be about.
 EVERY_EXIT = "through every exit that was tried"
 EVERY_EXIT_AFTER_PAGES = (
@@ -54,8 +49,8 @@ class BlockNews:
             return
         self._warnings.add((name, situation))
         block = BLOCKS[name]
-        hint = f". To get PageRefused instead of the block page, set {raise_option}" if raise_option else ""
-        log.warning("%s answers with %s (%s) %s. %s%s", host, block.title, name, situation, _ADVICE[block.helps], hint)
+        hint = f" To get PageRefused instead of the block page, set {raise_option}." if raise_option else ""
+        log.warning("%s answers with %s (%s) %s. %s%s", host, block.title, name, situation, ADVICE[block.helps], hint)
 
     def note(self, host: str | None, exit: str, name: str) -> bool:
         """Logs once a minute that this exit gets this block. Returns whether it has, so that the server is told too."""

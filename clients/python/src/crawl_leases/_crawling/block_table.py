@@ -8,6 +8,7 @@
 
 MAX_BODY_BYTES = 32_768
 SEARCHED_BYTES = 8_192
+ADVICE = {"exit": "Exits with other addresses may help.", "browser": "Only a browser can help, and other exits will not.", "either": "Other exits or a browser may help.", "neither": "Neither other exits nor a browser will help."}
 
 #: Each row has the block's name, title and what helps, and then the statuses, header, value, tag, attribute and texts.
 ROWS: list[tuple[str, str, str, list[int], str, str, str, str, list[str]]] = [

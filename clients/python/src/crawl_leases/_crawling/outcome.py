@@ -7,14 +7,13 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from http import HTTPStatus
-from urllib.parse import urljoin, urlsplit
 
 from .._leases.exit import Exit
 from .._leases.pace import MAX_PAUSE
 from ..errors import ConfigurationError
 from .blocks import Helps, find_block, needs_body
 from .tunnel import PROXY_FAULTS, NetworkError, build_head, names_proxy, quote_answer
-from .unknown_blocks import Look, is_short, look_of
+from .unknown_blocks import Look, host_and_path, is_short, look_of
 
 MAX_RETRY_AFTER = 86_400
 REDIRECTS = (301, 302, 303, 307, 308)
@@ -276,15 +275,6 @@ class Evidence:
 def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
     """Whether a page that worked before leads to the same refused page."""
     return evidence.redirects_to_refusal and control is not None and control.redirect == evidence.outcome.redirect
-
-
-def host_and_path(url: str, location: str) -> str | None:
-    """Names a ban page. Its query often has the page that was asked for."""
-    try:
-        parts = urlsplit(urljoin(url, location))
-    except ValueError:
-        return None
-    return f"{parts.hostname}{parts.path or '/'}"
 
 
 def retry_after_seconds(retry_after: float | str | None, now: datetime | None = None) -> int | None:

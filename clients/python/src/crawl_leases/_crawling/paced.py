@@ -93,8 +93,8 @@ class PacedRule(Generic[R]):
         self._failures[attempt] = failure
         decision = self._retries.fail(host, use.member.backoff, attempt, tested)
         use.leases.is_failing = host.streak.failures >= IN_A_ROW
-        page.is_for_program = attempt.is_for_program
-        if not page.is_for_program:
+        page.returns_challenge = attempt.returns_challenge
+        if not page.returns_challenge:
             decision = self._await_answer(use, outcome, self._keep_login(use, outcome, decision))
         if decision.pauses_exit:
             self._pause(failure)
@@ -182,7 +182,7 @@ class PacedRule(Generic[R]):
         page, site, now = self._page, self._page.site, monotonic()
         verdict, reason = _VERDICTS[decision.owner]
         reason = reason if page.may_repeat else "this request may not be repeated"
-        reason = "the crawl keeps this exit" if page.is_for_program else reason
+        reason = "the crawl keeps this exit" if page.returns_challenge else reason
         page.has_fallback = decision.falls_back
         page.log(verdict, use, outcome, reason, gives_up=decision.delay is None)
         is_reported = is_blocked = False
@@ -217,7 +217,7 @@ class PacedRule(Generic[R]):
         page, host = self._page, self._page.site.host
         is_lost = decision.owner is Owner.HOST and decision.delay is None
         has_lasted = page.site.blocks.extend_row(host.worked_from)
-        if page.is_for_program:
+        if page.returns_challenge:
             situation = KEPT_EXIT
         elif decision.owner is Owner.PAGE and not page.is_robots_txt:
             situation = SOME_PAGES

@@ -51,7 +51,7 @@ class PageState(Generic[R]):
         #: Whether its last attempt has needed a control request that the library cannot send.
         self.lacks_control = False
         #: Whether the program gets its challenge without a retry, because the crawl keeps the exit.
-        self.is_for_program = False
+        self.returns_challenge = False
         #: The page of the last control request.
         self.control: GoodPage[R] | None = None
 
@@ -66,7 +66,7 @@ class PageState(Generic[R]):
         # The rule for failures logs its own warnings, at most once a minute.
         is_routine = verdict is Verdict.UNDECIDED or (use.pacer is not None and verdict is not Verdict.BAD_PAGE)
         level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO
-        if gives_up and outcome.block and (verdict is Verdict.FAILING_HOST or self.is_for_program):
+        if gives_up and outcome.block and (verdict is Verdict.FAILING_HOST or self.returns_challenge):
             level = logging.INFO  # One warning names the block for all pages.
         if outcome.status is None or outcome.no_tunnel or outcome.block:
             reason = f"{outcome.answer}; {reason}"

@@ -70,12 +70,9 @@ def look_of(url: str, status: int, headers: Mapping[str, str], body: bytes | Non
     """Returns None for an HTML page that cannot be compared. `body` is whole and decompressed, or None."""
     if 300 <= status < 400:
         location = headers.get("location", "").partition("?")[0]
-        try:
-            target = _host_and_path(urljoin(url, location))
-        except ValueError:
-            target = ""
+        target = host_and_path(url, location) or ""
         # The warning quotes the location, so it must be short and have no password.
-        is_usable = target not in ("", _host_and_path(url)) and len(location) <= MAX_LOCATION_CHARS
+        is_usable = target not in ("", host_and_path(url)) and len(location) <= MAX_LOCATION_CHARS
         return Look(status, location, target) if is_usable and "@" not in location else Look(status)
     if status != 200:
         return Look(status)
@@ -161,7 +158,7 @@ class UnknownBlocks:
         elif look and 300 <= look.status < 400:
             self._pages += look.status == 304
             return None
-        elif self._targets and (redirects := self._targets.get(_host_and_path(url))):
+        elif self._targets and (redirects := self._targets.get(host_and_path(url) or "")):
             # This request follows a redirect. If many lead here, it may have got the block page.
             self._pages += redirects == 1
             return None
@@ -224,8 +221,12 @@ class UnknownBlocks:
         return None
 
 
-def _host_and_path(url: str) -> str:
-    parts = urlsplit(url)
+def host_and_path(url: str, location: str = "") -> str | None:
+    """Names a ban page. Its query often has the page that was asked for."""
+    try:
+        parts = urlsplit(urljoin(url, location))
+    except ValueError:
+        return None
     return f"{parts.hostname}{parts.path or '/'}"
 
 

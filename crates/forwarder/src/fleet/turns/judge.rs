@@ -217,7 +217,7 @@ impl Attempts {
         let seconds = streak.seconds().min(now - host.proxy_failed_at);
         let has_lasted = streak.failures >= IN_A_ROW && seconds >= BLOCKED_SECONDS;
         let was_retried = self.suspects.len() > 1;
-        if last.attempt.is_for_program() || !(has_lasted || (is_given_up && was_retried)) {
+        if last.attempt.returns_challenge() || !(has_lasted || (is_given_up && was_retried)) {
             if is_given_up {
                 self.fleet.warn_of_block(name, block, Extent::Page);
             }

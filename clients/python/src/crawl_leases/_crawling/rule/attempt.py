@@ -71,7 +71,7 @@ class Attempt:
         return self.has_session or self.has_login
 
     @property
-    def is_for_program(self) -> bool:
+    def returns_challenge(self) -> bool:
         """Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address."""
         return self.is_challenge and self.keeps_exit
 

@@ -75,7 +75,7 @@ class Retries:
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
         """Whether to request a page that has worked before through the same exit, before `fail`."""
-        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or self._is_robots_txt or attempt.is_for_program:
+        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or self._is_robots_txt or attempt.returns_challenge:
             return False
         if not attempt.has_control_page or host.is_down or self._blames_exit_at_once(host, attempt):
             return False
@@ -102,7 +102,7 @@ class Retries:
 
     def fail(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None = None) -> Decision:
         """Decides about a failed attempt. If that is the proxy's, it also starts the backoff of the lease."""
-        if attempt.is_for_program:
+        if attempt.returns_challenge:
             # The host does not count it, or its circuit breaker would hold back the program's answer.
             lease.reset()
             return Decision(Owner.UNKNOWN, None)
