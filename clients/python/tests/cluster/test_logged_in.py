@@ -14,7 +14,7 @@ from crawling.system import administer, cooldowns, kubectl, objects, wait_for
 from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
-from crawl_leases._leases import lease_manager, rotation
+from crawl_leases._leases import lease_manager, login, rotation
 from crawl_leases.requests import LeaseSession
 
 
@@ -95,6 +95,18 @@ def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
     with Worker("requests", shop.http, "six", retries=1) as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
     assert shop.proxy_errors == count
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_it_stays_while_its_vendor_is_used_up(shop, scheme, monkeypatch):
+    monkeypatch.setattr(login, "PATIENCE", 0)
+    errors = iter([402] * 3)
+    shop.page = 200, {"Connection": "close"}, "Hello"
+    shop.proxy_error = lambda _: next(errors, None) if shop.visits else None
+    with LeaseSession("six") as session:
+        session.cookies["account"] = "7"
+        assert all(session.get(url, verify=False).ok for url in pages(getattr(shop, scheme), 3))
+    assert (shop.proxy_errors, len(shop.addresses())) == (3, 1)
 
 
 def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):

@@ -59,6 +59,8 @@ class Outcome:
     no_tunnel: bool = False
     #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
     is_proxy_at_fault: bool = False
+    #: Whether the proxy was unreachable, so that this is no answer of the vendor.
+    is_unreachable: bool = False
     #: The name of the known block that the response shows. The result is then BANNED.
     block: str | None = None
     #: Whether only a browser can pass that block.
@@ -223,7 +225,8 @@ class StatusCodes:
         outcome = Outcome(Result.ERROR, answer=error.explain(exit))
         if not self.paces or (error.head is None and not error.is_unreachable):
             return outcome
-        return replace(outcome, no_tunnel=True, is_proxy_at_fault=error.is_unreachable or error.status in PROXY_FAULTS)
+        is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS
+        return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault, is_unreachable=error.is_unreachable)
 
     def _may_be_block(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
         if not self.known_blocks or ruling or status in self.explicit or status == 407:

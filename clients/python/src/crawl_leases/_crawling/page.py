@@ -345,7 +345,9 @@ def _update_login(use: Use, last: Outcome, sign: LoginSign, *, has_page: bool) -
     if last.result == Result.OK:
         use.leases.login.succeed(use.member, use.exit, sign)
     elif use.has_login and not last.is_challenge:
-        use.leases.login.fail(use.started, is_overload=last.is_overload)
+        # A vendor that is used up refuses its other proxies too.
+        is_vendor_refusal = last.is_proxy_at_fault and not last.is_unreachable
+        use.leases.login.fail(use.started, concerns_all_exits=last.is_overload or is_vendor_refusal)
     elif use.has_login and not (use.history.has_worked and has_page):
         # This exit has never had a pass, so the crawl loses nothing if it tries others.
         use.leases.login.forget_exit()

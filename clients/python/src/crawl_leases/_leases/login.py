@@ -16,9 +16,9 @@ from .pace import MAX_PAUSE
 
 log = logging.getLogger("crawl_leases")
 
-#: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if the site is only
-#: overloaded. The longer time is that after which the server moves a session.
-PATIENCE, OVERLOAD_PATIENCE = 5.0, MAX_PAUSE
+#: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if another exit
+#: would fail too. The longer time is that after which the server moves a session.
+PATIENCE, LONG_PATIENCE = 5.0, MAX_PAUSE
 #: A program that has got a challenge has so many seconds to answer it through the same exit.
 ANSWER_SECONDS = 120.0
 #: A program that has sent no POST, and has got so many challenges without a success, does not answer them.
@@ -78,10 +78,10 @@ class Login:
         """The program gets the challenge of this exit. A pass works like a login, but has no cookie yet."""
         self._own, self._failing_since, self._answers_until = (member, exit), math.inf, monotonic() + ANSWER_SECONDS
 
-    def fail(self, started: float, *, is_overload: bool) -> None:
+    def fail(self, started: float, *, concerns_all_exits: bool) -> None:
         """A request through the exit of the login has failed."""
         self._failing_since = min(self._failing_since, started)
-        if started > self._failing_since + (OVERLOAD_PATIENCE if is_overload else PATIENCE):
+        if started > self._failing_since + (LONG_PATIENCE if concerns_all_exits else PATIENCE):
             self.give_up()
 
     def give_up(self) -> None:
