@@ -24,14 +24,14 @@ interface Hooks extends Pick<Sender<Navigation, unknown>, "defer"> {
   prepare(user: string): unknown;
   cache: BrowserCache;
   /** It is set for a session that is no account, and whose program wants no block page, not even a challenge. */
-  anonymous?: { hasPage: boolean };
+  retriesChallenges?: boolean;
   /** Only the first navigation leaves this place while it waits, because the later ones belong to a handler. */
   place?: Place;
 }
 
 /** Makes `page.goto` wait for a turn, report the response, and retry. */
 export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Hooks): void {
-  let { place, anonymous } = hooks;
+  let { place } = hooks;
   const goto = page.goto.bind(page);
   const closed = new AbortController();
   const events = page as BrowserPage & NodeJS.EventEmitter;
@@ -58,10 +58,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
       const mayPass = !isGood && (block ? ["browser", "either"].includes(block.helps) : !asksToWait(reply));
       const next =
         value && (mayPass || isGone) && reloads < MAX_RELOADS && (await documents.next(value, closed.signal));
-      if (!next) {
-        if (anonymous && isGood) anonymous.hasPage = true;
-        return { ...reply, hasFailedChallenge: Boolean(anonymous), isBanned: Boolean(block) || reply.status === 403 };
-      }
+      if (!next) return { ...reply, hasFailedChallenge: hooks.retriesChallenges };
       await waitForLoad(page, options);
       value = next;
     }
@@ -71,7 +68,6 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
     check(URL.canParse(url), "page.goto needs a whole URL, such as https://shop.example.com/");
     if (!/^https?:/i.test(url)) return goto(url, options);
     shown = undefined;
-    let bans = 0;
     const send = async ({ url }: Navigation, user: string, exitName: string) => {
       // Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
       if (shown || page.url().startsWith("chrome-error:")) await goto("about:blank");
@@ -88,11 +84,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
         if (`${error}`.includes("ERR_HTTP_RESPONSE_CODE_FAILURE") && latest && latest.status() >= 400) return latest;
         throw error;
       });
-      const reply = await follow(documents.parsed ?? value, options);
-      // The forwarder lets a session leave only one exit for a page, but the next may be blocked too.
-      if (anonymous?.hasPage === false && reply.isBanned && ++bans > 1)
-        await turns.forwarder.rotate(new URL(url).hostname, closed.signal);
-      return reply;
+      return follow(documents.parsed ?? value, options);
     };
     // If the document has come, a timeout is the fault of something else that the page loads.
     const isLocal = (error: Error) =>
@@ -130,12 +122,12 @@ export class BrowserSession {
   readonly #turns: Turns<Navigation>;
   readonly #cache = new BrowserCache();
   #isPortChecked = false;
-  readonly #anonymous: Hooks["anonymous"];
+  readonly #retriesChallenges: boolean;
 
   constructor(given: LeaseOptions = {}) {
     const { session = `browser-${randomUUID()}`, ...options } = given;
     this.#turns = new Turns({ session, ...options });
-    this.#anonymous = !given.session && options.raiseRefused ? { hasPage: false } : undefined;
+    this.#retriesChallenges = !given.session && Boolean(options.raiseRefused);
     const { origin, user, password } = this.#turns.forwarder;
     this.proxy = { server: origin, username: user, password };
   }
@@ -146,6 +138,6 @@ export class BrowserSession {
       this.#isPortChecked ||= await this.#turns.forwarder.asksForUserName();
       check(this.#isPortChecked, "forwarder must name the port that asks for a user name, or contexts share exits");
     };
-    takeTurns(page, this.#turns, { prepare, cache: this.#cache, anonymous: this.#anonymous });
+    takeTurns(page, this.#turns, { prepare, cache: this.#cache, retriesChallenges: this.#retriesChallenges });
   }
 }

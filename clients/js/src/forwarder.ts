@@ -120,14 +120,6 @@ export class Forwarder {
     return turn;
   }
 
-  /** Asks for another exit for the session. If there is none, the next turn says why. */
-  async rotate(target: string, signal?: AbortSignal): Promise<void> {
-    const headers = { ...this.authorization(this.user), host: "px.invalid" };
-    const path = `http://px.invalid/rotate?${new URLSearchParams({ target })}`;
-    const [response] = await this.#send("response", { method: "POST", path, headers, signal });
-    response.resume();
-  }
-
   async tunnel(user: string, address: string): Promise<Socket> {
     const headers = { ...this.authorization(user), host: address };
     const [response, socket] = await this.#send("connect", { method: "CONNECT", path: address, headers, agent: false });

@@ -222,6 +222,14 @@ def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, sho
     assert name in warning and "keeps" in warning
 
 
+@pytest.mark.parametrize("response", [block_page("amazon"), (403, {}, "")], ids=["amazon", "403"])
+def test_a_session_that_starts_on_several_blocked_exits_gets_its_first_page(response, shop):
+    shop.ban_first(3, response)
+    with client("requests", session=f"account-{shop.host}") as fetch:
+        assert all(is_good(fetch(url)) for url in pages(shop.https, 3))
+    assert (len(shop.visits), len(shop.addresses())) == (6, 4)
+
+
 def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_there(shop):
     passes, cookie = require_pass(shop, "aws-waf"), {"Cookie": "pass=1"}
     with client("requests", retries=2) as fetch:

@@ -355,7 +355,13 @@ impl Retries {
         if self.is_robots_txt || !matches!(attempt.kind, Kind::Forbidden | Kind::RateLimited) {
             return false;
         }
-        if !attempt.has_control_page && self.tries == 1 && attempt.kind == Kind::Forbidden {
+        let most_tries = if attempt.has_session {
+            DEFAULT_RETRIES
+        } else {
+            1
+        };
+        if !attempt.has_control_page && self.tries <= most_tries && attempt.kind == Kind::Forbidden
+        {
             return attempt.has_session || (decision.delay.is_none() && !host.is_open());
         }
         if !attempt.is_gateway || host.exit(&attempt.exit).failures < IN_A_ROW || attempt.has_login

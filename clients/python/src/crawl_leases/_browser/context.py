@@ -121,12 +121,10 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
     async def _attempt(
         self, crawl: Crawl[Navigation], page: Page[Navigation], call: Any
     ) -> tuple[Use, SiteResponse | Exception, Outcome, bool]:
-        """The rule for failures lets a session leave only one exit for a page, but the next may be blocked too."""
+        """The rule for failures would let a session wait two minutes for a broken proxy."""
         use, response, outcome, tries_again = await super()._attempt(crawl, page, call)
-        # After the first 403, the rule has already asked for another exit.
-        is_banned = outcome.result == Result.BANNED and len(page.failures) > 1
         self._may_search &= outcome.result != Result.OK
-        if self._may_search and (is_banned or outcome.is_proxy_at_fault):
+        if self._may_search and outcome.is_proxy_at_fault:
             crawl.leases.replace_soon(use, {"result": "OK"})
         return use, response, outcome, tries_again
 
