@@ -355,13 +355,9 @@ impl Retries {
         if self.is_robots_txt || !matches!(attempt.kind, Kind::Forbidden | Kind::RateLimited) {
             return false;
         }
-        let most_tries = if attempt.has_session {
-            DEFAULT_RETRIES
-        } else {
-            1
-        };
-        if !attempt.has_control_page && self.tries <= most_tries && attempt.kind == Kind::Forbidden
-        {
+        let may_search =
+            self.tries == 1 || (attempt.has_session && host.streak.failures <= DEFAULT_RETRIES);
+        if !attempt.has_control_page && may_search && attempt.kind == Kind::Forbidden {
             return attempt.has_session || (decision.delay.is_none() && !host.is_open());
         }
         if !attempt.is_gateway || host.exit(&attempt.exit).failures < IN_A_ROW || attempt.has_login

@@ -218,8 +218,8 @@ class Retries:
         """Whether the lease leaves an exit for which no pause and no other lease will find a better one."""
         if self._is_robots_txt or attempt.kind not in (Kind.FORBIDDEN, Kind.RATE_LIMITED):
             return False
-        most_tries = DEFAULT_RETRIES if attempt.has_session else 1
-        if not attempt.has_control_page and self._tries <= most_tries and attempt.kind is Kind.FORBIDDEN:
+        may_search = self._tries == 1 or (attempt.has_session and host.streak.failures <= DEFAULT_RETRIES)
+        if not attempt.has_control_page and may_search and attempt.kind is Kind.FORBIDDEN:
             return attempt.has_session or (decision.delay is None and not host.is_open)
         if not attempt.is_gateway or host.exit(attempt.exit).failures < IN_A_ROW or attempt.has_login:
             return False
