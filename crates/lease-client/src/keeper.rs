@@ -32,6 +32,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// A renewal may take the time that the lease has left, within these limits.
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RENEWAL_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a release waits for the last counts to arrive. Budgets depend on them, and a busy API may take seconds.
+const LAST_COUNTS_TIMEOUT: Duration = Duration::from_secs(8);
 /// Reason of a refused renewal: the lease waits for another exit, and can be renewed when it has one.
 const LEASE_PENDING: &str = "LeasePending";
 
@@ -133,14 +135,13 @@ impl Keeper {
                 None => Ok(()),
             }
         };
-        // Only statistics are lost if these fail.
         let last = Box::pin(async {
             Ok(tokio::join!(
                 report,
                 self.send_last_counts(released.is_some())
             ))
         });
-        drop(self.client.within(MIN_RENEWAL_TIMEOUT, last).await);
+        drop(self.client.within(LAST_COUNTS_TIMEOUT, last).await);
         self.client.try_release(&self.name, uid).await;
     }
 
