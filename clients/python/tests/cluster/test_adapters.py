@@ -190,7 +190,8 @@ def test_a_plain_lease_gives_aiohttp_the_login_apart(shop):
 
 
 def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait(shop):
-    with LeaseSession("one", wait=0) as session:
+    # The server calls a host closed after five seconds of refusals, and may hear of the first one late.
+    with LeaseSession("one", wait=10) as session:
         assert session.get(shop.http).ok
         shop.ban_first()
         assert session.get(f"{shop.http}/next").status_code == 403

@@ -47,7 +47,8 @@ NEEDS_HAPROXY = pytest.mark.skipif(not HAPROXY, reason="HAProxy is not installed
         pytest.param(Nginx(2, 2, status=429), 20, id="nginx-429", marks=NEEDS_NGINX),
         pytest.param(Nginx(2, 2), 80, id="nginx-503", marks=NEEDS_NGINX),
         pytest.param(Haproxy(4, 2), 80, id="haproxy-deny", marks=NEEDS_HAPROXY),
-        pytest.param(Haproxy(4, 2, "reject"), 80, id="haproxy-reject", marks=NEEDS_HAPROXY),
+        # Cut connections count only once most exits get three in a row. That takes about 50, and more on busy cores.
+        pytest.param(Haproxy(4, 2, "reject"), 120, id="haproxy-reject", marks=NEEDS_HAPROXY),
     ],
 )
 def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_its_rate(
