@@ -108,7 +108,7 @@ impl Retries {
     pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
         if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel)
             || self.is_robots_txt
-            || attempt.is_for_program()
+            || attempt.returns_challenge()
         {
             return false;
         }
@@ -156,7 +156,7 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Decision {
-        if attempt.is_for_program() {
+        if attempt.returns_challenge() {
             // The host does not count it, or its circuit breaker would hold back the program's answer.
             lease.reset();
             return Decision::new(Owner::Unknown, None);
@@ -355,7 +355,9 @@ impl Retries {
         if self.is_robots_txt || !matches!(attempt.kind, Kind::Forbidden | Kind::RateLimited) {
             return false;
         }
-        if !attempt.has_control_page && self.tries == 1 && attempt.kind == Kind::Forbidden {
+        let may_search =
+            self.tries == 1 || (attempt.has_session && host.streak.failures <= DEFAULT_RETRIES);
+        if !attempt.has_control_page && may_search && attempt.kind == Kind::Forbidden {
             return attempt.has_session || (decision.delay.is_none() && !host.is_open());
         }
         if !attempt.is_gateway || host.exit(&attempt.exit).failures < IN_A_ROW || attempt.has_login

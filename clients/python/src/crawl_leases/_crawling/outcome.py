@@ -7,14 +7,13 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from http import HTTPStatus
-from urllib.parse import urljoin, urlsplit
 
 from .._leases.exit import Exit
 from .._leases.pace import MAX_PAUSE
 from ..errors import ConfigurationError
 from .blocks import Helps, find_block, needs_body
 from .tunnel import PROXY_FAULTS, NetworkError, build_head, names_proxy, quote_answer
-from .unknown_blocks import Look, is_short, look_of
+from .unknown_blocks import Look, host_and_path, is_short, look_of
 
 MAX_RETRY_AFTER = 86_400
 REDIRECTS = (301, 302, 303, 307, 308)
@@ -60,6 +59,8 @@ class Outcome:
     no_tunnel: bool = False
     #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
     is_proxy_at_fault: bool = False
+    #: Whether the proxy was unreachable, so that this is no answer of the vendor.
+    is_unreachable: bool = False
     #: The name of the known block that the response shows. The result is then BANNED.
     block: str | None = None
     #: Whether only a browser can pass that block.
@@ -224,7 +225,8 @@ class StatusCodes:
         outcome = Outcome(Result.ERROR, answer=error.explain(exit))
         if not self.paces or (error.head is None and not error.is_unreachable):
             return outcome
-        return replace(outcome, no_tunnel=True, is_proxy_at_fault=error.is_unreachable or error.status in PROXY_FAULTS)
+        is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS
+        return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault, is_unreachable=error.is_unreachable)
 
     def _may_be_block(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
         if not self.known_blocks or ruling or status in self.explicit or status == 407:
@@ -276,15 +278,6 @@ class Evidence:
 def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
     """Whether a page that worked before leads to the same refused page."""
     return evidence.redirects_to_refusal and control is not None and control.redirect == evidence.outcome.redirect
-
-
-def host_and_path(url: str, location: str) -> str | None:
-    """Names a ban page. Its query often has the page that was asked for."""
-    try:
-        parts = urlsplit(urljoin(url, location))
-    except ValueError:
-        return None
-    return f"{parts.hostname}{parts.path or '/'}"
 
 
 def retry_after_seconds(retry_after: float | str | None, now: datetime | None = None) -> int | None:

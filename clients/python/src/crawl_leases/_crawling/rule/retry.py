@@ -75,7 +75,7 @@ class Retries:
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
         """Whether to request a page that has worked before through the same exit, before `fail`."""
-        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or self._is_robots_txt or attempt.is_for_program:
+        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or self._is_robots_txt or attempt.returns_challenge:
             return False
         if not attempt.has_control_page or host.is_down or self._blames_exit_at_once(host, attempt):
             return False
@@ -102,7 +102,7 @@ class Retries:
 
     def fail(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None = None) -> Decision:
         """Decides about a failed attempt. If that is the proxy's, it also starts the backoff of the lease."""
-        if attempt.is_for_program:
+        if attempt.returns_challenge:
             # The host does not count it, or its circuit breaker would hold back the program's answer.
             lease.reset()
             return Decision(Owner.UNKNOWN, None)
@@ -218,7 +218,8 @@ class Retries:
         """Whether the lease leaves an exit for which no pause and no other lease will find a better one."""
         if self._is_robots_txt or attempt.kind not in (Kind.FORBIDDEN, Kind.RATE_LIMITED):
             return False
-        if not attempt.has_control_page and self._tries == 1 and attempt.kind is Kind.FORBIDDEN:
+        may_search = self._tries == 1 or (attempt.has_session and host.streak.failures <= DEFAULT_RETRIES)
+        if not attempt.has_control_page and may_search and attempt.kind is Kind.FORBIDDEN:
             return attempt.has_session or (decision.delay is None and not host.is_open)
         if not attempt.is_gateway or host.exit(attempt.exit).failures < IN_A_ROW or attempt.has_login:
             return False
