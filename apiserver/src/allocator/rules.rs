@@ -23,7 +23,6 @@ pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<()
     match &lease.exits {
         AcceptedExits::Any => {},
         AcceptedExits::Only(own) => refuse_if(!own.contains(&proxy.id), Reason::OtherExit)?,
-        AcceptedExits::Except(left) => refuse_if(left.contains(&proxy.id), Reason::OtherExit)?,
         AcceptedExits::Gone => return Err(Reason::SessionExitGone),
     }
     refuse_if(
@@ -116,8 +115,6 @@ pub(crate) enum AcceptedExits {
     Any,
     /// That of its session, which these proxies have.
     Only(Vec<ProxyId>),
-    /// Any but those of these proxies, which its session has given up.
-    Except(Vec<ProxyId>),
     /// That of its session, which no proxy has any more.
     Gone,
 }

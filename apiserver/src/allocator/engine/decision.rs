@@ -85,22 +85,6 @@ impl State {
         if known.is_some() || !rules::may_take_new_exit(lease) {
             return known;
         }
-        let left = self.left_proxies(lease.request);
-        if left.is_empty() {
-            return self.choose_new_exit(lease);
-        }
-        // Otherwise a session would move back and forth between the two quickest exits.
-        let picky = LeaseFacts {
-            exits: AcceptedExits::Except(left),
-            spent_pools: lease.spent_pools.clone(),
-            shared: lease.shared.clone(),
-            ..*lease
-        };
-        self.choose_new_exit(&picky)
-            .or_else(|| self.choose_new_exit(lease))
-    }
-
-    fn choose_new_exit(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
         let record = self.session_record(lease.request);
         let country = record.and_then(|record| record.exit.country.clone());
         country

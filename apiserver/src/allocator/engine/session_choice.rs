@@ -73,15 +73,6 @@ impl State {
         })
     }
 
-    /// The candidates whose exits the session has given up.
-    pub(super) fn left_proxies(&mut self, request: &LeaseRequest) -> Vec<ProxyId> {
-        let sessions = request.session.iter();
-        sessions
-            .flat_map(|session| self.sessions.left_exits(&session.key))
-            .flat_map(|exit| self.proxies.candidates_with_exit(exit, &request.candidates))
-            .collect()
-    }
-
     /// Whether the lease accepts only the exit that its session has, so that more proxies would not help it.
     pub(crate) fn needs_own_exit(&mut self, request: &LeaseRequest) -> bool {
         self.requires_own_exit(request) || !self.awaited_proxies(request).is_empty()
@@ -378,7 +369,6 @@ impl State {
             };
             self.sessions.set_moved(key, moved);
         } else if record.exit.exit == *exit {
-            self.sessions.add_left_exit(key, record.exit.clone());
             record.exit.is_replaced = true;
         } else {
             record.substitute.take_if(|other| other.exit == *exit);

@@ -19,8 +19,6 @@ pub const KEY_PREFIX: &str = "/internal/sessions/";
 pub(crate) const MAX_SESSIONS: usize = 10_000;
 /// If a session has more targets, the first is forgotten.
 const MAX_TARGETS: usize = 16;
-/// A session remembers so many of the exits that it has given up.
-const MAX_LEFT_EXITS: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -76,8 +74,6 @@ struct Session {
     ends_at: Duration,
     /// The session has moved, and no lease says so yet.
     moved: Option<SessionMove>,
-    /// The exits that its holders have given up, the latest last. They are not stored.
-    left_exits: Vec<SessionExit>,
     is_writing: bool,
     /// Whether the record differs from the stored one, or from the one that is being written.
     is_changed: bool,
@@ -136,20 +132,6 @@ pub(crate) fn storage_key(session: &SessionKey) -> Arc<str> {
 impl Sessions {
     pub(crate) fn get(&self, key: &SessionKey) -> Option<&SessionRecord> {
         self.by_key.get(key)?.record.as_ref()
-    }
-
-    pub(crate) fn left_exits(&self, key: &SessionKey) -> &[SessionExit] {
-        self.by_key.get(key).map_or(&[], |it| &it.left_exits)
-    }
-
-    pub(crate) fn add_left_exit(&mut self, key: &SessionKey, exit: SessionExit) {
-        if let Some(Session { left_exits, .. }) = self.by_key.get_mut(key) {
-            left_exits.retain(|it| it.exit != exit.exit);
-            left_exits.push(exit);
-            if left_exits.len() > MAX_LEFT_EXITS {
-                left_exits.remove(0);
-            }
-        }
     }
 
     /// Replaces the record of a session, or ends the session. The caller must write the change.

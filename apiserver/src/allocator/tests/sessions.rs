@@ -258,24 +258,6 @@ fn a_holder_can_replace_the_exit_of_a_session_once() {
 }
 
 #[test]
-fn a_session_returns_to_a_replaced_exit_only_after_it_has_had_all_others() {
-    let mut simulation = Simulation::new();
-    for (name, latency_bucket) in [("a", 1), ("b", 2), ("c", 4)] {
-        let mut proxy = proxy(name, 9);
-        proxy.latency_bucket = latency_bucket;
-        simulation.allocator.observe_proxy(proxy);
-    }
-    let session = for_session(SHOP, "account");
-    let key = session.session_key().unwrap();
-    for expected in ["a", "b", "c", "a"] {
-        let proxy = visit(&mut simulation, &session).proxy;
-        assert_eq!(&*proxy.name, expected);
-        let exit: Arc<str> = format!("proxy/{}", proxy.uid).into();
-        simulation.allocator.replace_session_exit(&key, &exit, None);
-    }
-}
-
-#[test]
 fn a_gateway_has_one_exit_for_a_session_until_a_ban() {
     let mut simulation = Simulation::new();
     let mut rotating = proxy("rotating", 9);
