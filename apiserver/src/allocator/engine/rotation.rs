@@ -134,19 +134,17 @@ impl State {
             .proxies
             .candidate(request, self.leases.get(uid)?.proxy?)?;
         let on_own_exit = own.leases;
-        let is_trial_due = !asked.slow && self.is_trial_due(request);
+        let is_trial_due = asked.can_retry && !asked.slow && self.is_trial_due(request);
         let best = self
             .choose_due(facts)
-            .or_else(|| (is_trial_due && asked.can_retry).then(|| self.choose_bad(facts))?)
+            .or_else(|| is_trial_due.then(|| self.choose_bad(facts))?)
             .or_else(|| self.choose_spare(facts, |it| !it.is_bad && it.leases < on_own_exit));
         let waits_for_rate = !asked.slow
             && self
                 .sites
                 .waits_for_rate(request.target.as_ref()?, uid, self.now);
-        let takes_bad_exit = match best {
-            Some(best) => waits_for_rate && self.wait_for(uid, request, best).is_some(),
-            None => waits_for_rate || is_trial_due,
-        };
+        let takes_bad_exit =
+            waits_for_rate && best.is_none_or(|best| self.wait_for(uid, request, best).is_some());
         let bad = takes_bad_exit.then(|| self.choose_bad(facts)).flatten();
         bad.filter(|id| self.wait_for(uid, request, *id).is_none())
             .or(best)

@@ -220,7 +220,7 @@ impl BadExits {
     }
 }
 
-/// These changes do not affect the order of the exits.
+/// These changes do not affect the ranks of the exits.
 impl BadExits {
     pub(crate) fn count_page(&mut self, key: &ExitKey) {
         if let Some(site) = self.site_mut(key) {

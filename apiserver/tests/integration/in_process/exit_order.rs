@@ -244,7 +244,7 @@ async fn a_slow_exit_is_tried_once_a_minute_by_a_crawl_that_can_retry() {
 }
 
 #[tokio::test]
-async fn any_crawl_tries_a_bad_exit_if_no_good_one_is_free() {
+async fn a_crawl_that_cannot_retry_keeps_its_exit_if_only_bad_ones_are_free() {
     let server = Server::start().await;
     server.ever_slower_exits(2);
     server.take_exit("a", &of_crawl()).await;
@@ -253,7 +253,8 @@ async fn any_crawl_tries_a_bad_exit_if_no_good_one_is_free() {
         [1, 1]
     );
     server.clock.advance(MINUTE);
-    assert_eq!(server.exits_after(&[offer(&[])]).await, [0]);
+    let offers = [offer(&[]), offer(&["canRetry"])];
+    assert_eq!(server.exits_after(&offers).await, [1, 0]);
 }
 
 #[tokio::test]
