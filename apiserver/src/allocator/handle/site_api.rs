@@ -125,12 +125,11 @@ impl CommitHook for PendingSite {
     fn committed(self: Box<Self>, _: Revision) {
         self.allocator.0.update(|state| {
             state.sites_mut().mark_written(self.key.clone());
-            match self.limits {
-                Some(limits) => state.set_site_limits(&self.key, limits),
-                None => {
-                    state.restore_site(&self.key, SiteLimits::default(), &SiteState::default());
-                    state.forget_bad_exits(&self.key);
-                },
+            if let Some(limits) = self.limits {
+                state.set_site_limits(&self.key, limits);
+            } else {
+                state.restore_site(&self.key, SiteLimits::default(), &SiteState::default());
+                state.forget_bad_exits(&self.key);
             }
         });
     }

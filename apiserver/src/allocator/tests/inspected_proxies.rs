@@ -241,7 +241,7 @@ fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
         match number {
             _ if number >= proxies - good => drop(allocator.report_pace(&uid, &page, None)),
             _ if number % 2 == 0 => {
-                drop(allocator.report_pace(&uid, &PaceReport::default(), refusal))
+                drop(allocator.report_pace(&uid, &PaceReport::default(), refusal));
             },
             _ => allocator.count_bad_result(&uid, BadResult::Slow),
         }

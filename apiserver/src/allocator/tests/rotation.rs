@@ -118,14 +118,18 @@ fn check_equal_use(exits: u32) {
         .map(|_| take(&mut simulation, &crawl("crawlers", "a")))
         .collect();
     let mut visits = BTreeMap::new();
-    for uid in leases.iter().cycle().take(3 * exits as usize) {
+    for uid in leases
+        .iter()
+        .cycle()
+        .take(3 * usize::try_from(exits).unwrap())
+    {
         *visits
             .entry(rotate(&mut simulation, uid, false))
             .or_insert(0) += 1;
     }
     assert_eq!(
         visits.into_values().collect::<Vec<_>>(),
-        vec![3; exits as usize]
+        vec![3; usize::try_from(exits).unwrap()]
     );
 }
 
