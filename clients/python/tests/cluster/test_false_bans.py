@@ -70,15 +70,20 @@ def test_without_pacing_real_bans_are_reported_and_lose_no_page(shop, tmp_path, 
     assert cooldowns(shop) == set(shop.addresses()[:banned])
 
 
-def test_a_later_crawl_confirms_the_ban_that_a_crawl_with_one_lease_has_left_behind(shop):
+def test_later_crawls_begin_on_a_good_exit_and_confirm_an_earlier_ban_when_they_rotate(shop):
     shop.ban_first()
+    with LeaseSession("six", max_leases=1) as session:
+        assert all(session.get(url).ok for url in pages(shop.http, 3))
+    earlier = len(shop.visits)
+    with LeaseSession("six", max_leases=1, rotate=True) as session:
 
-    def crawl_again():
-        with LeaseSession("six", max_leases=1) as session:
-            assert all(session.get(url).ok for url in pages(shop.http, 3))
-        return cooldowns(shop)
+        def crawl_on():
+            assert all(session.get(url).ok for url in pages(shop.http, 10))
+            return cooldowns(shop)
 
-    assert wait_for("the cooldown", crawl_again) == set(shop.addresses()[:1])
+        # The first trial of a bad exit comes after a minute.
+        assert wait_for("the cooldown", crawl_on, timeout=300) == set(shop.addresses()[:1])
+    assert not shop.visits[earlier].was_refused
 
 
 def test_without_pacing_a_crawler_whose_exits_are_all_banned_finds_others(shop):
