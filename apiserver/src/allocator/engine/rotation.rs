@@ -122,7 +122,8 @@ impl State {
         )
     }
 
-    /// A lease gets a bad exit on trial, or if it waits for a rate and no good exit could send at once.
+    /// The proxy to which a rotating lease moves. It gets a bad exit only to test whether that has recovered, or if its
+    /// requests wait for a rate and no good exit could send at once.
     fn choose_for_exchange(
         &mut self,
         uid: &str,

@@ -139,7 +139,7 @@ impl BadExits {
                 BadResult::Banned => BAN_MEMORY,
             };
         let (kept, end) = match self.get(key) {
-            // The refusals that prove one ban need only one write.
+            // One ban causes several refusals. The first has stored its end, so the others need no write.
             Some(old) if old.result == BadResult::Banned && end < old.forgotten_at + MEMORY => {
                 (old.result, old.forgotten_at)
             },

@@ -144,7 +144,7 @@ impl Object {
     }
 }
 
-/// In a patch, a null removes a field. A new object needs none.
+/// The manifest is also used as a merge patch, in which a null removes a field. This drops those nulls for other uses.
 fn remove_nulls(value: &mut Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, field| !field.is_null());
