@@ -26,12 +26,12 @@ pub(crate) fn price_of(text: &str) -> Option<Money> {
     text.parse().ok().filter(|price| *price > Money::default())
 }
 
+fn pool_price(pool: &ProxyPool) -> Option<Money> {
+    pool.spec.price_per_gb.as_deref().and_then(price_of)
+}
+
 pub(crate) fn has_price(pool: &ProxyPool) -> bool {
-    pool.spec
-        .price_per_gb
-        .as_deref()
-        .and_then(price_of)
-        .is_some()
+    pool_price(pool).is_some()
 }
 
 pub(crate) struct ProbeCost<'a> {
@@ -82,8 +82,7 @@ impl<'a> ProbeCost<'a> {
     }
 
     fn describe(&self) -> String {
-        let price = self.pool.spec.price_per_gb.as_deref().and_then(price_of);
-        let cost = price.map(|price| decimal_money(price.for_bytes(self.bytes)));
+        let cost = pool_price(self.pool).map(|price| decimal_money(price.for_bytes(self.bytes)));
         format!(
             "probes of pool {} use about {} a day{}",
             self.pool.name_any(),
