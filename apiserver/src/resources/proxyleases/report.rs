@@ -329,8 +329,10 @@ impl LeaseStrategy {
             let has_failure = report.spec.failure.is_some();
             let is_given_up =
                 !is_gateway && !has_fallen_back && report.spec.then == Some(AfterReport::Replace);
-            // The host of a crawl without a page may be closed. It is enough that the exit comes last.
+            // The host of a crawl without a page may be closed. It is enough that the exit comes last. Clients before
+            // 0.5.0 name no sender, and rely on not getting the same exit again at once.
             let is_searching = lease.spec.crawl.is_some()
+                && report.spec.sender.is_some()
                 && report.event == Event::Response
                 && !self.allocator.host_has_worked(&binding.lease.uid);
             if is_given_up && !has_failure && !is_searching {

@@ -306,3 +306,23 @@ async fn after_three_bad_exits_in_a_row_a_crawl_returns_to_one_that_has_worked()
     reports[1] = offer(&[]);
     assert_eq!(server.exits_after(&reports).await, [1, 2, 3, 4, 1]);
 }
+
+#[tokio::test]
+async fn only_a_crawl_that_names_its_sender_gets_a_replaced_exit_again_at_once() {
+    let server = Server::start().await;
+    server.ever_slower_exits(1);
+    server.take_exit("a", &of_crawl()).await;
+    let status = server.get("a").await.unwrap()["status"].take();
+    let released = json!({"result": "OK", "inTraffic": true, "then": "Replace"});
+    let mut present = released.clone();
+    present["binding"] = json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
+    present["sender"] = json!({"id": "me", "sequence": 1});
+    assert_eq!(server.exits_after(&[present]).await, [0]);
+
+    server.report_status("a", &released).await;
+    assert_eq!(server.delete(&CRAWLER, "a").await.0, 200);
+    let next = lease("b", &json!({"target": SITE}));
+    assert_ne!(server.create(&CRAWLER, &next).await.0, 201);
+    server.clock.advance(MINUTE);
+    assert_eq!(server.create(&CRAWLER, &next).await.0, 201);
+}
