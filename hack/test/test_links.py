@@ -21,10 +21,11 @@ def without_code_blocks(page: str) -> str:
 
 
 def anchors(page: str) -> set[str]:
-    """The anchors that GitHub gives to the headings of a page."""
+    """The anchors that GitHub gives to the headings of a page, and those that keep an old link working."""
     headings = re.findall(r"^#+ +(.*)$", without_code_blocks(page), re.MULTILINE)
     counts = Counter(re.sub(r"[^\w -]", "", heading.strip().lower()).replace(" ", "-") for heading in headings)
-    return {f"{anchor}-{number}" if number else anchor for anchor in counts for number in range(counts[anchor])}
+    kept = set(re.findall(r'<a id="([^"]+)">', without_code_blocks(page)))
+    return kept | {f"{anchor}-{number}" if number else anchor for anchor in counts for number in range(counts[anchor])}
 
 
 def leads_somewhere(link: str, page: Path) -> bool:
@@ -36,6 +37,7 @@ def leads_somewhere(link: str, page: Path) -> bool:
 def test_anchors_are_those_of_github() -> None:
     page = "# `kubectl px`: 1,000 proxies\n```bash\n# a comment\n```\n## Node.js\n## Limits\n### Limits\n"
     assert anchors(page) == {"kubectl-px-1000-proxies", "nodejs", "limits", "limits-1"}
+    assert anchors('<a id="old"></a>\n\n## New\n') == {"old", "new"}
 
 
 def test_the_links_of_all_pages_lead_somewhere() -> None:
