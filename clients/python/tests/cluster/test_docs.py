@@ -1,4 +1,4 @@
-"""Runs the code blocks of docs/crawlers.md.
+"""Runs the code blocks of docs/crawlers.md, and the example for Go.
 
 shop.example.com is replaced by TEST_TARGET, an HTTPS URL with a certificate of TEST_TARGET_CA. TEST_ACCOUNT is a folder
 like the one that a pod has, and TEST_SERVER the URL of the API server.
@@ -95,13 +95,13 @@ def run_block(language: str, text: str, folder: Path) -> str:
 
 @pytest.mark.parametrize(("heading", "language", "text"), BLOCKS, ids=[f"{block[0]}-{block[1]}" for block in BLOCKS])
 def test_a_code_block_works(heading: str, language: str, text: str, leases: Leases, tmp_path: Path) -> None:
-    if language == "go":
-        example = (GO_EXAMPLE / "main.go").read_text()
-        assert text == example[example.index("package main") :], "the page shows the example"
-        build_go_example(tmp_path, GO_EXAMPLE)
-        language, text = "bash", "./crawler"
     assert run_block(language, text, tmp_path), "each block prints something"
 
 
-def test_all_languages_are_found() -> None:
-    assert {language for _, language, _ in BLOCKS} == {"python", "go", "bash"}
+def test_go_example_works(leases: Leases, tmp_path: Path) -> None:
+    build_go_example(tmp_path, GO_EXAMPLE)
+    assert run_block("bash", "./crawler", tmp_path).splitlines() == ["net/http: 200 OK", "Colly: 200"]
+
+
+def test_the_blocks_are_found() -> None:
+    assert {language for _, language, _ in BLOCKS} == {"python"}

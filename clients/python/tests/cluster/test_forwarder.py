@@ -17,11 +17,11 @@ from crawling.system import cooldowns, objects, reserve_port, wait_for
 from crawling.web import EXITS
 from test_docs import FORWARDER_BLOCKS, prepare_command
 
-START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT, GO = FORWARDER_BLOCKS
+START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT = FORWARDER_BLOCKS
 OTHER_CLIENTS = (REPOSITORY / "docs/other-clients.md").read_text()
 UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 (OTHER_START,) = re.findall(r"^kubectl px connect .*", OTHER_CLIENTS, re.MULTILINE)
-(GO_LOOP,) = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
+GO_LOOP, GO = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 SITE = "shop.example.com"
 
 
