@@ -332,8 +332,10 @@ def each_country_gets_its_pool(blocks: Blocks) -> None:
     check_items(Path("fr.jsonl").read_text(), addresses(Gateway.networks["fr"]))
     rows = (f"{exit},8888,me,{PASSWORD},{code}\r\n" for exit, code in zip(EXITS, ["DE", "FR", "DE"], strict=True))
     (Path.home() / "proxies.csv").write_text("ip,port,username,password,country\r\n" + "".join(rows))
+    whole_list = "kubectl px pool create all --from-file ~/proxies.csv --dry-run=client >/dev/null"
+    assert 'ignores these columns: "country"' in run(ENV + whole_list)
     output = run(ENV + blocks.take("for code"))
-    assert 'ignores these columns: "country"' in output and "2 of 2 proxies" in output and "1 of 1 proxies" in output
+    assert "ignores these columns" not in output and "2 of 2 proxies" in output and "1 of 1 proxies" in output
     check_items(Path("de.jsonl").read_text(), EXITS[::2])
 
 
