@@ -214,8 +214,7 @@ async fn all_code_blocks_of_the_leasing_page_work() {
     assert_eq!(
         languages,
         [
-            "bash", "bash", "bash", "bash", "python", "rust", "bash", "bash", "bash", "python",
-            "bash"
+            "bash", "bash", "bash", "bash", "python", "rust", "bash", "bash", "bash", "bash"
         ]
     );
 

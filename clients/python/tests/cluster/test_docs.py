@@ -100,7 +100,7 @@ def test_a_code_block_works(heading: str, language: str, text: str, leases: Leas
 
 def test_go_example_works(leases: Leases, tmp_path: Path) -> None:
     build_go_example(tmp_path, GO_EXAMPLE)
-    assert run_block("bash", "./crawler", tmp_path).splitlines() == ["net/http: 200 OK", "Colly: 200"]
+    assert re.fullmatch(r"net/http: 200 .*\nColly: 200\n", run_block("bash", "./crawler", tmp_path))
 
 
 def test_the_blocks_are_found() -> None:

@@ -21,7 +21,8 @@ START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT = FORWARDER_BLOCKS
 OTHER_CLIENTS = (REPOSITORY / "docs/other-clients.md").read_text()
 UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 (OTHER_START,) = re.findall(r"^kubectl px connect .*", OTHER_CLIENTS, re.MULTILINE)
-GO_LOOP, GO = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
+(GO,) = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
+GO_LOOP = (REPOSITORY / "examples/crawlers/go/turns/main.go").read_text()
 SITE = "shop.example.com"
 
 
