@@ -23,6 +23,7 @@ GROUPS: Groups = {
     # Browsers crawl through leased proxies, and show the dashboard.
     "browsers": {
         PYTHON + "test_dashboard::(?!test_only_the_printed_url)": [CHROMIUM],
+        PYTHON + "test_five_crawls::": [CHROMIUM, npm_packages],
         PYTHON + r"\w+::\w*(browser|chromium)": [CHROMIUM],
         PYTHON + r"test_nodejs(_newest)?::.*-chromium\]": [CHROMIUM],
     },
