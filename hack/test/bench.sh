@@ -6,13 +6,13 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures known-blocks control-plane
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures comparison known-blocks control-plane
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures | known-blocks | control-plane)
+        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures | comparison | known-blocks | control-plane)
             in_python+=("$bench")
             continue
             ;;
@@ -23,7 +23,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback, failures, known-blocks and control-plane" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback, failures, comparison, known-blocks and control-plane" >&2
             exit 2
             ;;
     esac
@@ -64,8 +64,8 @@ for bench in "${in_python[@]}"; do
     elif [ "$bench" = replicas ]; then
         ./hack/proxy-servers.sh nginx
         module=(crawling.bench_replicas)
-    elif [ "$bench" = fallback ]; then
-        module=(crawling.bench_fallback)
+    elif [ "$bench" = fallback ] || [ "$bench" = comparison ]; then
+        module=("crawling.bench_$bench")
     elif [ "$bench" = known-blocks ]; then
         manuals=$PWD/target/bench/manuals
         if [ ! -d "$manuals" ]; then download_manuals "$manuals"; fi

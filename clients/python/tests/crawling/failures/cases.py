@@ -65,6 +65,7 @@ class Case:
     page_seconds: float
     software: Software
     may_be_long: bool
+    pages: int = PAGES
     #: One description for each behaviour.
     site_traits: list[str] = field(default_factory=list)
     proxy_trait: str = ""

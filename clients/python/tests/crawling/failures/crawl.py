@@ -78,13 +78,15 @@ class Crawl:
         )
 
 
-def with_round_robin(case: Case, folder: Path, time_limit: float) -> Crawl:
+def with_round_robin(case: Case, folder: Path, time_limit: float, settings: dict[str, Any] | None = None) -> Crawl:
+    """The `settings` are those of Scrapy. They can put another middleware in the place of round robin."""
     with Network(case) as network:
         proxies, crawl = network.proxy_urls, Crawl(network)
         if case.pool == "sessions":
             proxies = [proxies[0].replace("//me:", f"//me-{number}:") for number in range(SESSIONS)]
         with _logs(crawl, folder) as log:
-            _run(crawl, {"client": "round robin", "proxies": proxies}, {}, log, time_limit, lambda: None)
+            job = {"client": "round robin", "proxies": proxies, "settings": settings or {}}
+            _run(crawl, job, {}, log, time_limit, lambda: None)
     return crawl
 
 

@@ -61,6 +61,7 @@ def _crawl_with_scrapy(job: dict[str, Any]) -> None:
     settings = {"LOG_LEVEL": "INFO", "TELNETCONSOLE_ENABLED": False, "REMOTE_CONTROL_ENABLED": False}
     if "proxies" in job:
         settings["DOWNLOADER_MIDDLEWARES"] = {RoundRobin: 740}
+        settings |= {"ROTATING_PROXY_LIST": job["proxies"], **job["settings"]}
     else:
         settings["DOWNLOADER_MIDDLEWARES"] = {"crawl_leases.scrapy.LeaseMiddleware": 740}
         settings["CRAWL_LEASES_POOL"] = job["pool"]

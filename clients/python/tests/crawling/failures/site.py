@@ -13,7 +13,7 @@ from ..limits import Bucket, Limit, Window
 from ..web import _read, _write
 from . import answers
 from .answers import Answer
-from .cases import BROAD_HOSTS, PAGES, Case, Outage
+from .cases import BROAD_HOSTS, Case, Outage
 
 BLOCK_PAGE = "/sorry/index"
 KEEP_ALIVE_SECONDS, REFUSAL_SECONDS, WINDOW_SECONDS = 30, 0.05, 10
@@ -49,7 +49,7 @@ class Site:
         # Each crawl has new names, so that the server knows nothing about them.
         name = "".join(secrets.choice(string.ascii_lowercase) for _ in range(8))
         self.hosts = [f"{name}{number}.example" for number in range(BROAD_HOSTS if case.is_broad else 1)]
-        pages = range(1 if case.is_broad else PAGES)
+        pages = range(1 if case.is_broad else case.pages)
         self.urls = [f"{case.scheme}://{host}/page/{page}" for host in self.hosts for page in pages]
         dead = self._chance.sample(self.hosts, len(self.hosts) // 5)
         self._dead = {host: self._chance.choice([answers.NO_NAME, answers.NO_LISTENER]) for host in dead}

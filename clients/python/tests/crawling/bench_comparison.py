@@ -1,0 +1,71 @@
+"""The benchmark `comparison`, which prints the table of the README: python -m crawling.bench_comparison
+
+One Scrapy spider crawls each site with our middleware and with two peers. No client has settings for a certain site.
+"""
+
+import shutil
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any
+
+from .bench import RESULTS
+from .failures import answers
+from .failures.cases import Case, Outage, RateLimit, Share
+from .failures.crawl import Crawl, with_our_client, with_round_robin
+
+FOLDER = RESULTS / "comparison"
+CRAWLS_AT_ONCE, TIME_LIMIT = 4, 120
+OURS = "proxy-operator"
+#: Round robin gets the five retries that the other clients have by default, also after a 403.
+PEERS: dict[str, dict[str, Any]] = {
+    "round robin": {"RETRY_TIMES": 5, "RETRY_HTTP_CODES": [403, 429, 500, 502, 503, 504]},
+    "scrapy-rotating-proxies": {
+        "DOWNLOADER_MIDDLEWARES": {
+            "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
+            "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
+        }
+    },
+}
+#: Each peer crawls with and without AutoThrottle.
+CLIENTS = [(OURS, False), *((peer, throttles) for peer in PEERS for throttles in (False, True))]
+HEALTHY = Case(0, "scrapy", "10", "https", page_seconds=0.5, software=answers.SOFTWARE[0], may_be_long=False, pages=500)
+
+
+def _blocked(name: str) -> Case:
+    return replace(HEALTHY, banned=Share(0.3, next(page for page in answers.block_pages() if page.code == name)))
+
+
+CASES = {
+    "rate limit": replace(HEALTHY, rate_limit=RateLimit(1, 5, answers.TOO_MANY)),
+    "block pages with 200": _blocked("imperva"),
+    "block pages with 403": _blocked("cloudflare-block"),
+    "failing vendor": replace(HEALTHY, vendor_outage=Outage(answers.BAD_GATEWAY, after_pages=100, seconds=30)),
+}
+
+
+def _measure(title: str, client: str, throttles: bool) -> Crawl:
+    case, folder = CASES[title], FOLDER / title / f"{client}{', AutoThrottle' * throttles}"
+    if client == OURS:
+        return with_our_client(case, folder, TIME_LIMIT)
+    return with_round_robin(case, folder, TIME_LIMIT, PEERS[client] | {"AUTOTHROTTLE_ENABLED": throttles})
+
+
+def main() -> None:
+    shutil.rmtree(FOLDER, ignore_errors=True)
+    with ThreadPoolExecutor(CRAWLS_AT_ONCE) as threads:
+        runs = {(title, *client): threads.submit(_measure, title, *client) for title in CASES for client in CLIENTS}
+    lines = ["| trouble | client | pages lost | requests | seconds |", "|---|---|--:|--:|--:|"]
+    for (title, client, throttles), run in runs.items():
+        crawl, name = run.result(), client + ", AutoThrottle" * throttles
+        if crawl.exit_status:
+            sys.exit(f"error: the crawler has failed; see {FOLDER / title / name}")
+        figures = [f"{figure:,.0f}" for figure in (crawl.lost, crawl.requests, crawl.seconds)]
+        cells = ["", "", f"over {TIME_LIMIT}"] if crawl.was_stopped else figures
+        lines.append(f"| {' | '.join([title, name, *cells])} |")
+    print(table := "\n".join(lines))
+    (RESULTS / "comparison.md").write_text(f"{table}\n")
+
+
+if __name__ == "__main__":
+    main()
