@@ -35,6 +35,7 @@ from twisted.internet.defer import Deferred
 
 from . import _background
 from ._crawling.crawl import IDEMPOTENT, Crawl, at_least
+from ._crawling.crawl_log import CrawlLog
 from ._crawling.outcome import REFUSALS, Evidence, Outcome, Result
 from ._crawling.page import Page
 from ._leases.exit import hide_password
@@ -102,7 +103,8 @@ class LeaseMiddleware:
             pace=pace,
             known_blocks=_switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS") if has_setting else None,
         )
-        self._advice = Advice(crawler)
+        self._log = CrawlLog()
+        self._advice = Advice(crawler, self._log.settings)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
         self._rotation = self._rotation_policy()
         self._redirects = Redirects(crawler, self._reschedule, self._retry_times if pace else 0)
@@ -114,6 +116,8 @@ class LeaseMiddleware:
         self._turned_back: WeakSet[Request] = WeakSet()
         crawler.signals.connect(self._add_control_step, signal=signals.spider_opened)
         crawler.signals.connect(self.spider_closed, signal=signals.spider_closed)
+        # This comes after the stats, so that the summary is the end of the log.
+        crawler.signals.connect(self._log.end, signal=signals.engine_stopped)
 
     @classmethod
     def from_crawler(cls, crawler: Crawler) -> Self:
@@ -240,9 +244,11 @@ class LeaseMiddleware:
                 self._requests_per_lease,
                 lambda wanted: slots.requests_per_exit(wanted.target or ""),
                 self._rotation,
+                self._log.wait,
             )
             self._crawl = Crawl(
                 leases,
+                self._log,
                 lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
                 "CRAWL_LEASES_BANNED_STATUS",
                 retries=self._retry_times,
@@ -432,6 +438,7 @@ class LeaseMiddleware:
         """Returns the retry, if there is one."""
         page, outcome = download.page, evidence.outcome
         assert page is not None
+        page.in_browser = download.browser is not None
         priority = request.meta.pop(PRIORITY, request.priority)
         sign = LoginSign.of(request.method, request.headers, download.response.headers if download.response else {})
         if page.decide(download.use, evidence, control, sign):

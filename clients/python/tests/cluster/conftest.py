@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 import pytest
 from crawling import system
+from crawling.own_log import own_log  # noqa: F401
 from crawling.system import administer, objects, pools, wait_for
 from crawling.web import WORKER, Web
 

@@ -167,8 +167,9 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
     assert {result["meta"]["lease_block"] for result in run.results.values()} == {name}
     assert len((tmp_path / "results.jsonl").read_text().splitlines()) == 200
     assert all(("_IgnoredPage" in it.get("error", "")) == bool(raises) for it in run.results.values())
-    lines = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
-    assert len(lines) == 1 and f"({name}) through every exit" in lines[0], "\n".join(lines)
+    first, *others = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
+    assert f"({name}) through every exit" in first and "200 pages failed" in others[-1], first
+    assert all("The site answers every request with" in line for line in others), others
     assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400 and cooldowns(shop) == set()
     assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
 

@@ -38,7 +38,8 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     else:
         assert cooldowns(shop) == set(bans)
         # Over HTTPS, the 502 answers the CONNECT, so the page gets no response.
-        assert re.search(rf"broken proxy: (502|no response) from \S+ through {EXITS[0]}:", run.log)
+        names = [it["metadata"]["name"] for it in objects("proxyendpoints") if it["status"].get("exitIP") == EXITS[0]]
+        assert re.search(rf"broken proxy: (502|no response) from \S+ through ({'|'.join(names)}):", run.log)
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
     cached = [file.read_text() for file in tmp_path.rglob("response_body")]

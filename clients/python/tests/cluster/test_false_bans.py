@@ -57,7 +57,7 @@ def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
 
     shop.policy, urls = policy, pages(shop.http, 80)
     with Run(tmp_path, urls) as run:
-        wait_for("the warning", lambda: "is probably not the address" in run.log or cooldowns(shop))
+        wait_for("the warning", lambda: "check your headers, cookies and login" in run.log or cooldowns(shop))
         assert cooldowns(shop) == set()
         is_banned = False
     assert run.parsed == set(urls)

@@ -94,6 +94,12 @@ def test_the_log_names_a_limiting_setting_although_the_site_refuses_some_exits(s
         assert run.log.count("is limited by DOWNLOAD_DELAY = 0.2") == 1, name
 
 
+def test_the_log_ends_with_the_delay_that_limits_a_few_pages_at_a_gateway(shop, tmp_path):
+    run = crawl(tmp_path, pages(shop.http, 14), CRAWL_LEASES_POOL="rotating", DOWNLOAD_DELAY=0.3, CONCURRENT_REQUESTS=1)
+    last = run.log.splitlines()[-1]
+    assert f"Summary of {shop.host}: 14 pages" in last and "is limited by DOWNLOAD_DELAY = 0.3" in last
+
+
 @pytest.mark.parametrize(("ceiling", "delay", "lines"), [(100, 0.05, 1), (5, 0.01, 0)])
 def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path, ceiling, delay, lines):
     apply_site(shop, maxRequestsPerSecondPerExit=ceiling)

@@ -69,7 +69,8 @@ def test_three_blocked_exits_cost_no_page(simulate, caplog, block, workers):  # 
     crawl = simulate(lambda _, exit, path: read(block) if exit < 3 else 200).run(pages(200), workers)
     assert (crawl.lost, warnings(caplog)) == (set(), [])
     assert crawl.reported_paths
-    assert 1 <= caplog.text.count(f"({read(block).block})") <= 3
+    crawl.log.end()
+    assert len(caplog.messages) == 1 and f"3 of 10 banned ({read(block).block})" in caplog.text
 
 
 def test_a_block_after_an_outage_does_not_mean_that_every_exit_is_blocked(simulate, caplog):  # noqa: F811
@@ -77,7 +78,7 @@ def test_a_block_after_an_outage_does_not_mean_that_every_exit_is_blocked(simula
         return Outcome(Result.ERROR, no_tunnel=True) if 5 < crawl.now < 60 else read(AWS) if exit < 9 else 200
 
     assert simulate(site).run(pages(300)).lost == set()
-    assert not any("aws-waf" in warning for warning in warnings(caplog))
+    assert not any("(aws-waf) through every exit" in warning for warning in warnings(caplog))
 
 
 @each_block

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases._crawling import block_news, crawl, fallback, paced, page, unpaced
+from crawl_leases._crawling import block_news, crawl, crawl_log, fallback, paced, page, unpaced
 from crawl_leases._crawling.crawl import Crawl, wanted_for
 from crawl_leases._crawling.outcome import Outcome, StatusCodes
 from crawl_leases._crawling.page import Page
@@ -27,14 +27,18 @@ LATENCY = 0.1
 class Simulation:
     """Workers fetch pages as an adapter does. It is also their LeaseManager, and holds a lease on every exit."""
 
+    is_closed = False
+
     def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
         """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After, or
         an Outcome."""
-        for module in (block_news, crawl, fallback, paced, page, unpaced):
+        for module in (block_news, crawl, crawl_log, fallback, paced, page, unpaced):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
+        monkeypatch.setattr(crawl_log.CrawlLog, "_start_timer", lambda _: None)
         self.now, self._site, self._pace, self._is_gateway = 0.0, site, pace, is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
-        self._crawl = Crawl(self)
+        self.log = crawl_log.CrawlLog()
+        self._crawl = Crawl(self, self.log)
         self._members = [self._member(number) for number in range(exits)]
         self._codes = StatusCodes([403], [429], pace)
         self.requests, self.resting, self.lost, self.reported_paths = Counter(), set(), set(), []
@@ -45,7 +49,7 @@ class Simulation:
             can_pause=not self._is_gateway, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
         )
         facts = {"history": ExitHistory(), "free_at": 0, "is_busy": False, "began": None, "witnessed": False}
-        facts |= {"pace": None, "backoff": LeaseBackoff()}
+        facts |= {"pace": None, "backoff": LeaseBackoff(), "holding": SimpleNamespace()}
         return SimpleNamespace(number=number, keeper=keeper, pacer=self._pace and pacer or None, **facts)
 
     def run(self, paths, workers=16):
@@ -199,7 +203,7 @@ def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog
     crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200, pace=pace).run(pages(500))
     assert crawl.resting == set()
     assert crawl.requests.total() < 200 + (1.5 if pace else 1) * crawl.now
-    assert "cause is probably not the address" in caplog.text
+    assert "check your headers, cookies and login" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -132,6 +132,7 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self, crawl: Crawl[Navigation], use: Use, request: Navigation, url: str, *_: Any, **__: Any
     ) -> tuple[SiteResponse | Exception, Outcome]:
         page = running_tab.get().page
+        use.member.holding.warns_of_move &= not self._may_search
         # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
         while self._loading and self._route != use.route:
             await result_of(page.wait_for_timeout(POLL_MILLISECONDS))

@@ -28,6 +28,7 @@ from .._leases.rotation import Policy
 from .._leases.wanted import Wanted, session_name, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, at_least, wanted_for
+from .crawl_log import CrawlLog
 from .meter import Meter
 from .outcome import Outcome, Result, StatusCodes
 from .page import Page
@@ -295,6 +296,8 @@ class Adapter(Generic[Request, Response, Transport]):
         """Releases all leases. The next request starts anew."""
         crawl = self._crawls.pop(os.getpid(), None)
         releasing = _background.submit(crawl.leases.close()) if crawl else None
+        if crawl:
+            crawl.log.close_shared()
         while self._routes:
             await self._library.close(self._routes.popitem()[1].transport)
         if releasing and self._library.blocks:
@@ -318,8 +321,10 @@ class Adapter(Generic[Request, Response, Transport]):
         with self._lock:
             if os.getpid() not in self._crawls:
                 self._routes.clear()
+                api, log = self._client.api(), CrawlLog.open_shared()
                 self._crawls[os.getpid()] = Crawl(
-                    LeaseManager(self._client.api(), *self._limits, rotation=self._rotation),
+                    LeaseManager(api, *self._limits, rotation=self._rotation, on_wait=log.wait),
+                    log,
                     retries=self._retries,
                     patience=self._patience,
                     raise_option=None if self._raises else "raise_refused=True",

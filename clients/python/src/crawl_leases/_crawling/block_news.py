@@ -21,6 +21,15 @@ EVERY_EXIT_AFTER_PAGES = (
 )
 SOME_PAGES = f"for some pages, {EVERY_EXIT}"
 KEPT_EXIT = "through the exit that this crawl keeps. It stays there, because a pass is bound to the address"
+#: The usual advice for these blocks is to take a browser.
+BROWSER_ADVICE = {
+    "browser": "Your browser has not passed it, so ask the site for access or for an API.",
+    "either": ADVICE["exit"],
+}
+
+
+def advice_for(name: str, *, in_browser: bool) -> str:
+    return (ADVICE | BROWSER_ADVICE if in_browser else ADVICE)[BLOCKS[name].helps]
 
 
 class BlockNews:
@@ -43,22 +52,21 @@ class BlockNews:
         self._last, self._in_a_row = now, self._in_a_row + 1
         return self._in_a_row >= IN_A_ROW and now >= self._since + BLOCKED_SECONDS
 
-    def warn(self, host: str | None, name: str, situation: str, raise_option: str | None) -> None:
+    def warn(self, host: str | None, name: str, situation: str, raise_option: str | None, *, in_browser: bool) -> None:
         """Logs each warning only once. `raise_option` is the setting that would keep block pages from the program."""
         if (name, situation) in self._warnings:
             return
         self._warnings.add((name, situation))
-        block = BLOCKS[name]
+        title, advice = BLOCKS[name].title, advice_for(name, in_browser=in_browser)
         hint = f" To get PageRefused instead of the block page, set {raise_option}." if raise_option else ""
-        log.warning("%s answers with %s (%s) %s. %s%s", host, block.title, name, situation, ADVICE[block.helps], hint)
+        log.warning("%s answers with %s (%s) %s. %s%s", host, title, name, situation, advice, hint)
 
-    def note(self, host: str | None, exit: str, name: str) -> bool:
-        """Logs once a minute that this exit gets this block. Returns whether it has, so that the server is told too."""
+    def is_due(self, exit: str, name: str) -> bool:
+        """Whether to tell the server that this exit gets this block. That is so once a minute."""
         now = monotonic()
         if now < self._reported_at.get((exit, name), -math.inf) + MEMORY:
             return False
         if len(self._reported_at) > MAX_EXITS:
             self._reported_at = {key: at for key, at in self._reported_at.items() if now < at + MEMORY}
         self._reported_at[exit, name] = now
-        log.info("%s answers %s with %s (%s)", host, exit, BLOCKS[name].title, name)
         return True

@@ -19,6 +19,7 @@ from .._leases.lease_set import Use
 from .._leases.wanted import Wanted
 from ..errors import ConfigurationError
 from .block_news import BlockNews
+from .crawl_log import CrawlLog
 from .outcome import Evidence, Outcome, Result, Verdict
 from .rule.attempt import DEFAULT_RETRIES, RETRY_DEADLINE
 from .rule.host import Host
@@ -73,18 +74,7 @@ class FailedAttempt:
 
 
 @dataclass(eq=False)
-class Warnings:
-    #: When each kind of warning was last logged.
-    warned_at: dict[str, float] = field(default_factory=dict, kw_only=True)
-
-    def warn(self, message: str, *arguments: object) -> None:
-        if message not in self.warned_at or monotonic() > self.warned_at[message] + WARN_AGAIN_AFTER:
-            self.warned_at[message] = monotonic()
-            log.warning(message, *arguments)
-
-
-@dataclass(eq=False)
-class Site(Warnings):
+class Site:
     """What a crawler knows about one host."""
 
     host: Host
@@ -101,6 +91,13 @@ class Site(Warnings):
     rescued_since: dict[str | None, float] = field(default_factory=dict)
     #: When the server was last told that a fallback pool has worked.
     fallback_reported_at: float = -math.inf
+    #: When each kind of warning was last logged.
+    warned_at: dict[str, float] = field(default_factory=dict)
+
+    def warn(self, message: str, *arguments: object) -> None:
+        if message not in self.warned_at or monotonic() > self.warned_at[message] + WARN_AGAIN_AFTER:
+            self.warned_at[message] = monotonic()
+            log.warning(message, *arguments)
 
 
 class Crawl(Generic[R]):
@@ -112,6 +109,7 @@ class Crawl(Generic[R]):
     def __init__(
         self,
         leases: LeaseManager,
+        log: CrawlLog,
         on_verdict: Callable[[Verdict], None] = lambda _: None,
         banned_status_option: str = "banned_status",
         *,
@@ -122,7 +120,7 @@ class Crawl(Generic[R]):
     ) -> None:
         """`patience` is the time for which the program wants to wait for an exit that the site accepts."""
         self.retries, self.patience = retries, patience
-        self.warnings = Warnings()
+        self.log = log
         #: When each host that has never worked was first given up. The oldest comes first.
         self._dead_hosts: OrderedDict[Site, float] = OrderedDict()
         self.leases = leases

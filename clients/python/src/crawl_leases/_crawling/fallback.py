@@ -17,7 +17,7 @@ from .._leases.pace import MAX_PAUSE, Refusal
 from .._leases.retry_exits import Tried
 from .._leases.wanted import Wanted
 from .crawl import FailedAttempt, R
-from .outcome import Outcome, Result
+from .outcome import Outcome, Result, Verdict
 from .page_state import PageState
 from .rule.attempt import RETRY_DEADLINE
 from .rule.host import PROMISING_FALLBACK_ATTEMPTS
@@ -143,7 +143,8 @@ class Fallback(Generic[R]):
             self._on_end(has_come=False)
         if may_repeat and (self.pools or not self._is_last):
             return True
-        log.warning("%s has failed in pool %s, too: %s; giving up", page.url, pool, outcome.answer)
+        level = page.level_of_loss(Verdict.FAILING_HOST if page.site.host.is_open else Verdict.BAD_PAGE)
+        log.log(level, "%s has failed in pool %s, too: %s; giving up", page.url, pool, outcome.answer)
         return False
 
     @property

@@ -13,7 +13,7 @@ from .._leases.lease_manager import FEW_SITES
 from .._leases.lease_set import Use
 from .._leases.pace import Refusal
 from .block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES
-from .crawl import WARN_AFTER, FailedAttempt, R
+from .crawl import FailedAttempt, R
 from .outcome import Evidence, Outcome, Result, Verdict
 from .page_state import PageState
 from .rule.attempt import Attempt, Kind
@@ -189,20 +189,18 @@ class PacedRule(Generic[R]):
         if decision.owner is Owner.PROXY:
             # In a crawl with one thread, the page fails long before any lease does.
             is_reported = use.member.backoff.is_failing or len(page.failures) + 1 >= IN_A_ROW
-            if is_reported or outcome.is_proxy_at_fault:
-                message = "requests for %s fail at a proxy, such as %s: %s"
-                page.crawl.warnings.warn(message, page.hostname, use.exit.name, outcome.answer)
         elif outcome.block:
             is_blocked = self._warn_of_block(outcome.block, decision)
-        elif decision.owner is not Owner.PAGE:
-            self._warn_of_host(outcome)
         if decision.owner is Owner.HOST and decision.delay is None and not site.host.has_worked:
             page.crawl.count_dead_host(site)
         has_failed_often = site.host.is_open and site.host.streak.failures >= REPORTED_FAILURES
+        # A single page opens no circuit breaker. A broad crawl reports only its first dead hosts.
+        is_dead = decision.delay is None and not (site.host.has_worked or page.is_robots_txt)
+        has_failed_often |= is_dead and site.host.streak.failures > IN_A_ROW and page.crawl.dead_hosts <= IN_A_ROW
         fails = is_blocked if outcome.block else decision.owner is Owner.HOST and has_failed_often
         if fails and now >= site.reported_at + REPORT_SECONDS:
             is_reported, site.reported_at = True, now
-        failure = {"owner": decision.owner, "host": page.hostname, "answer": outcome.answer}
+        failure: dict[str, object] = {"owner": decision.owner, "host": page.hostname, "answer": outcome.answer}
         if is_blocked:
             failure |= {"owner": Owner.HOST, "block": outcome.block}
         report = {"result": "OK"} | ({"failure": failure} if is_reported and use.exit.has_full_counts else {})
@@ -225,25 +223,5 @@ class PacedRule(Generic[R]):
             situation = EVERY_EXIT_AFTER_PAGES if host.has_served_page else EVERY_EXIT
         else:
             return False
-        page.site.blocks.warn(page.hostname, name, situation, page.crawl.raise_option)
+        page.site.blocks.warn(page.hostname, name, situation, page.crawl.raise_option, in_browser=page.in_browser)
         return situation not in (KEPT_EXIT, SOME_PAGES)
-
-    def _warn_of_host(self, outcome: Outcome) -> None:
-        page, host = self._page, self._page.site.host
-        if host.is_down:
-            message = "%s is down or closed to all exits: %s. Each of its pages now gets one attempt"
-        elif host.streak.time.seconds < WARN_AFTER and not host.is_open:
-            return
-        elif not host.has_served:
-            message = "%s has served no page through this pool: %s. Its pages wait, and try it again"
-        elif host.streak.failures > 2 * IN_A_ROW:
-            if outcome.is_rate_limit and not host.is_open:
-                return
-            message = (
-                "%s fails through every exit in use, also for pages that worked before: %s. Unless a learned rate or "
-                "cooldowns follow, the cause is probably not the address, but an outage, a cookie or a login. Its "
-                "pages wait for up to five minutes"
-            )
-        else:
-            return
-        page.site.warn(message, page.hostname, outcome.answer)

@@ -16,14 +16,17 @@ from .._leases.lease_set import HANDOVER_SECONDS, Use
 from .._leases.login import LoginSign
 from .._leases.retry_exits import Tried
 from .._leases.wanted import Wanted
+from .block_news import advice_for
+from .blocks import BLOCKS
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, FailedAttempt, GoodPage, R
 from .dead_peer import watch_peer
 from .fallback import Fallback
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict, is_ban_by_redirect
-from .paced import PacedRule
+from .paced import PacedRule, kind_of
 from .page_state import PageState
 from .rule.attempt import DEFAULT_RETRIES
 from .rule.retry import Owner
+from .site_log import Failure
 from .site_record import Blackout
 from .tunnel import control_connect
 from .unpaced import UnpacedRule, needs_control
@@ -120,7 +123,7 @@ class Page(PageState[R]):
 
     def reopen(self, exit: str | None) -> None:
         """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
-        log.info("retrying %s, because it was redirected to a page that is refused", self.url)
+        log.debug("retrying %s, because it was redirected to a page that is refused", self.url)
         self.failures, self.failed_at = [], monotonic()
         self._avoided_exits |= {exit} if exit else set()
         self._was_retried, self.may_stay, self.fallback = True, False, Fallback(self, self._paced.end_fallback)
@@ -244,8 +247,10 @@ class Page(PageState[R]):
         """Reports what is proven, and gives the lease back. Returns whether to try again."""
         if self.fallback.pools:
             return self._decide_in_fallback(use, evidence)
+        is_retry = bool(self.failures)
         with self.crawl.lock:
             self._report_block(use, evidence.outcome)
+            use.member.holding.last_failure = evidence.outcome.answer if evidence.outcome.result != Result.OK else ""
             if is_ban_by_redirect(evidence, control):
                 self.site.warn(
                     'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '
@@ -268,6 +273,9 @@ class Page(PageState[R]):
                 counted, is_cleared = "OK", self._succeed(use, evidence)
             else:
                 counted, tries_again = self._fail(use, evidence, control)
+            self._count(use, evidence.outcome, is_page=True, is_retry=is_retry, is_last=not tries_again)
+            if control is not None:
+                self._count(use, control, is_page=False)
             _update_history(use, evidence, control)
             watch_peer(self.crawl.leases, use, control or evidence.outcome)
             for failure in self.failures:
@@ -293,14 +301,34 @@ class Page(PageState[R]):
             elif outcome.is_served and not evidence.redirects_to_refusal:
                 use.member.backoff.reset()
                 self.fallback.succeed()
+            self._count(use, outcome, is_page=True, is_retry=True, is_last=not tries_again)
             _update_history(use, evidence, None)
         self.crawl.leases.put_back_soon(use, counted, ends_retries=not tries_again)
         return tries_again
 
+    def _count(
+        self, use: Use, outcome: Outcome, *, is_page: bool, is_retry: bool = False, is_last: bool = False
+    ) -> None:
+        """Counts a request for the log. The refusal of a retry may be due to its page, so it marks no exit."""
+        if self.crawl.leases.is_closed:
+            return None  # A request that ends after the summary must not begin another one.
+        exit, is_page = use.exit.name if use.exit.is_fixed else None, is_page and not self.is_robots_txt
+        if outcome.result == Result.OK:
+            limit = use.pacer.turns.limit(use.host) if use.pacer else None
+            return self.crawl.log.succeed(self.hostname, use.started, exit, limit, is_page=is_page)
+        name, block = outcome.block or str(outcome.status), ""
+        if outcome.block:
+            advice = advice_for(name, in_browser=self.in_browser)
+            block = f"{BLOCKS[name].title} ({name}): {advice[0].lower()}{advice[1:]}"
+        failure = Failure(kind_of(use, outcome), use.exit.label, outcome.answer, name, block, is_page and is_last)
+        return self.crawl.log.fail(
+            self.hostname, use.started, None if is_retry or self.is_robots_txt else exit, failure
+        )
+
     def _report_block(self, use: Use, outcome: Outcome) -> None:
         """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""
         exit = use.exit
-        if outcome.block and self.site.blocks.note(self.hostname, exit.name, outcome.block) and exit.has_full_counts:
+        if outcome.block and self.site.blocks.is_due(exit.name, outcome.block) and exit.has_full_counts:
             self.crawl.leases.report_soon(use, {"result": "OK", "block": outcome.block})
 
     def _fail(self, use: Use, evidence: Evidence, control: Outcome | None) -> tuple[str | None, bool]:
@@ -340,7 +368,7 @@ class Page(PageState[R]):
         outcome, crawl, exit = evidence.outcome, self.crawl, use.exit.name
         if suspicion := self.site.unknown_blocks.add(exit, self.url, outcome.look):
             target = self.wanted.target or ""
-            log.warning("%s", suspicion.warning(exit, target, crawl.banned_status_option, crawl.dialect))
+            log.warning("%s", suspicion.warning(use.exit.label, target, crawl.banned_status_option, crawl.dialect))
         if evidence.redirects_to_refusal and use.pacer is not None:
             return False  # Only the end of the redirect shows whether the host works.
         if outcome.is_served:

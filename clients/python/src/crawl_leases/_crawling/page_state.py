@@ -15,7 +15,7 @@ log = logging.getLogger("crawl_leases")
 class PageState(Generic[R]):
     def __init__(self, crawl: Crawl[R], wanted: Wanted, url: str, retries: int) -> None:
         parts = urlsplit(url)
-        hostname, path = parts.hostname, parts.path or "/"
+        hostname, path = parts.hostname or "", parts.path or "/"
         self.crawl = crawl
         self.wanted = wanted
         #: Without a login, for messages.
@@ -52,6 +52,7 @@ class PageState(Generic[R]):
         self.lacks_control = False
         #: Whether the program gets its challenge without a retry, because the crawl keeps the exit.
         self.returns_challenge = False
+        self.in_browser = crawl.dialect == "playwright"
         #: The page of the last control request.
         self.control: GoodPage[R] | None = None
 
@@ -63,12 +64,16 @@ class PageState(Generic[R]):
         if gives_up and self.has_fallback:
             verdict, gives_up = Verdict.UNDECIDED if verdict == Verdict.BAD_PAGE else verdict, False
         self.crawl.on_verdict(verdict)
-        # The rule for failures logs its own warnings, at most once a minute.
-        is_routine = verdict is Verdict.UNDECIDED or (use.pacer is not None and verdict is not Verdict.BAD_PAGE)
-        level = logging.WARNING if gives_up else logging.DEBUG if is_routine else logging.INFO
-        if gives_up and outcome.block and (verdict is Verdict.FAILING_HOST or self.returns_challenge):
-            level = logging.INFO  # One warning names the block for all pages.
+        is_routine = verdict is Verdict.UNDECIDED or use.pacer is not None
+        level = self.level_of_loss(verdict) if gives_up else logging.DEBUG if is_routine else logging.INFO
         if outcome.status is None or outcome.no_tunnel or outcome.block:
             reason = f"{outcome.answer}; {reason}"
         response, ending = outcome.status or "no response", "; giving up" if gives_up else ""
-        log.log(level, "%s: %s from %s through %s: %s%s", verdict, response, self.url, use.exit.name, reason, ending)
+        log.log(level, "%s: %s from %s through %s: %s%s", verdict, response, self.url, use.exit.label, reason, ending)
+
+    def level_of_loss(self, verdict: Verdict) -> int:
+        """If a page fails for the same reason as all others, the line of its site speaks for them."""
+        is_common = (
+            verdict is Verdict.FAILING_HOST or self.returns_challenge or self.crawl.log.is_failing(self.hostname)
+        )
+        return logging.DEBUG if is_common else logging.WARNING

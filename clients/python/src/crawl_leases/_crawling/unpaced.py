@@ -101,7 +101,7 @@ class UnpacedRule(Generic[R]):
     def _blame(self, failure: FailedAttempt, working: Use) -> None:
         """The page has come after this failure."""
         use, outcome, record = failure.use, failure.evidence.outcome, self._page.site.record
-        reason = f"the page came through {working.exit.name}"
+        reason = f"the page came through {working.exit.label}"
         if failure.streaks is not None:
             refusals = 2 if failure.control in REFUSALS else 1
             is_proven = record.witness(failure.streaks, failure.at, refusals, monotonic())

@@ -39,6 +39,7 @@ class Exit:
     #: Host and port for a control CONNECT, and whether the server knows that the lease's target has served pages.
     probe_target: str | None = field(default=None, repr=False, compare=False)
     host_has_worked: bool = field(default=False, repr=False, compare=False)
+    proxy_name: str = field(default="", compare=False)
 
     @classmethod
     def of(cls, lease: Lease, url: str) -> "Exit":
@@ -48,8 +49,8 @@ class Exit:
         exit_ip, has_unknown_ip = status.get("exitIP"), status.get("fixedExit", False)
         pools = status.get("pool"), tuple(status.get("fallbackPools") or ())
         hints = status.get("probeTarget"), status.get("hostHasWorked", False)
-        uid = status["proxy"]["uid"]
-        return cls(url, exit_ip, uid, token, lease.name, allowed, denied, has_unknown_ip, *pools, *hints)
+        uid, name = status["proxy"]["uid"], status["proxy"].get("name", "")
+        return cls(url, exit_ip, uid, token, lease.name, allowed, denied, has_unknown_ip, *pools, *hints, name)
 
     @property
     def next_pools(self) -> tuple[str, ...]:
@@ -114,6 +115,11 @@ class Exit:
     def name(self) -> str:
         """Tells exits apart. At a gateway, each grant is another exit."""
         return self.exit_ip or f"{self.server} ({self.proxy_uid[:8]}{'' if self.is_fixed else f'/{self.token}'})"
+
+    @property
+    def label(self) -> str:
+        """Names the proxy in messages, as kubectl does."""
+        return self.proxy_name or self.name
 
 
 def hide_password(error: BaseException, exit: Exit) -> None:

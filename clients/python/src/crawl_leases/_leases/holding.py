@@ -13,6 +13,7 @@ import math
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from time import monotonic
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -30,6 +31,8 @@ from .wanted import Wanted
 
 log = logging.getLogger("crawl_leases")
 
+#: A program may take a new lease for each page of a session that has moved, so that warning waits so many seconds.
+REPEAT_WARNING_SECONDS = 300
 #: A lease is renewed after this part of its time.
 RENEW_AFTER = 1 / 3
 #: A batch takes a renewal along during this last part of its wait.
@@ -137,6 +140,8 @@ class Holding:
         self._keeps_pace = False
         #: Whether that lease belongs to a crawl, and its server can rotate it.
         self.rotates = False
+        #: Whether the next move of its session causes a warning, and what the last request has got if it has failed.
+        self.warns_of_move, self.last_failure = True, ""
         self._created: Create | None = None
         self._outbox = Outbox.of(api)
         #: The reports and deletes that a delete or a create waits for. A report comes with its sender.
@@ -291,7 +296,7 @@ class Holding:
                 following.last_result = "OK" if following.pacer.keeper.last_start > -math.inf else ""
             self._enter(following, self._keep(following))
         elif answer.outcome == "GaveWay":
-            log.debug("lease %s has left %s to another crawler", self._name, used.name)
+            log.debug("lease %s has left %s to another crawler", self._name, used.label)
             self._enter(Unheld(LeaseError("the lease has given way")))
         return answer
 
@@ -325,6 +330,7 @@ class Holding:
         bound.sender.add({"bytes": size})
         if result is None:
             return None
+        self.warns_of_move |= result == "OK"
         if result == "OK" and bound.pacer is not None:
             bound.pacer.succeed(host, started, ended)
         # If the exit pauses because of its errors, the server decides when the lease gets another one.
@@ -500,7 +506,7 @@ class Holding:
     def _adopt(self, lease: Lease, url: str) -> Bound:
         self._name, self.rotates = lease.name, lease.rotates
         if moved := lease.condition("SessionMoved"):
-            log.warning("SessionMoved: %s (%s)", moved["message"], self._wanted.target or "no site")
+            self._tell_of_move(moved["message"])
         exit = Exit.of(lease, url)
         bound = Bound(exit, Sender(exit, self._outbox.plan), monotonic() + self._wanted.ttl)
         self._keeps_pace = self._wanted.pace and lease.keeps_pace
@@ -508,6 +514,16 @@ class Holding:
             site = lease.status.get("target") or str(self._wanted.target)
             bound.pacer = Pacer(bound.sender, self, bound.exit, site, Pace.of(lease.status))
         return bound
+
+    def _tell_of_move(self, message: str) -> None:
+        """While a session searches for an exit that works, only its first move is worth a warning."""
+        cause = f". Its last request had failed: {self.last_failure}" if self.last_failure else ""
+        text = f"SessionMoved: {message} ({self._wanted.target or 'no site'}){cause}"
+        if self.warns_of_move:
+            _warn_once(text, monotonic() // REPEAT_WARNING_SECONDS)
+        else:
+            log.debug("%s", text)
+        self.warns_of_move = False
 
     # --- Bound ---------------------------------------------------------------------------------
 
@@ -641,6 +657,11 @@ class Holding:
 
     def _outage(self) -> LeaseError:
         return self._api.outage or ApiUnreachable("no response from the API server")
+
+
+@lru_cache
+def _warn_once(text: str, _period: float) -> None:
+    log.warning("%s", text)
 
 
 async def wait_for_releases(api: Api, releases: set[asyncio.Future[Any]]) -> None:

@@ -268,7 +268,7 @@ class _Lease:
             log.warning(
                 "the browser still uses %s, which its lease has left. Open a new context with proxy.playwright, or use "
                 "lease_context of crawl_leases.playwright",
-                caller.exit.name,
+                caller.exit.label,
             )
         caller.end_request(monotonic())
         self._open_turns.acquire(blocking=False)

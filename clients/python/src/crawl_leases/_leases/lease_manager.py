@@ -6,7 +6,6 @@ and return leases themselves, because each change of threads costs processor tim
 
 import asyncio
 import atexit
-import logging
 import math
 import os
 from collections import deque
@@ -28,8 +27,6 @@ from .retry_exits import Tried
 from .rotation import Policy
 from .wanted import Wanted
 
-log = logging.getLogger("crawl_leases")
-
 #: Leases without requests are released after so many seconds.
 IDLE_SECONDS = 30.0
 #: The same if another site would be faster with the slot. If it has no lease at all, it gets the slot at once.
@@ -45,8 +42,8 @@ FULL_SECONDS = 15.0
 QUEUE_AFTER = 5.0
 #: A site whose requests fail waits for up to so many seconds while other sites need a slot.
 FAILING_QUEUE_AFTER = 60.0
-#: Seconds between two messages about waiting requests.
-LOG_SECONDS = 30.0
+#: The log hears of waiting requests at this interval. Without a reason, they must have waited for the longer time.
+LOG_SECONDS, STALLED_SECONDS = 1.0, 30.0
 #: The server does not know why a crawl keeps its exit, so this is added to its explanation.
 KEPT_EXITS = (
     "Crawls take turns, but a session keeps its exit, and so does a crawl that may have logged in because it sends a "
@@ -66,6 +63,7 @@ class LeaseManager:
         requests_per_lease: int | None,
         library_limit: Callable[[Wanted], int] = lambda _: MAX_PACED,
         rotation: Policy | None = None,
+        on_wait: Callable[[str, str | None], None] = lambda _host, _reason: None,
     ) -> None:
         """Without `requests_per_lease`, the sets choose it. `library_limit` says how many requests the HTTP library
         sends through one exit at a time; more would wait there, and miss their turns."""
@@ -75,6 +73,7 @@ class LeaseManager:
         self._requests_per_lease = requests_per_lease
         self._library_limit = library_limit
         self._rotation = rotation
+        self._on_wait = on_wait
         self._sets: dict[Wanted, LeaseSet] = {}
         #: Releases and reports that the server has not confirmed yet.
         self._unsent: set[asyncio.Future[Any]] = set()
@@ -407,29 +406,33 @@ class LeaseManager:
                         del self._sets[wanted]
                 self._release_idle([])
             self._worked_at = {key: at for key, at in self._worked_at.items() if monotonic() < at + IDLE_SECONDS}
+            if monotonic() > self._logged_at + LOG_SECONDS:
+                self._logged_at = monotonic()
+                for leases in self._sets.values():
+                    self._log_wait(leases, self._logged_at)
             for leases in self._sets.values():
-                self._log_wait(leases)
                 for waiter in leases.waiters:
                     if not waiter.future.done() and waiter.gives_up() and waiter.claim():
                         waiter.future.set_result(None)
                 leases.waiters = deque(waiter for waiter in leases.waiters if not waiter.future.done())
             self.update_soon()
 
-    def _log_wait(self, leases: LeaseSet) -> None:
-        now = monotonic()
-        is_due = now > max(self._logged_at + LOG_SECONDS, leases.last_progress + EXPLAIN_AFTER)
-        takes_turns = leases.has_given_way and now < leases.last_progress + LOG_SECONDS
-        if not is_due or takes_turns or leases.is_held_back or not leases.is_blocked:
-            return
-        obstacle = self.obstacle(leases.wanted)
-        if obstacle is None and now < leases.last_progress + 3 * EXPLAIN_AFTER:
-            return
-        self._logged_at = now
-        reason = f"the lease API is not available: {obstacle}" if self.api.outage else obstacle
-        count, target = len(leases.waiters), leases.wanted.target
-        log.warning(
-            "waiting for a proxy for %s (requests: %d): %s", target, count, reason or "no lease was granted yet"
-        )
+    def _log_wait(self, leases: LeaseSet, now: float) -> None:
+        (host, started), reason = leases.last_start, self._explain_wait(leases, now - leases.last_progress)
+        if leases.waiters:
+            host, started = leases.waiters[0].host, leases.last_progress
+        is_busy = leases.waiters or any(member.requests for member in leases.members)
+        if reason or (is_busy and now > started + STALLED_SECONDS):
+            self._on_wait(host or str(leases.wanted.target).strip("[]"), reason)
+
+    def _explain_wait(self, leases: LeaseSet, seconds: float) -> str | None:
+        """Returns why requests get no proxy. A wait for the pace has no such reason."""
+        takes_turns = leases.has_given_way and seconds < STALLED_SECONDS
+        if seconds <= EXPLAIN_AFTER or takes_turns or leases.is_held_back or not leases.is_blocked:
+            return None
+        if (obstacle := self.obstacle(leases.wanted)) is None:
+            return "no lease was granted yet" if seconds >= 3 * EXPLAIN_AFTER else None
+        return f"the lease API is not available: {obstacle}" if self.api.outage else str(obstacle)
 
 
 @atexit.register

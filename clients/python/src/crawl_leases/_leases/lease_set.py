@@ -152,6 +152,8 @@ class LeaseSet:
         self.waiters: deque[Waiter] = deque()
         #: When a request last got a lease, or none waited.
         self.last_progress = monotonic()
+        #: The host of the last request that got a lease, and when that was.
+        self.last_start: tuple[str | None, float] = None, self.last_progress
         self._last_demand = monotonic()
         #: Why there are no more leases.
         self.denial: LeaseError | None = None
@@ -406,7 +408,7 @@ class LeaseSet:
         member.requests += 1
         member.history.requests += 1
         self._fewest_idle = min(self._fewest_idle, sum(not other.requests for other in free))
-        self.last_progress = now
+        self.last_progress, self.last_start = now, (host, now)
         if member.pacer is not None:
             member.pacer.turns.start(host, now)
         return Use(self, member, member.exit, member.history, member.pacer, now, host, overlaps)

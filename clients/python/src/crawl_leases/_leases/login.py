@@ -87,7 +87,7 @@ class Login:
     def give_up(self) -> None:
         """The crawl keeps the exit of its next good page instead."""
         if self._own is not None and self.sign is not LoginSign.NONE:
-            name = self._own[1].name
+            name = self._own[1].label
             log.warning(
                 "this crawl leaves %s, which keeps failing. If it has logged in, it may have to log in again", name
             )

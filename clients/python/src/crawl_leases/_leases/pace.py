@@ -7,7 +7,7 @@ that this client and the one in Rust must pass.
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 #: No pause lasts longer than so many seconds. If a site asks for more, only a cooldown can follow.
 MAX_PAUSE = 120
@@ -94,6 +94,15 @@ class Pace:
     def is_share_of_total(self) -> bool:
         """Whether the limit is one for all exits together, so that more exits do not help."""
         return self.limited_by in ("Ceiling", "SiteTotal")
+
+
+class Limit(NamedTuple):
+    """What the log says about a pace."""
+
+    by: str
+    rate: float
+    #: Whether requests have recently waited for it.
+    holds_back: bool
 
 
 class Gate:
@@ -188,6 +197,10 @@ class Timekeeper:
         self._held_back = True
         if self._reported_held_back is False and self.pace is not None:
             self.report_soon(now)
+
+    @property
+    def has_held_back(self) -> bool:
+        return self._held_back or bool(self._reported_held_back)
 
     def adopt(self, pace: Pace | None, now: float) -> None:
         """Keeps this pace from now on. None means that the site has no limit."""

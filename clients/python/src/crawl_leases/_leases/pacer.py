@@ -127,7 +127,7 @@ class Pacer:
         keeper, now = self.turns.of(host), monotonic()
         if keeper.refuse(refusal if refusal.status in HTTP_STATUS else replace(refusal, status=None), now):
             site, seconds = host or self._site_name, keeper.paused_until - now
-            log.info("%s refuses requests, so %s pauses for %.0f s", site, self._exit.name, seconds)
+            log.debug("%s refuses requests, so %s pauses for %.0f s", site, self._exit.label, seconds)
             self._changed.set()
         self._plan_report()
 
@@ -250,7 +250,7 @@ class Pacer:
             self._handle_failure(status)
             return
         if status.get("restUntil") and (refusal := self._reported):
-            log.info("%s goes on refusing %s, so this exit is in cooldown", self._site_name, self._exit.name)
+            log.debug("%s goes on refusing %s, so this exit is in cooldown", self._site_name, self._exit.label)
             refusal.on_cooldown()
         if self._has_stopped or status.get("rotation", {}).get("outcome", "Kept") != "Kept":
             return

@@ -181,8 +181,8 @@ class Rotation:
         if answer.outcome != "Kept" and not (is_dry_run or self._spreads or self._has_warned):
             self._has_warned = True
             log.warning(
-                "this crawl changes its only exit, because others wait for it or its proxy is surplus. If it has "
-                "logged in, give it a session (in Scrapy, lease_account)"
+                "this crawl moves to another exit, because crawls share the pool or a proxy is being removed. No page "
+                "is lost. If the site ties a login to the address, give the crawl a session (in Scrapy, lease_account)"
             )
 
 

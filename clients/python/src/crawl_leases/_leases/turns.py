@@ -4,7 +4,7 @@ import math
 import re
 from typing import Any
 
-from .pace import IDLE_GAP, Gate, Pace, Refusal, Timekeeper
+from .pace import IDLE_GAP, Gate, Limit, Pace, Refusal, Timekeeper
 
 #: So many hosts have a timekeeper of their own. Further ones share that of UNNAMED_HOSTS.
 MAX_HOSTS = 16
@@ -61,6 +61,12 @@ class Turns:
     def succeed(self, host: str | None, started: float, now: float) -> None:
         for keeper in {self.own, self.of(host)}:
             keeper.succeed(started, now)
+
+    def limit(self, host: str | None) -> Limit | None:
+        """Returns the lowest limit for requests to this host."""
+        paces = [keeper.pace for keeper in self.binding(host)] if self.own.pace else ()
+        limits = [(pace.rate, pace.limited_by) for pace in paces if pace and pace.rate and pace.limited_by]
+        return Limit(min(limits)[1], min(limits)[0], self.of(host).has_held_back) if limits else None
 
     def slowest_pace(self, now: float) -> Pace | None:
         """Among those of the lease and of the hosts that it sends to."""

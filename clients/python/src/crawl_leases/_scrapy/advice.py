@@ -1,28 +1,31 @@
-"""Tells the user, once, that a crawl is slower than it could be, or faster than a site has asked for."""
+"""Finds out whether a crawl is slower than it could be, or faster than a site has asked for."""
 
 import logging
 import math
 from collections import Counter
+from time import monotonic, time
 from typing import Any
 
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 
+from .._crawling.crawl_log import FEW_LINES
 from .._leases.lease_set import Use
 from .slots import SLOT
 
 log = logging.getLogger("crawl_leases")
 
-#: A setting is named when it has held back so many requests.
-HELD_BACK_REQUESTS = 30
+#: A setting is named when it has held back so many requests. The next count begins after so many seconds.
+HELD_BACK_REQUESTS, RECOUNT_SECONDS = 10, 5.0
 
 
 class Advice:
-    def __init__(self, crawler: Crawler) -> None:
-        self._crawler = crawler
-        self._held_back: Counter[str] = Counter()
-        self._has_named_limit = False
+    def __init__(self, crawler: Crawler, limits: dict[str | None, str]) -> None:
+        """`limits` gets the setting that holds back each of the first hosts, and under None that of all others."""
+        self._crawler, self._limits = crawler, limits
+        #: When each count may begin, and what has held requests back since then.
+        self._counts: dict[str | None, tuple[float, Counter[str]]] = {}
         #: The Crawl-delay of each host that has had no request since its robots.txt.
         self._delays: dict[str | None, float] = {}
         if robots_parsed := getattr(signals, "robots_parsed", None):
@@ -38,16 +41,21 @@ class Advice:
                 "apply to each exit. To obey it, set maxRequestsPerSecond to %.3g in the ProxySite of this site",
                 *(host, delay, 1 / delay),
             )
-        if not self._has_named_limit and use.member.works and (limit := self._limit(request, use)):
-            self._held_back[limit] += 1
-            if self._held_back[limit] == HELD_BACK_REQUESTS:
-                self._has_named_limit = True
-                log.info("The crawl of %s is limited by %s", host, limit)
+        key = host if host in self._counts or len(self._counts) < FEW_LINES else None
+        begins, counts = self._counts.get(key) or self._counts.setdefault(key, (-math.inf, Counter()))
+        if monotonic() < begins or (slot := self._crawler.engine.downloader.slots.get(request.meta[SLOT])) is None:
+            return
+        # Without a rate, nothing can have taken the place of a setting. The last requests of a crawl just do not wait.
+        if (limit := self._limit(request, use, slot) or "") or use.member.rate < math.inf:
+            counts[limit] += 1
+            if counts[limit] == HELD_BACK_REQUESTS:
+                self._limits[key], self._counts[key] = limit, (monotonic() + RECOUNT_SECONDS, Counter())
 
-    def _limit(self, request: Request, use: Use) -> str | None:
+    def _limit(self, request: Request, use: Use, slot: Any) -> str | None:
         downloader, settings = self._crawler.engine.downloader, self._crawler.settings
-        slot = downloader.slots.get(request.meta[SLOT])
-        if slot is None or not (use.leases.waiters or downloader.needs_backout()):
+        # Older versions of Scrapy take the time of day.
+        is_delayed = slot.delay and any(0 <= now - slot.lastseen < slot.delay for now in (monotonic(), time()))
+        if not (is_delayed or (use.member.works and (use.leases.waiters or downloader.needs_backout()))):
             return None
         names = []
         if slot.delay:

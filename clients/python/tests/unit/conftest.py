@@ -1,0 +1,3 @@
+"""Fixtures for all unit tests."""
+
+from crawling.own_log import own_log  # noqa: F401

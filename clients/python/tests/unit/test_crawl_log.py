@@ -1,0 +1,75 @@
+"""The lines about a crawl: the cases that the npm package passes too, and who gets to see them."""
+
+import json
+import logging
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from test_blocked_exits import warnings
+from test_verdicts import pages, simulate  # noqa: F401
+
+from crawl_leases._crawling import crawl_log
+from crawl_leases._crawling.crawl_log import CrawlLog
+from crawl_leases._crawling.outcome import Outcome, Result
+from crawl_leases._crawling.rule.attempt import Kind
+from crawl_leases._crawling.site_log import Failure
+from crawl_leases._leases.pace import Limit
+
+CASES = json.loads((Path(__file__).parents[4] / "testing/log-cases.json").read_text())["cases"]
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
+def test_the_shared_cases(case, monkeypatch, caplog):
+    caplog.set_level(logging.INFO)
+    log, now = CrawlLog(), 0.0
+    monkeypatch.setattr(crawl_log, "monotonic", lambda: now)
+    monkeypatch.setattr(CrawlLog, "_start_timer", lambda _: None)
+    for step in case["steps"]:
+        if "call" in step:
+            log.end() if step["call"] == "end" else log.end_minute()
+        for number in range(step.get("count", 0)):
+            started, now = now, now + step["every"]
+            host, exits = step.get("host", "").format(n=number), step.get("exits", [None])
+            exit = exits[number % len(exits)]
+            if "wait" in step:
+                log.wait(host, step["wait"])
+            elif fields := dict(step.get("failure", {})):
+                kind, is_lost = Kind(fields.pop("kind")), fields.pop("isLost", False)
+                log.fail(host, started, exit, Failure(kind, is_lost=is_lost, **fields))
+            elif host:
+                limit = Limit(*step["limit"].values()) if "limit" in step else None
+                log.succeed(host, started, exit, limit, is_page=True)
+    assert [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records] == case["lines"]
+
+
+@pytest.mark.parametrize("pace", [True, False])
+def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog, pace):  # noqa: F811
+    crawl = simulate(lambda *_: Outcome(Result.ERROR, no_tunnel=pace), pace=pace).run(pages(200))
+    assert len(crawl.lost) == 200 and len(warnings(caplog)) <= 2 and "whether it is up" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("setup", "adapters", "count", "lines"),
+    [
+        ("", 1, 10, ["Summary of shop: 10 pages"]),
+        ("", 1, 9, []),
+        ("", 30, 1, ["Summary of shop: 30 pages"]),
+        ("CrawlLog.open_shared()", 2, 10, ["Summary of shop: 20 pages"]),
+        ("logging.basicConfig(level='INFO')", 1, 1, ["INFO:crawl_leases:Summary of shop: 1 page"]),
+        ("logging.getLogger('crawl_leases').setLevel('WARNING')", 1, 10, []),
+    ],
+)
+def test_a_program_gets_one_summary_unless_it_is_small_or_wants_none(setup, adapters, count, lines):
+    program = f"""import logging, time
+from crawl_leases._crawling.crawl_log import CrawlLog
+{setup}
+for _ in range({adapters}):
+    log = CrawlLog.open_shared()
+    for _ in range({count}):
+        log.succeed("shop", time.monotonic(), None, None, is_page=True)
+    log.close_shared()"""
+    folder = Path(crawl_log.__file__).parents[2]
+    errors = subprocess.check_output([sys.executable, "-c", program], cwd=folder, stderr=subprocess.STDOUT, text=True)
+    assert [line.partition(" in ")[0] for line in errors.splitlines()] == lines
