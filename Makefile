@@ -124,6 +124,10 @@ reference: ## Generate the reference of fields and flags in docs/reference
 	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --workspace --bins
 	@$(STEP) "Write the reference" ./hack/generate/reference.py $(or $(CARGO_TARGET_DIR),target)/debug
 
+.PHONY: docs
+docs: ## Build the manual's web site into target/docs/site, and check its links (SOURCE_URL=https://github.com/OWNER/NAME/blob/main)
+	@./hack/docs/build.py
+
 .PHONY: image
 image: ## Build the image into target/image, without a container engine (IMAGE=name:tag)
 	@$(STEP) "Build the image" ./hack/release/image.sh

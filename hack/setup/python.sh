@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 requirements=$(cat requirements.txt)
-[ "$#" -eq 0 ] || requirements=$(IFS='|' && grep -E "^($*)==" requirements.txt)
+[ "$#" -eq 0 ] || requirements=$(IFS='|' && grep -hE "^($*)==" requirements.txt requirements-docs.txt)
 key=$( (echo "$requirements" && python3 --version) | sha256sum | cut -c1-12)
 cache=${PROXY_OPERATOR_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/proxy-operator}
 environment=$cache/python-$key

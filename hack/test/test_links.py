@@ -78,6 +78,7 @@ def test_the_paths_in_all_pages_exist() -> None:
 
 
 def test_the_readme_leads_to_every_page() -> None:
-    readme = (REPOSITORY / "README.md").read_text()
+    """Its table of pages is the navigation of the web site. turns.md only keeps a released link working."""
+    readme = (REPOSITORY / "README.md").read_text().partition("\n## Documentation\n")[2]
     pages = (str(page.relative_to(REPOSITORY)) for page in REPOSITORY.glob("docs/**/*.md"))
-    assert [page for page in pages if f"({page})" not in readme] == []
+    assert [page for page in pages if f"({page})" not in readme] == ["docs/turns.md"]

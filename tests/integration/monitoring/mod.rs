@@ -68,26 +68,3 @@ fn each_alert_links_to_its_section_of_the_manual() {
     }
     assert_eq!(headings.collect::<BTreeSet<_>>(), names);
 }
-
-#[test]
-fn the_links_of_the_manual_lead_to_headings() {
-    let manual = read(MANUAL);
-    let links = manual.split("](").skip(1);
-    let links = links.filter_map(|rest| rest.split(')').next()?.split_once('#'));
-    for (page, anchor) in links {
-        let page = if page.is_empty() {
-            "operations.md"
-        } else {
-            page
-        };
-        let text = read(&format!("docs/{page}"));
-        let mut headings = text.lines().filter(|line| line.starts_with('#'));
-        // As GitHub derives anchors.
-        let has_anchor = |heading: &str| {
-            let mut title = heading.trim_start_matches('#').trim().replace(' ', "-");
-            title.retain(|c| c.is_alphanumeric() || c == '-');
-            title.to_lowercase() == anchor
-        };
-        assert!(headings.any(has_anchor), "{page}#{anchor}");
-    }
-}

@@ -1,0 +1,95 @@
+#!/usr/bin/env python3
+"""Builds the manual's web site into target/docs/site, and fails if a link or an anchor is broken.
+
+The pages are written for GitHub, so Zensical gets adapted copies of them. Links to the other files of the repository
+begin with SOURCE_URL, such as https://github.com/OWNER/NAME/blob/main. Without it, they lead into this checkout.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+REPOSITORY = HERE.parents[1]
+BUILD = REPOSITORY / "target/docs"
+SOURCE_URL = (os.environ.get("SOURCE_URL") or REPOSITORY.as_uri()).rstrip("/")
+#: It stands for SOURCE_URL until the site is built, because Zensical takes a `file:` URL for one of its own pages.
+SOURCE_PLACEHOLDER = "https://source.invalid"
+README = REPOSITORY / "README.md"
+FILES = {README, REPOSITORY / "CONTRIBUTING.md", *filter(Path.is_file, REPOSITORY.glob("docs/**/*"))}
+#: The target of a link, with its anchor. Code in backticks also matches, so that nothing in it is taken for a link.
+LINK = re.compile(r"`[^`]*`|(?<=\]\()([^):# ]+)(#[^) ]*)?(?=\))")
+
+
+def point_to_repository(link: re.Match[str], page: Path) -> str:
+    if not link[1] or (file := (page.parent / link[1]).resolve()) in FILES:
+        return link[0]
+    if not file.exists():
+        sys.exit(f"error: {page.relative_to(REPOSITORY)} links to {link[1]}, which does not exist")
+    return f"{SOURCE_PLACEHOLDER}/{file.relative_to(REPOSITORY)}{link[2] or ''}"
+
+
+def adapt(page: Path) -> str:
+    """Unlike GitHub, Zensical needs four spaces for the blocks of a list item, and a mark for Markdown inside HTML."""
+    lines, fence_indent = [], None
+    for line in page.read_text().splitlines():
+        spaces = len(line) - len(line.lstrip(" "))
+        indent = spaces if fence_indent is None else fence_indent
+        if line.lstrip().startswith("```"):
+            fence_indent = spaces if fence_indent is None else None
+        elif fence_indent is None:
+            line = LINK.sub(lambda link: point_to_repository(link, page), line)
+            line = line.replace("<details>", "<details markdown>")
+            # In a table, only GitHub needs a backslash before a | in code.
+            line = re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), line) if line.startswith("|") else line
+        lines.append(" " * (4 - indent if indent in (2, 3) else 0) + line)
+    return "\n".join(lines) + "\n"
+
+
+def navigation() -> list[dict[str, object]]:
+    """Each row of the README's table of pages becomes a section."""
+    table = README.read_text().partition("\n## Documentation\n")[2]
+    sections: list[dict[str, object]] = [{"Overview": README.name}]
+    for title, cell in re.findall(r"^\| (.+?) \| (\[.+) \|$", table, re.MULTILINE):
+        pages = [path for path, _ in LINK.findall(cell) if REPOSITORY / path in FILES]
+        sections.append({title.capitalize(): pages})
+    return sections
+
+
+def write_search_script(site: Path) -> None:
+    """A page that is opened as a file may not load a worker, so this script brings the search's code along."""
+    (worker,) = site.glob("assets/javascripts/workers/search.*.js")
+    (site / "iframe-worker.js").write_text(
+        f"const searchCode = new Blob([{json.dumps(worker.read_text())}]);\n"
+        "if (location.protocol === 'file:') {\n"
+        "  window.Worker = class extends Worker { constructor() { super(URL.createObjectURL(searchCode)); } };\n"
+        "}\n"
+    )
+
+
+def main() -> None:
+    shutil.rmtree(BUILD, ignore_errors=True)
+    for file in sorted(FILES):
+        copy = BUILD / "pages" / file.relative_to(REPOSITORY)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.write_bytes(adapt(file).encode() if file.suffix == ".md" else file.read_bytes())
+    (BUILD / "mkdocs.yml").write_text(f"{(HERE / 'mkdocs.yml').read_text()}nav: {json.dumps(navigation())}\n")
+    install = [str(REPOSITORY / "hack/setup/python.sh"), "markdown", "pymdown-extensions", "zensical"]
+    tools = Path(subprocess.check_output(install, text=True).strip())
+    build = subprocess.run([tools / "zensical", "build", "--strict"], cwd=BUILD, stderr=subprocess.PIPE, text=True)
+    # Zensical colours each letter of its warnings, even in a log, and ends them with a traceback.
+    print(re.sub(r"(?s)\x1b\[[\d;]*m|Traceback.*--strict flag is set\n", "", build.stderr), end="", file=sys.stderr)
+    if build.returncode:
+        sys.exit("error: the site was not built; mend the links that are named above")
+    for page in BUILD.glob("site/**/*.html"):
+        page.write_text(page.read_text().replace(SOURCE_PLACEHOLDER, SOURCE_URL))
+    write_search_script(BUILD / "site")
+    print(f"Open {(BUILD / 'site/index.html').as_uri()}")
+
+
+if __name__ == "__main__":
+    main()
