@@ -47,6 +47,7 @@ def wait_for(what: str, ask: Callable[[], T | None]) -> T:
 
 def code_blocks(language: str) -> list[str]:
     text = "".join((REPOSITORY / page).read_text() for page in PAGES)
+    text = re.sub(r"<!-- The tests do not run this block.*?^```$", "", text, flags=re.MULTILINE | re.DOTALL)
     blocks = re.findall(r"^```(\w*)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     require({kind for kind, _ in blocks} == {"bash", "text"}, f"write the blocks of {PAGES} as ```bash or ```text")
     return [body for kind, body in blocks if kind == language]
