@@ -55,6 +55,8 @@ struct Sites {
     /// By registrable domain.
     busiest: HashMap<Arc<str>, RequestTotals>,
     others: RequestTotals,
+    /// The status of the last refusal, for the sites in `busiest`.
+    statuses: HashMap<Arc<str>, u16>,
 }
 
 impl ProxyTraffic {
@@ -76,6 +78,16 @@ impl ProxyTraffic {
         let before = proxy.busiest.len();
         proxy.add(target, requests, present.sites < MAX_SITES_IN_TOTAL);
         present.sites += proxy.busiest.len() - before;
+    }
+
+    pub(crate) fn add_refusal_status(&self, proxy_uid: &Arc<str>, site: &str, status: u16) {
+        let site = site.into();
+        self.add(proxy_uid, &site, RequestTotals::default());
+        let mut periods = self.periods.lock();
+        let proxy = periods[1].proxies.get_mut(proxy_uid);
+        if let Some(proxy) = proxy.filter(|it| it.busiest.contains_key(&site)) {
+            proxy.statuses.insert(site, status);
+        }
     }
 
     /// Remembers the block page that a lease of `namespace` has got. `host` may be [`ALL_TARGETS`].
@@ -210,6 +222,7 @@ impl Sites {
                 && let Some(requests) = self.busiest.remove(&least_busy)
             {
                 self.others.add(requests);
+                self.statuses.remove(&least_busy);
             }
         }
         self.busiest.insert(Arc::clone(target), requests);
@@ -231,15 +244,16 @@ fn sum(periods: &[&Sites]) -> ReportedTraffic {
     for (_, requests) in sites.split_off(MAX_SITES.min(sites.len())) {
         others.add(requests);
     }
+    let status = |site: &str| periods.iter().rev().find_map(|it| it.statuses.get(site));
     let sites = sites.into_iter().map(|(target, requests)| SiteMetrics {
         target: Some(target.to_string()),
         requests,
         block: None,
+        refusal_status: status(target).map(|it| i32::from(*it)),
     });
     let others = (others != RequestTotals::default()).then_some(SiteMetrics {
-        target: None,
         requests: others,
-        block: None,
+        ..SiteMetrics::default()
     });
     let mut sites: Vec<_> = sites.chain(others).collect();
     for site in &mut sites {
@@ -267,7 +281,7 @@ mod tests {
         SiteMetrics {
             target: target.map(Into::into),
             requests: ok(requests),
-            block: None,
+            ..SiteMetrics::default()
         }
     }
 

@@ -29,10 +29,10 @@ pub use self::handle::shared_state::{Notifiers, PendingWritesTimeout};
 pub use self::handle::{controller_api, cooldown_api, session_api};
 pub use self::index::denied_leases;
 pub(crate) use self::limits::bad_exits::BadResult;
-pub(crate) use self::limits::ban_record;
 pub use self::limits::{
     ban_history, closed_pools, cooldowns, host_records, quotas, sessions, sites,
 };
+pub(crate) use self::limits::{ban_record, recent_requests};
 pub(crate) use self::model::denial::Exclusion;
 pub use self::model::denial::{Denial, Verdict};
 pub use self::model::{

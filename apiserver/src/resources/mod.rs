@@ -81,8 +81,8 @@ impl ComputedResources {
                 traffic: Arc::clone(&leases.traffic),
             })?,
             reviews: proxyleases::reviews(leases)?,
-            proxy_usages: usages::resource(&leases.usage)?,
-            pool_usages: usages::resource(&leases.usage)?,
+            proxy_usages: usages::resource(leases)?,
+            pool_usages: usages::resource(leases)?,
         })
     }
 }

@@ -1,4 +1,5 @@
 //! The resources `proxyusages` and `poolusages`: the daily sums, in the namespace of the leases and in that of the pools.
+//! Today's `ProxyUsage` also shows what the crawlers are doing now.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,12 +9,17 @@ use aggregated_api::registry::{
     ComputedResource, InvalidResource, Object, ReadStrategy, RequestCtx,
 };
 use async_trait::async_trait;
-use crawl_api::usage::{PoolUsage, ProxyUsage, UsageStatus};
+use crawl_api::usage::{PoolUsage, ProxyUsage, UsageStatus, day_of};
+use jiff::civil::Date;
 
+use super::proxyleases::LeaseStrategy;
+use super::proxysites::fields::reported_failure;
 use crate::allocator::pool_info::PoolKey;
-use crate::usage::Usage;
 
 pub(super) trait UsageKind: Object + Default {
+    /// The owner of a pool may not read what the crawlers of other namespaces have reported about their failures.
+    const HAS_ACTIVITY: bool;
+
     /// Chooses the namespace in which a row can be read.
     fn shown_in<'a>(lease_namespace: &'a str, pool_namespace: &'a str) -> &'a str;
 
@@ -21,6 +27,8 @@ pub(super) trait UsageKind: Object + Default {
 }
 
 impl UsageKind for ProxyUsage {
+    const HAS_ACTIVITY: bool = true;
+
     fn shown_in<'a>(lease_namespace: &'a str, _: &'a str) -> &'a str {
         lease_namespace
     }
@@ -31,6 +39,8 @@ impl UsageKind for ProxyUsage {
 }
 
 impl UsageKind for PoolUsage {
+    const HAS_ACTIVITY: bool = false;
+
     fn shown_in<'a>(_: &'a str, pool_namespace: &'a str) -> &'a str {
         pool_namespace
     }
@@ -40,26 +50,54 @@ impl UsageKind for PoolUsage {
     }
 }
 
-struct UsageStrategy(Arc<Usage>);
+struct UsageStrategy(Arc<LeaseStrategy>);
 
 pub(super) fn resource<K: UsageKind>(
-    usage: &Arc<Usage>,
+    leases: &Arc<LeaseStrategy>,
 ) -> Result<ComputedResource<K>, InvalidResource> {
-    Ok(ComputedResource::new()?.read(Arc::new(UsageStrategy(Arc::clone(usage)))))
+    Ok(ComputedResource::new()?.read(Arc::new(UsageStrategy(Arc::clone(leases)))))
 }
 
 #[async_trait]
 impl<K: UsageKind> ReadStrategy<K> for UsageStrategy {
     async fn get(&self, ctx: &RequestCtx, name: &str) -> Result<Option<K>, ApiError> {
-        let all: Vec<K> = self.list(ctx).await?;
-        Ok(all
-            .into_iter()
-            .find(|day| day.meta().name.as_deref() == Some(name)))
+        let mut named: Vec<K> = self.list_named(ctx, name).await?;
+        Ok(named.pop())
     }
 
     async fn list(&self, ctx: &RequestCtx) -> Result<Vec<K>, ApiError> {
-        let mut days = BTreeMap::<_, UsageStatus>::new();
-        for ((day, namespace), sums) in self.0.days() {
+        Ok(objects(self.sums::<K>(ctx, None)))
+    }
+
+    /// A crawl that has got nothing yet needs an object too. That is no day with usage, so a plain list does not have it.
+    async fn list_named(&self, ctx: &RequestCtx, name: &str) -> Result<Vec<K>, ApiError> {
+        let (mut days, today) = (self.sums::<K>(ctx, Some(name)), day_of(ctx.now));
+        if K::HAS_ACTIVITY && name == today.to_string() {
+            for status in days.values_mut() {
+                status.activity = Some(Vec::new());
+            }
+            for (namespace, mut site, failures) in self.0.allocator.activity(&ctx.namespace) {
+                [site.proxy_failure, site.host_failure] =
+                    failures.map(|it| it.map(|it| reported_failure(&it, &*ctx.clock)));
+                let status = days.entry((namespace.to_string(), today)).or_default();
+                status.activity.get_or_insert_default().push(site);
+            }
+        }
+        Ok(objects(days))
+    }
+}
+
+/// By namespace and day.
+type Days = BTreeMap<(String, Date), UsageStatus>;
+
+impl UsageStrategy {
+    /// The sums of the day with this name, or of all days.
+    fn sums<K: UsageKind>(&self, ctx: &RequestCtx, name: Option<&str>) -> Days {
+        let mut days = Days::new();
+        for ((day, namespace), sums) in self.0.usage.days() {
+            if name.is_some_and(|name| name != day.to_string()) {
+                continue;
+            }
             let is_wanted = |pool: &PoolKey| {
                 ctx.namespace.is_empty()
                     || ctx.namespace == K::shown_in(&namespace, &pool.namespace)
@@ -71,13 +109,17 @@ impl<K: UsageKind> ReadStrategy<K> for UsageStrategy {
                 status.rows.push(row);
             }
         }
-        let objects = days.into_iter().map(|((namespace, day), status)| {
-            let mut object = K::default();
-            object.meta_mut().namespace = Some(namespace);
-            object.meta_mut().name = Some(day.to_string());
-            object.fill(day.to_string(), status);
-            object
-        });
-        Ok(objects.collect())
+        days
     }
+}
+
+fn objects<K: UsageKind>(days: Days) -> Vec<K> {
+    let objects = days.into_iter().map(|((namespace, day), status)| {
+        let mut object = K::default();
+        object.meta_mut().namespace = Some(namespace);
+        object.meta_mut().name = Some(day.to_string());
+        object.fill(day.to_string(), status);
+        object
+    });
+    objects.collect()
 }

@@ -117,4 +117,7 @@ pub struct ReviewedProxy {
     /// When the reason ends, if known and if no lease is renewed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Time>,
+    /// If true, the reason `InCooldown` only stands for the ten seconds after a lease has asked for another exit.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub just_replaced: bool,
 }

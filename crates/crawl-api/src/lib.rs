@@ -14,6 +14,7 @@
     reason = "each printcolumn of kube has the same keys"
 )]
 
+pub mod activity;
 pub mod admin_api;
 pub mod autoscale;
 pub mod ban_replacement;

@@ -101,6 +101,9 @@ pub struct SiteMetrics {
     /// The name of the last block page that was reported, such as `aws-waf`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<String>,
+    /// The status code of the last refusal that was reported with one, such as 403.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal_status: Option<i32>,
 }
 
 /// Numbers of requests by result, and their bytes.

@@ -13,6 +13,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::activity::SiteActivity;
+
 /// For how many days the sums are kept, including today.
 pub const KEPT_DAYS: u8 = 35;
 
@@ -92,6 +94,10 @@ pub struct UsageStatus {
     pub total: UsageTotals,
     /// One row for each leasing namespace, pool and site.
     pub rows: Vec<UsageRow>,
+    /// The sites for which this namespace has or wants a lease, or has sent a report in the last ten minutes. Only today's
+    /// `ProxyUsage` has this field, and only if you ask for it by its name, in the path or in a field selector.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub activity: Option<Vec<SiteActivity>>,
 }
 
 /// What one namespace has used of one pool for one site.

@@ -1,5 +1,6 @@
 //! The allocator's state, and all decisions and changes. It does no I/O and reads no clock.
 
+pub(super) mod activity;
 pub(super) mod bans;
 pub(super) mod decision;
 pub mod demand;
@@ -37,6 +38,7 @@ use crate::allocator::limits::cooldowns::CooldownKey;
 use crate::allocator::limits::exchanges::Exchanges;
 use crate::allocator::limits::host_records::HostRecords;
 use crate::allocator::limits::quotas::{LeaseLimits, Quotas};
+use crate::allocator::limits::recent_requests::RecentRequests;
 use crate::allocator::limits::report_limit::ReportLimit;
 use crate::allocator::limits::sessions::Sessions;
 use crate::allocator::limits::sites::Sites;
@@ -63,6 +65,7 @@ pub(crate) struct State {
     sites: Sites,
     closed_pools: ClosedPools,
     host_records: HostRecords,
+    recent_requests: RecentRequests,
     /// The pools whose budget each namespace has spent, and the monotonic time at which the next day begins.
     spent_budgets: HashMap<Arc<str>, Vec<PoolKey>>,
     next_budgets_at: Duration,

@@ -1,5 +1,6 @@
 //! The allocator as the server uses it: the lock, notifications, commit hooks and errors of the API.
 
+mod activity_api;
 pub mod controller_api;
 pub mod cooldown_api;
 mod demand_api;

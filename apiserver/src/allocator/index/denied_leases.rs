@@ -83,6 +83,11 @@ impl DeniedLeases {
         self.0.remove(pool);
     }
 
+    pub(crate) fn all(&self, now: Duration) -> Vec<DeniedLease> {
+        let leases = self.0.values().flat_map(|pool| pool.leases.values());
+        leases.filter(|it| it.ends_at > now).cloned().collect()
+    }
+
     pub(crate) fn of_pool(&mut self, pool: &PoolKey, now: Duration) -> Vec<DeniedLease> {
         let Some(denied) = self.0.get_mut(pool) else {
             return Vec::new();

@@ -67,6 +67,10 @@ impl LeaseIndex {
         self.leases.get(uid).map(Box::as_ref)
     }
 
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &TrackedLease> {
+        self.leases.values().map(Box::as_ref)
+    }
+
     /// Adds a lease, or replaces the one with the same uid.
     pub(crate) fn insert(&mut self, mut lease: TrackedLease) {
         let uid = Arc::clone(&lease.key.uid);

@@ -85,6 +85,10 @@ impl SiteExits {
         self.exits.get(exit).copied()
     }
 
+    pub(crate) fn results(&self) -> impl Iterator<Item = (&Arc<str>, BadResult)> {
+        self.exits.iter().map(|(exit, bad)| (exit, bad.result))
+    }
+
     /// All its exits, beginning with the one whose turn it is to be tried.
     pub(crate) fn in_turn(&self) -> impl Iterator<Item = &Arc<str>> {
         let last = &*self.last_tried;

@@ -91,14 +91,19 @@ impl CooldownKey {
 
 impl Cooldown {
     /// The owner of the proxy or the holder of the lease has the object, so one of them can see and delete it.
-    fn concerns(&self, parties: Parties<'_>) -> bool {
+    pub(crate) fn concerns(&self, parties: Parties<'_>) -> bool {
         let namespace = &*self.key.namespace;
         namespace == parties.proxy || (!self.shared && namespace == parties.lease)
     }
 
     /// Whether a user has created it.
     pub(crate) fn is_requested(&self) -> bool {
-        self.cause.is_none() && !self.key.name.starts_with(REPLACEMENT_PREFIX)
+        self.cause.is_none() && !self.is_replacement()
+    }
+
+    /// Whether it only keeps the leases of a namespace from an exit that one of them has just given up.
+    pub(crate) fn is_replacement(&self) -> bool {
+        self.key.name.starts_with(REPLACEMENT_PREFIX)
     }
 
     /// Whether it is a reported ban for everybody who leases the proxies of this namespace.

@@ -11,6 +11,7 @@ pub mod host_records;
 pub(super) mod pacing;
 pub(super) mod proxy_usage;
 pub mod quotas;
+pub(crate) mod recent_requests;
 pub(super) mod report_limit;
 pub mod sessions;
 pub mod sites;

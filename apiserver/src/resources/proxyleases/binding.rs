@@ -9,9 +9,10 @@ use crawl_api::lease_report::LeaseBinding;
 use runtime_kit::clock::Clock;
 
 use super::{fields, status};
-use crate::allocator::constraints::{LeaseConstraints, SessionKey};
+use crate::allocator::constraints::{Candidates, LeaseConstraints, SessionKey};
 use crate::allocator::cooldowns::ALL_TARGETS;
 use crate::allocator::lease::LeaseKey;
+use crate::allocator::pool_info::PoolKey;
 use crate::allocator::proxy_info::exit_id;
 use crate::resources::target_domain;
 
@@ -78,6 +79,15 @@ impl Binding {
             host: target_domain::host_of(&lease.spec).map(Into::into),
             ended_at,
         })
+    }
+
+    /// The pool of its proxy, or else all proxies of that namespace.
+    pub(super) fn candidates(&self) -> Candidates {
+        let namespace = Arc::clone(&self.proxy_namespace);
+        match self.pool.clone() {
+            Some(name) => Candidates::Pool(PoolKey { namespace, name }),
+            None => Candidates::Namespace(namespace),
+        }
     }
 
     pub fn is(&self, named: &LeaseBinding) -> bool {

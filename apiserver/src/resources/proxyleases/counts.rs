@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use crawl_api::lease_report::{ReportResult, RequestCounts, Sender};
+use crawl_api::lease_report::{RequestCounts, Sender};
 
 use super::LeaseStrategy;
 use super::binding::Binding;
-use crate::proxy_traffic::{totals_of_report, totals_of_traffic};
+use super::meaning::{Event, ParsedReport};
+use crate::allocator::recent_requests::Requests;
+use crate::proxy_traffic::{counted_result, totals_of_report, totals_of_traffic};
 
 impl LeaseStrategy {
     /// Counts the sums that a renewal or a report has carried. The binding may have ended.
@@ -29,21 +31,33 @@ impl LeaseStrategy {
     fn count_beside_usage(&self, binding: &Binding, counts: RequestCounts) {
         let requests = totals_of_traffic(counts);
         self.note_counts(binding, counts);
+        let recent = Requests::new(requests, counts.tunnels.unwrap_or(0));
+        let pool = binding.candidates();
+        self.allocator
+            .count_batch(&binding.lease, &binding.target, pool, recent);
         self.metrics.count_traffic(counts.traffic);
         self.past_bindings.log().count_requests(binding, requests);
         self.traffic
             .add(&binding.proxy_uid, &binding.target, requests);
     }
 
-    /// Counts the one request that a report is about. With `in_traffic`, the holder's sums contain it too.
+    /// Counts the one request that a report is about. With `inTraffic`, the holder's sums contain it too.
     pub(super) fn count_request(
         &self,
         binding: &Binding,
         target: &Arc<str>,
-        result: ReportResult,
-        in_traffic: bool,
+        report: &ParsedReport,
     ) {
-        let request = totals_of_report(result, in_traffic);
+        let spec = &report.spec;
+        let in_traffic = report.event == Event::Response || spec.in_traffic == Some(true);
+        let mut request = totals_of_report(counted_result(spec), in_traffic);
+        if !report.names_rate && (report.is_unexplained() || spec.http_status == Some(403)) {
+            // The exit pauses as after a rate limit, but the site has not said that it is one.
+            request.rate_limited = 0;
+        }
+        let (recent, pool) = (Requests::new(request, 0), binding.candidates());
+        self.allocator
+            .count_request(&binding.lease, target, pool, recent);
         self.traffic.add(&binding.proxy_uid, target, request);
         self.usage.add(binding, target, request);
     }

@@ -16,7 +16,6 @@ use super::recent_reports::{Progress, Stage};
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldown_api::{MAX_REPORTED_TARGETS, RefusalReport};
 use crate::allocator::sites::Verdict;
-use crate::proxy_traffic::counted_result;
 use crate::resources::proxycooldowns;
 
 #[derive(Default)]
@@ -101,8 +100,7 @@ impl LeaseStrategy {
         report.judge(verdict);
         let (spec, namespace) = (&report.spec, &binding.lease.namespace);
         if report.is_request() {
-            let adds_no_request = report.event == Event::Response || spec.in_traffic == Some(true);
-            self.count_request(binding, site, counted_result(spec), adds_no_request);
+            self.count_request(binding, site, report);
         }
         let exit = || {
             self.allocator

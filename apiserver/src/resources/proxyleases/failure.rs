@@ -11,7 +11,7 @@ use crawl_api::target;
 
 use super::LeaseStrategy;
 use super::binding::Binding;
-use super::meaning::ParsedReport;
+use super::meaning::{Event, ParsedReport};
 use crate::allocator::host_records::HostNews;
 
 pub(super) fn validate_report(report: &LeaseReportSpec) -> Option<FieldError> {
@@ -79,14 +79,26 @@ fn success_in_counts(counts: RequestCounts) -> Option<HostNews> {
 }
 
 impl LeaseStrategy {
-    /// Remembers the block, and the failure or the success, in a valid report. `site` is the registrable domain that it is about.
+    /// Remembers the block or the status of a refusal, and the failure or the success, in a valid report. `site` is the registrable domain that it is about.
     pub(super) fn note_report(&self, binding: &Binding, report: &ParsedReport, site: &str) {
         let of_failure = report
             .spec
             .failure
             .as_ref()
             .and_then(|it| it.block.as_ref());
-        if let Some(name) = report.spec.block.as_ref().or(of_failure) {
+        let block = report.spec.block.as_ref().or(of_failure);
+        let is_refusal = matches!(report.event, Event::Refusal { .. } | Event::Ban { .. });
+        let status = report.spec.http_status.filter(|_| is_refusal);
+        if let Some(status) = status {
+            self.traffic
+                .add_refusal_status(&binding.proxy_uid, site, status);
+        }
+        if let Some(answer) = block.cloned().or_else(|| status.map(|it| it.to_string())) {
+            let pool = binding.candidates();
+            self.allocator
+                .note_refusal(&binding.lease, site, pool, answer);
+        }
+        if let Some(name) = block {
             let host = binding.host.as_deref().filter(|_| site == &*binding.target);
             let (namespace, host) = (&binding.lease.namespace, host.unwrap_or(site));
             self.traffic

@@ -13,6 +13,7 @@ use crawl_api::lease::{Holder, LeasedProxy, ProxyLease, ProxyLeaseSpec, denial};
 use crawl_api::lease_review::{
     LeaseReview, LeaseReviewSpec, LeaseReviewStatus, ReviewedProxy, ReviewedReason,
 };
+use crawl_api::target;
 
 use super::holder::token_pod;
 use super::{LeaseStrategy, MIN_TTL, invalid};
@@ -85,6 +86,11 @@ impl ReviewStrategy<LeaseReview> for Review {
 impl LeaseStrategy {
     /// Adds what the crawlers of the asking namespace have reported about the host and the reviewed proxies.
     fn add_reports(&self, ctx: &RequestCtx, host: Option<&str>, status: &mut LeaseReviewStatus) {
+        let site = host.map(target::domain_of);
+        for it in &mut status.proxies {
+            it.just_replaced = it.reason.as_deref() == Some(denial::IN_COOLDOWN)
+                && (self.allocator).is_just_replaced(&it.proxy.uid, &ctx.namespace, site);
+        }
         let reviewed: HashSet<_> = status.proxies.iter().map(|it| &*it.proxy.uid).collect();
         let failures = self.allocator.proxy_failures(&ctx.namespace, host);
         let failures = failures
@@ -183,6 +189,7 @@ fn status(
             .and_then(|excluded| excluded.ends_at)
             .map(|end| wall_time(end, &*ctx.clock)),
         reason: verdict.excluded.map(|excluded| excluded.reason.to_owned()),
+        just_replaced: false,
     });
     LeaseReviewStatus {
         free: number(free),

@@ -1,5 +1,6 @@
 //! `leasedemands`, `leasereviews` and `proxymetrics`, and the metrics for autoscalers.
 
+mod activity;
 mod blocks;
 mod failures;
 mod released_queries;

@@ -192,7 +192,7 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
         json!({"pages": 13, "refusals": 13, "errors": 1, "bytes": 1500, "cost": "0.000006"});
     let row = json!({"namespace": "a", "poolNamespace": "fleet", "pool": "eu", "site": "shop.example", "total": total});
     assert_eq!(
-        fleet.read("a/proxyusages/1970-01-02").await["status"],
+        fleet.read("a/proxyusages").await["items"][0]["status"],
         json!({"total": total, "rows": [row]})
     );
     let hourly = json!({"ok": 13, "rateLimited": 1, "banned": 1, "refusals": 13, "errors": 1, "bytes": 1500});

@@ -28,6 +28,11 @@ pub trait ReadStrategy<T: Object>: Send + Sync + 'static {
     /// The objects in the namespace of the request, or in all namespaces if it is empty. The library applies selectors, and
     /// returns all objects in one page.
     async fn list(&self, ctx: &RequestCtx) -> Result<Vec<T>, ApiError>;
+
+    /// Like `list`, for a request whose field selector requires this name. Objects with other names may be left out.
+    async fn list_named(&self, ctx: &RequestCtx, _name: &str) -> Result<Vec<T>, ApiError> {
+        self.list(ctx).await
+    }
 }
 
 /// Computes the response to a `create`, such as that of a `SubjectAccessReview`.
@@ -150,8 +155,11 @@ impl<T: Object> AnyResource for ComputedResource<T> {
     async fn list(&self, ctx: &RequestCtx, options: &ListOptions) -> Result<Page, ApiError> {
         let strategy = self.read.as_ref();
         let strategy = strategy.ok_or_else(ApiError::method_not_allowed)?;
-        let objects = strategy.list(ctx).await?.into_iter();
-        let entries = objects.map(|object| self.entry(object));
+        let objects = match options.fields.exact_name() {
+            Some(name) => strategy.list_named(ctx, name).await?,
+            None => strategy.list(ctx).await?,
+        };
+        let entries = objects.into_iter().map(|object| self.entry(object));
         let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
         entries.retain(|entry| entry.matches(options));
         entries.sort_by(|a, b| a.key.cmp(&b.key));

@@ -1,0 +1,271 @@
+//! What the crawlers of each namespace are doing at each site now. It is only shown, and decides nothing.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use crawl_api::activity::SiteActivity;
+use crawl_api::lease_report::FailureOwner;
+use crawl_api::pace::Rate;
+use crawl_api::target;
+
+use super::{LockedState, PROXIES_PER_LOCK, State};
+use crate::allocator::index::denied_leases::DeniedLease;
+use crate::allocator::limits::bad_exits::{BadResult, SiteExits};
+use crate::allocator::limits::ban_history::BanKind;
+use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, Parties};
+use crate::allocator::limits::host_records::LastFailure;
+use crate::allocator::limits::recent_requests::{Batch, Requests, SiteRequests};
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::denial::NO_CANDIDATES;
+use crate::allocator::model::lease::LeaseKey;
+use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::rules::{ProxyFacts, Reason};
+
+/// The batches of ended leases are forgotten when there are about so many more batches than twice the leases.
+const SPARE_BATCHES: usize = 1000;
+
+/// A namespace, one of its sites, and the last failures of a proxy and of a host there.
+pub(crate) type Activity = (Arc<str>, SiteActivity, [Option<LastFailure>; 2]);
+
+/// What is known of one site of one namespace.
+#[derive(Default)]
+struct Found {
+    /// The number of leases that have a proxy, by pool. The pool of the last report is there even without one.
+    leases: BTreeMap<Candidates, usize>,
+    last_batches: Vec<Batch>,
+    /// A lease that waits or was denied.
+    wanted: Option<Arc<LeaseRequest>>,
+    failures: [Option<LastFailure>; 2],
+}
+
+/// The proxies of a pool, as the leases of one namespace see them.
+#[derive(Default)]
+struct Exits {
+    proxies: usize,
+    /// The number of proxies that accept leases: in total, and by their exit.
+    usable: usize,
+    by_exit: HashMap<Arc<str>, usize>,
+    /// By site, the exits that are in cooldown, and whether that follows a ban.
+    cooldowns: HashMap<Arc<str>, Vec<(Arc<str>, bool)>>,
+}
+
+impl State {
+    pub(crate) fn recent_requests(
+        &mut self,
+        lease: &LeaseKey,
+        site: &str,
+        pool: Candidates,
+    ) -> (&mut SiteRequests, f64) {
+        let (recent, now) = (&mut self.recent_requests, self.now.as_secs_f64());
+        (recent.site(&lease.namespace, site, pool, now), now)
+    }
+
+    /// The first batch of a lease has the requests since its grant or its last renewal.
+    pub(crate) fn count_batch(
+        &mut self,
+        lease: &LeaseKey,
+        site: &str,
+        pool: Candidates,
+        requests: Requests,
+    ) {
+        let tracked = self.leases.get(&lease.uid).filter(|it| it.proxy.is_some());
+        let renewed = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
+        let last = self.recent_requests.last_batches.get(&lease.uid);
+        let start = last.map(|it| it.end).or(renewed);
+        let (record, end) = self.recent_requests(lease, site, pool);
+        let batch = record.add(Batch {
+            requests,
+            start: start.unwrap_or(end),
+            end,
+        });
+        let batches = &mut self.recent_requests.last_batches;
+        if batches.len() > 2 * self.leases.iter().len() + SPARE_BATCHES {
+            batches.retain(|uid, _| self.leases.get(uid).is_some());
+        }
+        batches.insert(Arc::clone(&lease.uid), batch);
+    }
+
+    /// Whether a proxy is in cooldown for a site only because a lease has just asked for another exit.
+    pub(crate) fn is_just_replaced(&self, uid: &str, namespace: &str, site: Option<&str>) -> bool {
+        let proxy = self.proxies.id(uid).and_then(|id| self.proxies.facts(id));
+        proxy.is_some_and(|proxy| {
+            let mut lasting = lasting_cooldowns(&proxy, namespace);
+            !lasting.any(|it| &*it.target == ALL_TARGETS || Some(&*it.target) == site)
+        })
+    }
+
+    /// The sites by namespace and name. An empty `namespace` stands for all.
+    fn find_sites(
+        &mut self,
+        namespace: &str,
+        denied: &[DeniedLease],
+    ) -> BTreeMap<(Arc<str>, Arc<str>), Found> {
+        let now = self.now.as_secs_f64();
+        self.recent_requests.forget_old(now);
+        let mut sites = BTreeMap::<_, Found>::new();
+        let key = |of: &Arc<str>, site: Option<&Arc<str>>| {
+            let is_wanted = namespace.is_empty() || **of == *namespace;
+            let site = site.filter(|site| is_wanted && &***site != ALL_TARGETS)?;
+            Some((Arc::clone(of), Arc::clone(site)))
+        };
+        for (of, site, record) in self.recent_requests.iter() {
+            if let Some(key) = key(of, Some(site)) {
+                let found = sites.entry(key).or_default();
+                found.leases.insert(record.pool.clone(), 0);
+            }
+        }
+        for lease in self.leases.iter().filter(|it| !it.releasing) {
+            let Some(key) = key(&lease.key.namespace, lease.target.as_ref()) else {
+                continue;
+            };
+            if let Some(info) = lease.proxy.and_then(|id| self.proxies.get(id)?.info()) {
+                let of_namespace = || Candidates::Namespace(Arc::clone(&info.namespace));
+                let pool = (info.pool.clone()).map_or_else(of_namespace, Candidates::Pool);
+                let found = sites.entry(key).or_default();
+                *found.leases.entry(pool).or_default() += 1;
+                let last = self.recent_requests.last_batches.get(&lease.key.uid);
+                found.last_batches.extend(last);
+            } else if let Some(waiter) = self.waiting.get(&lease.key.uid) {
+                sites.entry(key).or_default().wanted = Some(Arc::clone(&waiter.request));
+            }
+        }
+        for DeniedLease { request, .. } in denied {
+            if let Some(key) = key(&request.namespace, request.target.as_ref()) {
+                sites.entry(key).or_default().wanted = Some(Arc::clone(request));
+            }
+        }
+        for of in self.host_records.namespaces() {
+            for (index, owner) in [(0, FailureOwner::Proxy), (1, FailureOwner::Host)] {
+                for last in self.host_records.failures(of, owner, now) {
+                    let site = target::domain_of(&last.failure.host).into();
+                    if let Some(found) = sites.get_mut(&(Arc::clone(of), site))
+                        && (found.failures[index].as_ref()).is_none_or(|it| it.at < last.at)
+                    {
+                        found.failures[index] = Some(last.clone());
+                    }
+                }
+            }
+        }
+        sites
+    }
+
+    /// The reason that excludes most of the first candidates. It is `None` if one of them is free, or will be in seconds.
+    fn wait_reason(&mut self, request: &LeaseRequest) -> Option<&'static str> {
+        let candidates = (self.proxies).first_candidates(&request.candidates, PROXIES_PER_LOCK);
+        let (lease, mut counts) = (self.lease_facts(request), BTreeMap::<_, usize>::new());
+        for id in candidates {
+            let reason = self.proxies.check(&lease, id).err()?;
+            let (uid, site) = (self.proxies.get(id)?.uid(), request.target.as_deref());
+            if reason == Reason::InCooldown && self.is_just_replaced(uid, &request.namespace, site)
+            {
+                return None;
+            }
+            *counts.entry(reason).or_default() += 1;
+        }
+        let most = counts.into_iter().max_by_key(|(_, proxies)| *proxies);
+        Some(most.map_or(NO_CANDIDATES, |(reason, _)| reason.name()))
+    }
+}
+
+/// The cooldowns of a proxy that concern the leases of a namespace, without the seconds after a replacement.
+fn lasting_cooldowns<'a>(
+    proxy: &ProxyFacts<'a>,
+    namespace: &'a str,
+) -> impl Iterator<Item = &'a Cooldown> + use<'a> {
+    let (cooldowns, exits) = (proxy.cooldowns, [Some(proxy.exit), proxy.alias]);
+    let parties = Parties {
+        proxy: &proxy.info.namespace,
+        lease: namespace,
+    };
+    let all = exits.into_iter().flatten();
+    all.flat_map(move |exit| cooldowns.all_of(exit))
+        .filter(move |it| it.concerns(parties) && !it.is_replacement())
+}
+
+impl Exits {
+    fn read(state: &mut impl LockedState, namespace: &str, pool: &Candidates) -> Self {
+        let mut exits = Self::default();
+        for chunk in state.proxies.candidates(pool).chunks(PROXIES_PER_LOCK) {
+            state.pause();
+            for proxy in chunk.iter().filter_map(|id| state.proxies.facts(*id)) {
+                let exit: Arc<str> = proxy.exit.into();
+                for cooldown in lasting_cooldowns(&proxy, namespace) {
+                    let is_ban = matches!(cooldown.cause, Some((BanKind::Banned, _)));
+                    let of_site = exits.cooldowns.entry(Arc::clone(&cooldown.target));
+                    of_site.or_default().push((Arc::clone(&exit), is_ban));
+                }
+                let usable = usize::from(proxy.info.accepting.is_ok());
+                (exits.proxies, exits.usable) = (exits.proxies + 1, exits.usable + usable);
+                *exits.by_exit.entry(exit).or_default() += usable;
+            }
+        }
+        exits
+    }
+
+    /// The numbers of all proxies, of those that work for a site, and of those that it has banned.
+    fn count(&self, site: &str, bad_exits: Option<&SiteExits>) -> [usize; 3] {
+        let cooldowns = [site, ALL_TARGETS].map(|it| self.cooldowns.get(it));
+        let cooldowns = cooldowns.into_iter().flatten().flatten();
+        let bad = (bad_exits.into_iter().flat_map(SiteExits::results))
+            .filter(|(_, result)| matches!(result, BadResult::Banned | BadResult::Failed))
+            .map(|(exit, result)| (exit, result == BadResult::Banned));
+        let mut unfit = HashMap::<_, bool>::new();
+        for (exit, is_ban) in cooldowns.map(|(exit, is_ban)| (exit, *is_ban)).chain(bad) {
+            *unfit.entry(exit).or_default() |= is_ban;
+        }
+        let (mut working, mut banned) = (self.usable, 0);
+        for (exit, is_ban) in unfit {
+            let proxies = self.by_exit.get(exit).copied().unwrap_or(0);
+            working -= proxies;
+            banned += if is_ban { proxies } else { 0 };
+        }
+        [self.proxies, working, banned]
+    }
+}
+
+/// The sites of a namespace, or of all if it is empty. Each pool is read once, however many sites use it.
+pub(crate) fn list(
+    state: &mut impl LockedState,
+    namespace: &str,
+    denied: &[DeniedLease],
+) -> Vec<Activity> {
+    let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
+    let (mut pools, mut all) = (HashMap::new(), Vec::new());
+    for ((namespace, site), found) in state.find_sites(namespace, denied) {
+        state.pause();
+        let mut shown = SiteActivity::default();
+        (shown.site, shown.leases) = (site.to_string(), number(found.leases.values().sum()));
+        let wanted = found.wanted.filter(|_| shown.leases == 0);
+        let reason = wanted.as_ref().and_then(|it| state.wait_reason(it));
+        shown.wait_reason = reason.map(Into::into);
+        let busiest = found.leases.into_iter().max_by_key(|(_, leases)| *leases);
+        let of_wanted = wanted.map(|it| it.candidates.clone());
+        let Some(pool) = of_wanted.or_else(|| busiest.map(|(pool, _)| pool)) else {
+            continue;
+        };
+        pool.namespace().clone_into(&mut shown.pool_namespace);
+        if let Candidates::Pool(pool) = &pool {
+            shown.pool = Some(pool.name.to_string());
+        }
+        let exits = (pools.entry((Arc::clone(&namespace), pool)))
+            .or_insert_with_key(|(namespace, pool)| Exits::read(state, namespace, pool));
+        let counts = exits.count(&site, state.proxies.bad_exits().of_site(&namespace, &site));
+        [shown.proxies, shown.working_proxies, shown.banned_proxies] = counts.map(number);
+        if let Some(record) = state.recent_requests.get(&namespace, &site) {
+            let now = state.now.as_secs_f64();
+            let rates = record.per_second(&found.last_batches, now).0;
+            [
+                shown.pages_per_second,
+                shown.tunnels_per_second,
+                shown.refusals_per_second,
+                shown.errors_per_second,
+            ] = rates.map(|rate| Rate((rate * 1000.0).round() / 1000.0));
+            let age = |at: f64| std::time::Duration::try_from_secs_f64(now - at).ok();
+            let age = record.last_page.and_then(age);
+            shown.seconds_since_page = age.and_then(|it| it.as_secs().try_into().ok());
+            shown.refused_with = record.answers();
+        }
+        all.push((namespace, shown, found.failures));
+    }
+    all
+}

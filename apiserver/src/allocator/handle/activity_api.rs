@@ -1,0 +1,61 @@
+//! Functions for what the crawlers are doing now.
+
+use super::Allocator;
+use crate::allocator::engine::activity::{self, Activity};
+use crate::allocator::limits::recent_requests::{Batch, Requests};
+use crate::allocator::model::constraints::Candidates;
+use crate::allocator::model::lease::LeaseKey;
+
+impl Allocator {
+    /// Counts the requests that a lease has sent since its last batch.
+    pub(crate) fn count_batch(&self, lease: &LeaseKey, site: &str, pool: Candidates, of: Requests) {
+        if of != Requests::default() {
+            self.0
+                .update(|state| state.count_batch(lease, site, pool, of));
+        }
+    }
+
+    /// Counts a request that was reported at once.
+    pub(crate) fn count_request(
+        &self,
+        lease: &LeaseKey,
+        site: &str,
+        pool: Candidates,
+        requests: Requests,
+    ) {
+        self.0.update(|state| {
+            let (record, now) = state.recent_requests(lease, site, pool);
+            if requests != Requests::default() {
+                record.add(Batch {
+                    requests,
+                    start: now,
+                    end: now,
+                });
+            }
+        });
+    }
+
+    /// `answer` is the status code of a refusal, or the name of a block page.
+    pub(crate) fn note_refusal(
+        &self,
+        lease: &LeaseKey,
+        site: &str,
+        pool: Candidates,
+        answer: String,
+    ) {
+        self.0.update(|state| {
+            let (record, now) = state.recent_requests(lease, site, pool);
+            record.add_answer(answer, now);
+        });
+    }
+
+    pub(crate) fn is_just_replaced(&self, uid: &str, namespace: &str, site: Option<&str>) -> bool {
+        self.0.read().is_just_replaced(uid, namespace, site)
+    }
+
+    /// The sites of a namespace, or of all if it is empty.
+    pub(crate) fn activity(&self, namespace: &str) -> Vec<Activity> {
+        let denied = self.0.denied.lock().all(self.0.clock.elapsed());
+        activity::list(&mut self.0.caught_up(), namespace, &denied)
+    }
+}

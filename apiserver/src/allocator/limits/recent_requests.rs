@@ -1,0 +1,220 @@
+//! How fast each namespace crawls each site. Times are seconds of the monotonic clock.
+//!
+//! Holders send their counts in batches, some every second and some only with a renewal. So that a steady crawl gives a steady
+//! figure, each batch is spread over the time since the previous one, and the lease is assumed to go on at that speed until
+//! its next batch is due.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+
+use crawl_api::proxy_metrics::RequestTotals;
+
+use super::host_records::MEMORY_SECONDS;
+use super::sites::SiteKey;
+use crate::allocator::model::constraints::Candidates;
+
+/// A speed is the mean of so many seconds, which are counted in slices.
+const WINDOW: f64 = 60.0;
+const SLICE: f64 = 5.0;
+/// If a namespace has so many sites, the half that has been silent for longest is forgotten.
+const MAX_SITES: usize = 5000;
+/// A site remembers so many different answers of refusals.
+const MAX_ANSWERS: usize = 3;
+
+/// Numbers of pages, tunnels, refusals and errors, in this order. The tunnels are among the pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Requests(pub(crate) [f64; 4]);
+
+impl Requests {
+    pub(crate) fn new(totals: RequestTotals, tunnels: u32) -> Self {
+        let counts = [totals.ok, tunnels.into(), totals.refusals, totals.errors];
+        Self(counts.map(|it| u32::try_from(it).unwrap_or(u32::MAX).into()))
+    }
+
+    fn add(&mut self, more: Self, factor: f64) {
+        for (sum, number) in self.0.iter_mut().zip(more.0) {
+            *sum += number * factor;
+        }
+    }
+}
+
+/// The requests that a lease has sent between two times.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Batch {
+    pub(crate) requests: Requests,
+    pub(crate) start: f64,
+    pub(crate) end: f64,
+}
+
+impl Batch {
+    /// The part of its length that lies between these times.
+    fn part(self, from: f64, to: f64) -> f64 {
+        let overlap = self.end.min(to) - self.start.max(from);
+        (overlap / (self.end - self.start)).max(0.0)
+    }
+
+    /// The batch that its lease would send next.
+    fn next(self) -> Self {
+        Self {
+            start: self.end,
+            end: self.end + (self.end - self.start),
+            ..self
+        }
+    }
+}
+
+/// What a namespace has recently reported about a site.
+#[derive(Debug)]
+pub(crate) struct SiteRequests {
+    /// The pool of the last report.
+    pub(crate) pool: Candidates,
+    pub(crate) last_page: Option<f64>,
+    last_report: f64,
+    /// When the present crawl began, and when its last batch ended. A crawl that is younger than the window is not diluted.
+    crawl: Option<(f64, f64)>,
+    /// With the time at which each begins.
+    slices: VecDeque<(f64, Requests)>,
+    /// With the time at which each came last.
+    answers: BTreeMap<String, f64>,
+}
+
+/// The start of the oldest slice that still counts.
+fn window_start(now: f64) -> f64 {
+    (now / SLICE).floor() * SLICE + SLICE - WINDOW
+}
+
+impl SiteRequests {
+    /// Returns the batch, with a length that is not zero.
+    pub(crate) fn add(&mut self, mut batch: Batch) -> Batch {
+        batch.start = batch.start.min(batch.end - 0.001);
+        let running = self.crawl.filter(|(_, end)| batch.start < end + WINDOW);
+        let since = running.map_or(batch.start, |(since, _)| since.min(batch.start));
+        self.crawl = Some((since, batch.end));
+        if batch.requests.0[0] > 0.0 {
+            self.last_page = Some(batch.end);
+        }
+        let oldest = window_start(batch.end);
+        self.slices.retain(|(start, _)| *start >= oldest);
+        let mut next = self.slices.back().map_or(oldest, |it| it.0 + SLICE);
+        while next <= batch.end {
+            self.slices.push_back((next, Requests::default()));
+            next += SLICE;
+        }
+        for (start, requests) in &mut self.slices {
+            requests.add(batch.requests, batch.part(*start, *start + SLICE));
+        }
+        batch
+    }
+
+    pub(crate) fn add_answer(&mut self, answer: String, now: f64) {
+        self.answers.retain(|_, at| now < *at + WINDOW);
+        if self.answers.len() < MAX_ANSWERS || self.answers.contains_key(&answer) {
+            self.answers.insert(answer, now);
+        }
+    }
+
+    pub(crate) fn answers(&self) -> Vec<String> {
+        self.answers.keys().cloned().collect()
+    }
+
+    /// The requests a second. `last_batches` are those of the leases that still have a proxy.
+    pub(crate) fn per_second(&self, last_batches: &[Batch], now: f64) -> Requests {
+        let oldest = window_start(now);
+        let since = self.crawl.map_or(oldest, |(since, _)| since.max(oldest));
+        let (mut sum, factor) = (Requests::default(), (now - since).max(SLICE).recip());
+        for (_, requests) in self.slices.iter().filter(|(start, _)| *start >= oldest) {
+            sum.add(*requests, factor);
+        }
+        for next in last_batches.iter().map(|it| it.next()) {
+            sum.add(next.requests, next.part(oldest, now) * factor);
+        }
+        sum
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RecentRequests {
+    /// By namespace and registrable domain.
+    sites: HashMap<Arc<str>, HashMap<Arc<str>, SiteRequests>>,
+    /// By the uid of the lease.
+    pub(crate) last_batches: HashMap<Arc<str>, Batch>,
+}
+
+impl RecentRequests {
+    /// The record in which a report counts.
+    pub(crate) fn site(
+        &mut self,
+        namespace: &Arc<str>,
+        site: &str,
+        pool: Candidates,
+        now: f64,
+    ) -> &mut SiteRequests {
+        if !self.sites.contains_key(namespace) {
+            self.forget_old(now);
+        }
+        let sites = self.sites.entry(Arc::clone(namespace)).or_default();
+        if sites.len() >= MAX_SITES {
+            let mut all: Vec<_> = sites.drain().collect();
+            all.sort_by(|a, b| b.1.last_report.total_cmp(&a.1.last_report));
+            sites.extend(all.into_iter().take(MAX_SITES / 2));
+        }
+        let record = sites.entry(site.into()).or_insert_with(|| SiteRequests {
+            pool: pool.clone(),
+            last_page: None,
+            last_report: now,
+            crawl: None,
+            slices: VecDeque::new(),
+            answers: BTreeMap::new(),
+        });
+        (record.pool, record.last_report) = (pool, now);
+        record
+    }
+
+    pub(crate) fn get(&self, namespace: &str, site: &str) -> Option<&SiteRequests> {
+        self.sites.get(namespace)?.get(site)
+    }
+
+    /// The tunnels that the leases of a namespace, and those of its proxies, have opened to a site.
+    pub(crate) fn tunnels_per_second(&self, site: &SiteKey, now: f64) -> f64 {
+        let records = self.sites.iter().filter_map(|(namespace, sites)| {
+            let record = sites.get(&site.domain)?;
+            (*namespace == site.namespace || record.pool.namespace() == &*site.namespace)
+                .then_some(record)
+        });
+        records.map(|it| it.per_second(&[], now).0[1]).sum()
+    }
+
+    /// Each record with its namespace and its site.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &SiteRequests)> {
+        self.sites.iter().flat_map(|(namespace, sites)| {
+            sites.iter().map(move |(site, it)| (namespace, site, it))
+        })
+    }
+
+    pub(crate) fn forget_old(&mut self, now: f64) {
+        self.sites.retain(|_, sites| {
+            sites.retain(|_, site| now < site.last_report + MEMORY_SECONDS);
+            !sites.is_empty()
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broad_crawl_needs_bounded_memory_and_displaces_no_other_namespace() {
+        let (mut recent, pool) = (RecentRequests::default(), Candidates::Namespace("a".into()));
+        recent.site(&"quiet".into(), "shop.example", pool.clone(), 0.0);
+        for number in 0..20_000 {
+            let now = f64::from(number) / 100.0;
+            recent.site(&"broad".into(), &number.to_string(), pool.clone(), now);
+        }
+        assert!(recent.iter().count() <= MAX_SITES + 1);
+        assert!(recent.get("broad", "19999").is_some());
+        assert!(recent.get("quiet", "shop.example").is_some());
+        recent.forget_old(200.0 + MEMORY_SECONDS);
+        assert!(recent.sites.is_empty());
+    }
+}

@@ -1,0 +1,136 @@
+//! What the crawlers are doing now, in today's `ProxyUsage`.
+
+use std::time::Duration;
+
+use crawl_api::proxy::NotAccepting;
+use lease_apiserver::allocator::pool_info::PoolKey;
+use serde_json::{Value, json};
+
+use super::super::sites::{CRAWLER, SITE, paced};
+use super::failures::{crawled_pool, create, of_crawl, pool_of, review};
+use super::{BASE, Server, wanted};
+
+const TODAY: &str = "fieldSelector=metadata.name%3D1970-01-02";
+
+async fn items(server: &Server, path: &str) -> Value {
+    server.read(&format!("{BASE}/{path}")).await.unwrap()["items"].clone()
+}
+
+async fn activity(server: &Server) -> Value {
+    items(server, &format!("proxyusages?{TODAY}")).await[0]["status"]["activity"][0].clone()
+}
+
+#[tokio::test]
+async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
+    for interval in [1, 5, 20, 100] {
+        let server = crawled_pool().await;
+        for second in 1..=210 {
+            server.clock.advance(Duration::from_secs(1));
+            for (name, delay) in [("a", 0), ("b", interval / 2)] {
+                if second % interval == delay {
+                    let seconds = interval.min(second);
+                    let counts = json!({"spec": {"ok": 4 * seconds}, "refusals": seconds});
+                    assert_eq!(server.renew_with(&CRAWLER, name, &counts).await.0, 201);
+                }
+            }
+            if second >= interval.max(5) && second % 7 == 0 {
+                let found = activity(&server).await;
+                let rates = json!([found["pagesPerSecond"], found["refusalsPerSecond"]]);
+                assert_eq!(rates, json!([8.0, 2.0]), "every {interval} s, at {second}");
+            }
+        }
+        server.clock.advance(Duration::from_secs(interval + 60));
+        assert_eq!(activity(&server).await["pagesPerSecond"], 0.0);
+    }
+}
+
+#[tokio::test]
+async fn tunnels_count_in_the_present_rate_although_the_last_report_has_none() {
+    let server = pool_of(1).await;
+    let ceiling = json!({"maxRequestsPerSecond": 20});
+    assert_eq!(server.create_site("crawlers", SITE, &ceiling).await.0, 201);
+    create(&server, &of_crawl("a", SITE)).await;
+    for tunnels in [20, 0] {
+        server.clock.advance(Duration::from_secs(5));
+        let (pace, traffic) = (
+            json!({"tunnels": tunnels}),
+            json!({"ok": tunnels, "tunnels": tunnels}),
+        );
+        server
+            .report_status(
+                "a",
+                &json!({"result": "OK", "pace": pace, "traffic": traffic}),
+            )
+            .await;
+    }
+    let states = server.context.allocator.site_states();
+    assert_eq!(json!(states[0].1.present_rate), json!(2.0));
+}
+
+#[tokio::test]
+async fn a_site_without_a_page_or_a_proxy_is_shown_only_to_its_own_namespace() {
+    let server = pool_of(0).await;
+    let mut proxy = Server::proxy_info("used-up", 5);
+    proxy.accepting = Err(NotAccepting::Unhealthy);
+    proxy.pool = Some(PoolKey {
+        namespace: "crawlers".into(),
+        name: "eu".into(),
+    });
+    server.context.allocator.observe_proxy(proxy);
+    assert_eq!(
+        server
+            .create(&CRAWLER, &wanted("denied", "a.example"))
+            .await
+            .0,
+        409
+    );
+    create(&server, &of_crawl("waiting", "b.example")).await;
+    let found = items(&server, &format!("namespaces/crawlers/proxyusages?{TODAY}")).await;
+    let sites = found[0]["status"]["activity"].as_array().unwrap().iter();
+    let fields = ["site", "pool", "waitReason", "proxies", "workingProxies"];
+    let sites: Vec<_> = sites.map(|site| fields.map(|name| &site[name])).collect();
+    let expected = ["a.example", "b.example"].map(|site| json!([site, "eu", "Unhealthy", 1, 0]));
+    assert_eq!(json!(sites), json!(expected));
+    let others = format!("namespaces/others/proxyusages?{TODAY}");
+    for path in [&others, &format!("poolusages?{TODAY}"), "proxyusages"] {
+        assert_eq!(items(&server, path).await, json!([]), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_403_is_no_rate_limit_and_a_replacement_is_no_ban() {
+    let server = pool_of(3).await;
+    for name in ["a", "b", "c"] {
+        create(&server, &of_crawl(name, SITE)).await;
+    }
+    let mut refusal = paced("RateLimited", &Value::Null, 0);
+    (refusal["httpStatus"], refusal["pace"]["evidence"]) =
+        (json!(403), json!({"unexplained": true}));
+    server.report_status("a", &refusal).await;
+    let metrics = items(&server, "proxymetrics").await;
+    let site = &metrics[0]["status"]["sites"][0];
+    let counted = [
+        &site["requests"]["rateLimited"],
+        &site["requests"]["refusals"],
+        &site["refusalStatus"],
+    ];
+    assert_eq!(counted, [0, 1, 403]);
+
+    server
+        .report_status("b", &json!({"result": "Banned", "then": "Release"}))
+        .await;
+    server
+        .report_status("c", &json!({"result": "OK", "then": "Replace"}))
+        .await;
+    let found = activity(&server).await;
+    assert_eq!(
+        json!([found["bannedProxies"], found["refusedWith"]]),
+        json!([2, ["403"]])
+    );
+    let reviewed = review(&server, "crawlers", SITE).await;
+    let proxies = reviewed["proxies"].as_array().unwrap().iter();
+    let resting = proxies.filter(|it| it["reason"] == "InCooldown");
+    let mut replaced: Vec<_> = resting.map(|it| it["justReplaced"] == true).collect();
+    replaced.sort_unstable();
+    assert_eq!(replaced, [false, true]);
+}

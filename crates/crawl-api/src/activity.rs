@@ -1,0 +1,54 @@
+//! What the crawlers of a namespace are doing at each site now. Today's `ProxyUsage` shows it.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::lease_report::ReportedFailure;
+use crate::pace::Rate;
+
+/// What the crawlers of one namespace are doing at one site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct SiteActivity {
+    /// The registrable domain.
+    pub site: String,
+    /// The namespace of the proxies that most of its leases have or wait for.
+    pub pool_namespace: String,
+    /// The name of their pool. It is missing for proxies without a pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// Responses that were no refusal, as the mean of the last minute. A lease is assumed to keep its speed until its next
+    /// count is due.
+    pub pages_per_second: Rate,
+    /// Those of them that are HTTPS tunnels whose responses nobody has seen.
+    pub tunnels_per_second: Rate,
+    /// Requests that the site has refused, as the mean of the last minute.
+    pub refusals_per_second: Rate,
+    /// Requests without a response, as the mean of the last minute.
+    pub errors_per_second: Rate,
+    /// The seconds since a page was last reported. It is missing if none was reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_since_page: Option<u32>,
+    /// The status codes of the latest refusals, and the names of the latest block pages.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused_with: Vec<String>,
+    /// The leases that have a proxy.
+    pub leases: i32,
+    /// If leases wait or were denied, and none has a proxy, this is the most frequent reason, such as `Unhealthy`. It is
+    /// `NoCandidates` if there is no proxy at all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_reason: Option<String>,
+    /// The number of proxies in the pool.
+    pub proxies: i32,
+    /// Those of them that accept leases, are not in cooldown, and have neither failed nor been banned at this site.
+    pub working_proxies: i32,
+    /// Those of them that the site has banned, and that have not worked since.
+    pub banned_proxies: i32,
+    /// The last failure of a proxy in the last ten minutes. It is missing if a page has come since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_failure: Option<ReportedFailure>,
+    /// The same for a host of the site.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_failure: Option<ReportedFailure>,
+}
