@@ -123,7 +123,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     );
     assert_eq!(
         top("-n costs --by site")[2],
-        "closed.example 0 0 0 0 0% 7Ki 8"
+        "closed.example 0 8 0 8.00kB 0%"
     );
     assert!(run("get proxyusages -n costs-team").contains("25000"));
 

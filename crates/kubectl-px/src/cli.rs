@@ -95,8 +95,11 @@ Examples:
 
 const TOP_EXAMPLES: &str = "\
 Examples:
-  # Show how the exits of a pool work
+  # Show how the crawls and the exits of a pool work
   kubectl px top --pool eu
+
+  # Show the state of every crawl in the cluster, the worst first
+  kubectl px top --by crawl -A
 
   # Show which sites ban
   kubectl px top --by site
@@ -106,7 +109,7 @@ Examples:
 
 const WHY_EXAMPLES: &str = "\
 Examples:
-  # Find out why there is no proxy for a site
+  # Find out why the crawl of a site is slow, or gets no proxy
   kubectl px why --pool eu --site shop.example.com";
 
 const RESUME_EXAMPLES: &str = "\
@@ -207,16 +210,15 @@ enum PxCommand {
     /// End the cooldowns of proxies, also those after bans.
     #[command(after_help = FORGIVE_EXAMPLES)]
     Forgive(Box<Forgive>),
-    /// Show successes, refusals, bytes and cost by exit, site or pool.
+    /// Show how each crawl is going, and pages, refusals, bytes and cost by exit, site or pool.
     ///
     /// Exits and sites are shown for the last hour. With --since, -A, or the keys pool, namespace and
     /// day, it shows daily sums with their cost, by default those of today.
     #[command(after_help = TOP_EXAMPLES)]
     Top(Box<Top>),
-    /// Show which proxies of a pool can be leased for a site, and why not the others.
+    /// Show how the crawl of a site is going, and which proxies of a pool can be leased.
     ///
-    /// With --site, it also says what limits the rate of the crawl, and whether more exits would
-    /// help.
+    /// With --site, the first line says what limits the crawl, and what helps.
     #[command(after_help = WHY_EXAMPLES)]
     Why(Box<Why>),
     /// Let the operator continue after it has stopped creating or replacing instances.

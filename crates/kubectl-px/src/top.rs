@@ -1,5 +1,6 @@
-//! `kubectl px top`: the requests that lease holders have reported, in the last hour or in [`daily`] sums.
+//! `kubectl px top`: the running [`crawls`], and the requests that lease holders have reported in the last hour or in [`daily`] sums.
 
+mod crawls;
 pub(crate) mod daily;
 mod output;
 
@@ -10,15 +11,15 @@ use crawl_api::lease::PoolRef;
 use crawl_api::names::LABEL_POOL;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
-use crawl_api::proxy_metrics::{ProxyMetrics, RequestTotals};
+use crawl_api::proxy_metrics::{ProxyMetrics, RequestTotals, SiteMetrics};
 use crawl_api::target;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use runtime_kit::decode::RawObject;
 
 pub(crate) use self::daily::decimal_bytes;
-pub(crate) use self::output::decimal_money;
 use self::output::{Cell, Column, Format, Sheet};
+pub(crate) use self::output::{decimal_money, decimal_number};
 use crate::error::Error;
 use crate::listing::Listing;
 use crate::pool_flags::PoolFlags;
@@ -29,15 +30,19 @@ use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 /// Stands for the sites beyond the busiest of a proxy, and for requests whose site was not reported.
 pub(crate) const OTHER_SITES: &str = "(others)";
 
-const RESULTS: [Column; 8] = [
-    ("OK", "ok"),
-    ("RATE-LIMITED", "rateLimited"),
-    ("BANNED", "banned"),
+/// The table begins with the columns of the daily sums. CSV keeps the order of earlier releases.
+const RESULTS: [Column; 11] = [
+    ("PAGES", "ok"),
+    ("REFUSALS", ""),
+    ("", "rateLimited"),
+    ("", "banned"),
     ("ERRORS", "errors"),
+    ("BYTES", ""),
     ("SUCCESS", "successPercent"),
-    ("BYTES", "bytes"),
-    ("REFUSALS", "refusals"),
-    ("BLOCK", "block"),
+    ("", "bytes"),
+    ("", "refusals"),
+    ("", "block"),
+    ("REFUSED-WITH", ""),
 ];
 const DAILY_HINT: &str =
     "--since 7d shows earlier days, and what your namespace has used in shared pools.";
@@ -45,7 +50,7 @@ const DAILY_HINT: &str =
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("pool", |pool| pool.help("Only the members of a pool, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Top {
-    /// What has a row of its own, separated by commas. Default: exit, or site,pool for daily sums.
+    /// What has a row of its own, separated by commas. Default: the running crawls and then each exit, or site,pool for daily sums.
     #[arg(long, value_enum, value_name = "KEY", value_delimiter = ',')]
     by: Vec<Key>,
 
@@ -53,7 +58,7 @@ pub(crate) struct Top {
     #[arg(long, value_name = "DAYS")]
     since: Option<String>,
 
-    /// Show the daily sums of all namespaces.
+    /// Show the daily sums or the crawls of all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
 
@@ -92,6 +97,8 @@ enum Key {
     Namespace,
     /// Each day, in daily sums.
     Day,
+    /// The crawl of each site as it is going now, with its state and a remedy.
+    Crawl,
 }
 
 impl Top {
@@ -101,6 +108,9 @@ impl Top {
 
     async fn show(&self) -> Result<(), Error> {
         let pool = self.pool.resolve()?;
+        if self.by.contains(&Key::Crawl) {
+            return Box::pin(self.show_crawls(pool.as_ref())).await;
+        }
         let has_daily_key = self
             .by
             .iter()
@@ -120,6 +130,24 @@ impl Top {
             print_warning(&format!("the cost of the probes is unknown: {error}"));
         }
         Ok(())
+    }
+
+    async fn show_crawls(&self, pool: Option<&PoolRef>) -> Result<(), Error> {
+        if self.by.len() > 1 || self.since.is_some() {
+            let text =
+                "--by crawl shows the present: use it without other keys and without --since";
+            return Err(Error::Usage(text.to_owned()));
+        }
+        let session = self.kube.session().await?;
+        let crawls = self.crawls(&session, pool).await?;
+        if crawls.is_empty() {
+            session.require_namespace().await?;
+            if let Some(pool) = pool {
+                session.require_pool(pool).await?;
+            }
+            print_to_stderr("No matching crawl was found. -A shows those of all namespaces.");
+        }
+        print(&crawls::render(&crawls, self.output, self.all_namespaces))
     }
 
     /// The rows have only what crawlers report, so the probes of each pool with a price follow them.
@@ -151,6 +179,14 @@ impl Top {
 
     async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let session = self.kube.session_for_pool(pool).await?;
+        if self.by.is_empty() && self.output == Format::Table {
+            match self.crawls(&self.kube.session().await?, pool).await {
+                Ok(crawls) => print(&crawls::render_running(crawls))?,
+                // Older roles may allow only the table of proxies.
+                Err(error) if error.is_forbidden() => {},
+                Err(error) => return Err(error),
+            }
+        }
         let metrics = self.read(&session, pool).await.map_err(|error| {
             let hint = error.is_forbidden().then(|| DAILY_HINT.to_owned());
             error.with_hint(hint)
@@ -166,6 +202,10 @@ impl Top {
             print_to_stderr(&format!(
                 "No requests{to_site} were reported in the last hour for proxies in {namespace} namespace. {DAILY_HINT}"
             ));
+        } else if self.output == Format::Table {
+            print_to_stderr(
+                "These are the sums of the last hour. --since 1d shows those of today, with their cost.",
+            );
         }
         Ok((sheet(&self.by, &metrics), session))
     }
@@ -203,6 +243,16 @@ fn keep_only_site(metrics: &mut ProxyMetrics, domain: &str) -> bool {
 struct Reported {
     total: RequestTotals,
     blocks: BTreeSet<String>,
+    /// The names of the block pages, or else the status codes of the refusals.
+    answers: BTreeSet<String>,
+}
+
+impl Reported {
+    fn add_answer(&mut self, site: &SiteMetrics) {
+        let status = site.refusal_status.map(|it| it.to_string());
+        self.blocks.extend(site.block.clone());
+        self.answers.extend(site.block.clone().or(status));
+    }
 }
 
 /// The busiest rows come first.
@@ -216,23 +266,29 @@ fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
         if !by_site {
             let row = totals.entry(exit).or_default();
             row.total.add(status.total);
-            row.blocks
-                .extend(status.sites.into_iter().filter_map(|site| site.block));
+            for site in &status.sites {
+                row.add_answer(site);
+            }
             continue;
         }
         for site in status.sites {
             let mut key = if by_exit { exit.clone() } else { Vec::new() };
-            key.push(site.target.unwrap_or_else(|| OTHER_SITES.to_owned()));
+            key.push(site.target.as_deref().unwrap_or(OTHER_SITES).to_owned());
             let row = totals.entry(key).or_default();
             row.total.add(site.requests);
-            row.blocks.extend(site.block);
+            row.add_answer(&site);
         }
     }
     let mut rows: Vec<_> = totals.into_iter().collect();
     rows.sort_by_key(|(_, row)| -row.total.requests());
-    let exit = [("PROXY", "proxy"), ("EXIT-IP", "exitIP")]
-        .into_iter()
-        .filter(|_| by_exit);
+    let mut statuses = metrics.iter().filter_map(|it| it.status.as_ref());
+    let has_address = statuses.any(|it| it.exit_ip.is_some());
+    let exit = [
+        ("PROXY", "proxy"),
+        (if has_address { "EXIT-IP" } else { "" }, "exitIP"),
+    ]
+    .into_iter()
+    .filter(|_| by_exit);
     let site = by_site.then_some(("SITE", "site"));
     Sheet {
         columns: exit.chain(site).chain(RESULTS).collect(),
@@ -245,27 +301,32 @@ pub(crate) fn success_percent(total: RequestTotals) -> Option<i64> {
     total.ok.saturating_mul(100).checked_div(total.requests())
 }
 
-fn cells(key: Vec<String>, Reported { total, blocks }: Reported) -> Vec<Cell> {
+fn cells(
+    key: Vec<String>,
+    Reported {
+        total,
+        blocks,
+        answers,
+    }: Reported,
+) -> Vec<Cell> {
     let success = success_percent(total);
     let percent = success.map(|percent| format!("{percent}%"));
     let mut cells: Vec<_> = key.into_iter().map(Cell::plain).collect();
-    cells.extend([total.ok, total.rate_limited, total.banned, total.errors].map(Cell::plain));
+    cells.extend(
+        [
+            total.ok,
+            total.refused(),
+            total.rate_limited,
+            total.banned,
+            total.errors,
+        ]
+        .map(Cell::plain),
+    );
+    cells.push(Cell::plain(decimal_bytes(total.bytes.unsigned_abs())));
     cells.push(Cell(percent.unwrap_or_default(), success.into()));
-    cells.push(Cell(quantity(total.bytes), total.bytes.into()));
-    cells.push(Cell::plain(total.refused()));
-    let blocks: Vec<_> = blocks.into_iter().collect();
-    cells.push(Cell::plain(blocks.join(",")));
+    cells.extend([total.bytes, total.refused()].map(Cell::plain));
+    cells.extend([blocks, answers].map(|names| Cell::plain(Vec::from_iter(names).join(","))));
     cells
-}
-
-/// In the units of `kubectl top`.
-fn quantity(bytes: i64) -> String {
-    let units = [("Gi", 30), ("Mi", 20), ("Ki", 10)];
-    let unit = units.iter().find(|(_, bits)| bytes >> bits > 0);
-    unit.map_or_else(
-        || bytes.to_string(),
-        |(unit, bits)| format!("{}{unit}", bytes >> bits),
-    )
 }
 
 #[cfg(test)]
@@ -281,7 +342,7 @@ mod tests {
             .fold((0, 0), |sum, site| (sum.0 + site.1, sum.1 + site.2));
         let sites: Vec<_> = sites
             .iter()
-            .map(|(target, ok, banned)| json!({"target": target, "requests": requests(*ok, *banned)}))
+            .map(|(target, ok, banned)| json!({"target": target, "requests": requests(*ok, *banned), "refusalStatus": (*banned > 0).then_some(403)}))
             .collect();
         let status =
             json!({"exitIP": "203.0.113.7", "total": requests(ok, banned), "sites": sites});
@@ -306,19 +367,27 @@ mod tests {
         assert_eq!(
             lines(Key::Exit),
             [
-                "PROXY EXIT-IP OK RATE-LIMITED BANNED ERRORS SUCCESS BYTES REFUSALS BLOCK",
-                "b 203.0.113.7 7 0 0 0 100% 7Mi 0",
-                "a 203.0.113.7 1 0 1 0 50% 1Mi 1",
+                "PROXY EXIT-IP PAGES REFUSALS ERRORS BYTES SUCCESS REFUSED-WITH",
+                "b 203.0.113.7 7 0 0 7.34MB 100%",
+                "a 203.0.113.7 1 1 0 1.04MB 50% 403",
             ]
         );
         assert_eq!(
             lines(Key::Site)[1..],
-            ["x.example 6 0 1 0 85% 6Mi 1", "(others) 2 0 0 0 100% 2Mi 0"]
+            [
+                "x.example 6 1 0 6.29MB 85% 403",
+                "(others) 2 0 0 2.09MB 100%"
+            ]
         );
         assert_eq!(lines(Key::Both).len(), 4);
         assert_eq!(
             lines(Key::Both)[1],
-            "b 203.0.113.7 x.example 5 0 0 0 100% 5Mi 0"
+            "b 203.0.113.7 x.example 5 0 0 5.24MB 100%"
+        );
+        assert_eq!(
+            sheet(&[], &all[..1]).render(Format::Csv),
+            "proxy,exitIP,ok,rateLimited,banned,errors,successPercent,bytes,refusals,block\n\
+             a,203.0.113.7,1,0,1,0,50,1048576,1,\n"
         );
     }
 
@@ -344,13 +413,5 @@ mod tests {
         let status = both.status.clone().expect("a status");
         assert_eq!((status.total.requests(), status.sites.len()), (6, 1));
         assert!(!keep_only_site(&mut both, "y.example"));
-    }
-
-    #[test]
-    fn bytes_have_the_largest_unit_that_gives_a_whole_number() {
-        assert_eq!(
-            [0, 1023, 1024, 5 << 20, 3 << 40].map(quantity),
-            ["0", "1023", "1Ki", "5Mi", "3072Gi"]
-        );
     }
 }

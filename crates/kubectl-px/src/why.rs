@@ -1,9 +1,12 @@
-//! `kubectl px why`: whether a lease could get each proxy of a pool, why not, and what limits the crawl of its site.
+//! `kubectl px why`: how the crawl of a site is going, and whether a lease could get each proxy of a pool.
 
+use std::collections::HashMap;
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use crawl_api::lease::denial::{EndedBy, Reason, Shortage};
 use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
+use crawl_api::pace::RateLimit;
 use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
 use kube::Api;
@@ -15,11 +18,18 @@ use crate::lease::flags::{SchemeFlag, check_site, scheme};
 use crate::pool_create::gateway::GATEWAY_ADVICE;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
-use crate::site_limits::SiteLimits;
+use crate::site_limits::{JUST_REPLACED_REMEDY, SiteLimits, lasting_reasons};
+use crate::summary::{Exits, SiteSummary, short};
 use crate::table::render_table;
 use crate::terminal::{exit_code, print};
+use crate::top::decimal_number;
 
 const PLURAL: &str = "leasereviews";
+/// The verdict of a proxy that a lease has left in the last ten seconds.
+const JUST_REPLACED: &str = "JustReplaced";
+/// On a terminal, a table with more rows has only so many for each verdict.
+const MAX_ROWS: usize = 10;
+const ROWS_OF_VERDICT: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Why {
@@ -44,6 +54,10 @@ pub(crate) struct Why {
     )]
     schemes: Vec<SchemeFlag>,
 
+    /// List all proxies. Without this, a long table is shortened on a terminal.
+    #[arg(long)]
+    all: bool,
+
     #[command(flatten)]
     kube: KubeFlags,
 }
@@ -67,7 +81,7 @@ impl Why {
             Ok(status) => status,
             Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
         };
-        let limits = SiteLimits::read(&session, &spec, &status).await;
+        let limits = Box::pin(SiteLimits::read(&session, &spec, &status)).await;
         let group = pool.map(|pool| {
             let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
             let reviewed = status.fallback_pool.as_ref().unwrap_or(&pool.name);
@@ -84,7 +98,8 @@ impl Why {
                 "\nThe pool has only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
             ))?;
         }
-        Ok(())
+        let may_shorten = !self.all && std::io::stdout().is_terminal();
+        print(&format!("\n{}", render_proxies(&status, may_shorten)))
     }
 }
 
@@ -100,7 +115,7 @@ async fn may_be_gateway(
     let reason = only.reason.as_deref().and_then(Reason::named);
     let is_taken =
         reason.is_some_and(|it| matches!(it.shortage(), Shortage::InUse | Shortage::Cooldown));
-    if !is_taken && !limits.has_limit_for_each_exit() {
+    if !is_taken && limits.limited_by() != Some(RateLimit::SitePerExit) {
         return Ok(false);
     }
     let owner = session.in_namespace(&only.proxy.namespace);
@@ -149,32 +164,73 @@ fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
     remedy.to_string()
 }
 
-fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
-    let rows: Vec<_> = status
-        .proxies
-        .iter()
-        .map(|proxy| {
-            let verdict = proxy.reason.as_deref().unwrap_or("Free");
-            let until = proxy.until.as_ref().map(|until| until.0.to_string());
-            vec![
-                proxy.proxy.name.clone(),
-                verdict.to_owned(),
-                until.unwrap_or_default(),
-            ]
-        })
-        .collect();
+/// The verdict and the figures of a crawl.
+fn render_summary(it: &SiteSummary) -> String {
+    let exits = it.exits.map(|exits| {
+        let pool = it.pool.as_ref().map(|pool| format!(" in pool {pool}"));
+        let Exits {
+            total,
+            working,
+            banned,
+        } = exits;
+        format!(
+            "{working} of {total} working{}, {banned} banned",
+            pool.unwrap_or_default()
+        )
+    });
+    let reach = if it.limited_by.is_some() {
+        "reached"
+    } else {
+        "not reached"
+    };
+    let figures = [
+        ("State", Some(format!("{:?}", it.state))),
+        (
+            "Speed",
+            it.pages_per_second
+                .map(|it| format!("{} pages/s", short(it))),
+        ),
+        ("Refused", it.describe_refusals()),
+        (
+            "Limit",
+            it.limit.as_ref().map(|limit| format!("{limit}, {reach}")),
+        ),
+        ("Proxies", exits),
+        (
+            "Cost",
+            it.cost_today
+                .map(|it| format!("{} today", decimal_number(it))),
+        ),
+        ("Next", it.command.clone()),
+    ];
+    let mut text = format!("{}\n\n", it.verdict);
+    for (name, value) in figures {
+        let name = format!("{name}:");
+        text.extend(value.map(|value| format!("{name:<9} {}\n", single_line(&value))));
+    }
+    text.extend(it.facts.iter().map(|fact| format!("{fact}\n")));
+    text
+}
+
+/// How many proxies a lease could get, and a remedy for each reason against the others.
+fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
     let excluded: i32 = status.reasons.iter().map(|reason| reason.proxies).sum();
-    let free = status.free;
-    let mut text = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
-    let total = free + excluded;
-    text.extend([format!("\nA lease can get {free} of {total} proxies")]);
+    let (free, total) = (status.free, status.free + excluded);
+    let mut reasons = status.reasons.iter();
+    let mut text = match reasons.find(|it| it.reason == Reason::AtTargetCapacity.name()) {
+        Some(used) => format!(
+            "Crawls of this site hold {} of {total} proxies, which leaves {free} free",
+            used.proxies
+        ),
+        None => format!("A lease can get {free} of {total} proxies"),
+    };
     // Each namespace has its own share and cooldowns, so the answer says which one has asked.
     if asked
         .pool
         .as_ref()
         .is_some_and(|pool| pool.namespace != asked.namespace)
     {
-        text.extend([format!(" when namespace {} asks for it", asked.namespace)]);
+        text.extend([format!(" when namespace {} asks", asked.namespace)]);
     }
     text.push_str(".\n");
     if let Some(fallback) = status.fallback_pool.as_deref().map(single_line) {
@@ -186,11 +242,13 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
             "To find out why the pool has no members: {doctor}\n"
         )]);
     }
-    for reason in &status.reasons {
-        let (reason, proxies, message) =
-            (&reason.reason, reason.proxies, single_line(&reason.message));
-        text.extend([format!("{proxies} {reason}: {message}\n")]);
-        if let Some(reason) = Reason::named(reason) {
+    for (name, proxies) in lasting_reasons(status) {
+        let reviewed = status.reasons.iter().find(|it| it.reason == name);
+        let message = reviewed
+            .map(|it| single_line(&it.message))
+            .unwrap_or_default();
+        text.extend([format!("{proxies} {name}: {message}\n")]);
+        if let Some(reason) = Reason::named(name) {
             let remedy = match (limits.remedy(reason), &asked.pool) {
                 (Some(remedy), _) => format!("{remedy}."),
                 (None, Some(pool)) => remedy_in_pool(reason, pool, asked.site),
@@ -199,105 +257,156 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
             text.extend([format!("  {remedy}\n")]);
         }
     }
-    let explanation = limits.explain();
-    if !explanation.conclusions.is_empty() {
-        text.push('\n');
+    let replaced = status.proxies.iter().filter(|it| it.just_replaced).count();
+    if replaced > 0 {
+        text.extend([format!("{replaced} {JUST_REPLACED}: a lease has just asked for another exit\n  {JUST_REPLACED_REMEDY}.\n")]);
     }
-    for (name, facts) in explanation.sites {
-        text.extend([format!("ProxySite {}:\n", single_line(&name))]);
-        text.extend(facts.iter().map(|fact| format!("  {fact}\n")));
-    }
-    let conclusions = explanation.conclusions.iter();
-    text.extend(conclusions.map(|sentence| format!("{}\n", single_line(sentence))));
     text
+}
+
+/// Everything above the table. It begins with the answer.
+fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
+    let notes: String = limits
+        .notes
+        .iter()
+        .map(|it| single_line(it) + "\n")
+        .collect();
+    let reasons = render_reasons(status, limits, asked);
+    match &limits.summary {
+        Some(summary) => format!("{}{notes}\n{reasons}", render_summary(summary)),
+        None => reasons + &notes,
+    }
+}
+
+/// If `may_shorten`, a long table has only the first proxies of each verdict.
+fn render_proxies(status: &LeaseReviewStatus, may_shorten: bool) -> String {
+    let (mut rows, mut seen) = (Vec::new(), HashMap::<_, usize>::new());
+    for proxy in &status.proxies {
+        let verdict = if proxy.just_replaced {
+            JUST_REPLACED
+        } else {
+            proxy.reason.as_deref().unwrap_or("Free")
+        };
+        let number = seen.entry(verdict).or_default();
+        *number += 1;
+        if !may_shorten || status.proxies.len() <= MAX_ROWS || *number <= ROWS_OF_VERDICT {
+            let until = proxy.until.as_ref().map(|until| until.0.to_string());
+            rows.push(vec![
+                proxy.proxy.name.clone(),
+                verdict.to_owned(),
+                until.unwrap_or_default(),
+            ]);
+        }
+    }
+    let table = render_table(&["PROXY", "VERDICT", "UNTIL"], &rows);
+    match status.proxies.len() - rows.len() {
+        0 => table,
+        more => format!("{table}--all shows {more} more.\n"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::site_limits::tests::site;
+    use crate::site_limits::judge;
+    use crate::summary::Sources;
+    use crate::summary::tests::{NOW, site, usage};
 
-    fn question() -> Question<'static> {
-        Question {
+    /// The answer for www.example.com. `activity` alters that of a healthy crawl, and `status` is that of its ProxySite.
+    fn answer(review: &Value, activity: &Value, status: &Value) -> String {
+        let review = from_value(review.clone()).unwrap();
+        let (usage, sites) = ([usage(activity)], [site("n", &json!({}), status)]);
+        let evidence = Sources::new(&usage, &[], &sites, NOW).evidence("n", "example.com", None);
+        let limits = SiteLimits::new(&review, Some(judge(evidence, "www.example.com", &review)));
+        let asked = Question {
             namespace: "n",
             pool: Some(Scope::group_of("n", Some("eu"))),
             site: Some("example.com"),
-        }
+        };
+        render(&review, &limits, &asked)
     }
 
-    /// The answer for www.example.com. `status` is that of its ProxySite, or null if it has none.
-    fn answer_in_full_pool(mut review: Value, status: &Value) -> String {
-        let reasons = ["AtTargetCapacity", "InCooldown"]
-            .map(|reason| json!({"reason": reason, "proxies": 1, "message": "taken"}));
-        (review["free"], review["reasons"]) = (json!(0), json!(reasons));
-        let review = serde_json::from_value(review).unwrap();
-        let sites = status.is_object().then(|| site("n", &json!({}), status));
-        let limits = SiteLimits::of_host("www.example.com", &review, sites.into_iter().collect());
-        render(&review, &limits, &question())
+    /// A review in which no proxy is free.
+    fn full(reason: &str, mut review: Value) -> Value {
+        (review["free"], review["reasons"]) = (
+            json!(0),
+            json!([{"reason": reason, "proxies": 20, "message": "taken"}]),
+        );
+        review
+    }
+
+    fn proxy(number: usize, reason: Option<&str>) -> Value {
+        json!({"proxy": {"namespace": "n", "name": format!("eu-{number}"), "uid": "u"}, "reason": reason})
     }
 
     #[test]
-    fn each_proxy_has_a_row_and_each_reason_an_explanation() {
-        let proxy = |name: &str| json!({"namespace": "n", "name": name, "uid": "u"});
-        let status = json!({
-            "free": 1,
-            "reasons": [{"reason": "InCooldown", "proxies": 1, "message": "the exit IP rests"}],
-            "proxies": [
-                {"proxy": proxy("eu-1")},
-                {"proxy": proxy("eu-2"), "reason": "InCooldown", "until": "2030-01-01T00:00:00Z"},
-            ],
-        });
-        let status = serde_json::from_value(status).expect("a status");
+    fn a_healthy_crawl_gets_its_answer_first_and_no_advice() {
         assert_eq!(
-            render(&status, &SiteLimits::default(), &question()),
-            "PROXY   VERDICT      UNTIL\n\
-             eu-1    Free\n\
-             eu-2    InCooldown   2030-01-01T00:00:00Z\n\
+            answer(
+                &full("AtTargetCapacity", json!({})),
+                &json!({}),
+                &Value::Null
+            ),
+            "The crawl of example.com is healthy, so there is nothing to do.\n\
              \n\
-             A lease can get 1 of 2 proxies.\n\
-             1 InCooldown: the exit IP rests\n  \
-             Wait, and crawl the site more slowly. After wrong reports, end the cooldowns: \
-             kubectl px forgive --pool n/eu --site example.com\n"
+             State:    Healthy\n\
+             Speed:    6.5 pages/s\n\
+             Refused:  0%\n\
+             Proxies:  20 of 20 working in pool eu, 0 banned\n\
+             Cost:     0.50 today\n\
+             \n\
+             Crawls of this site hold 20 of 20 proxies, which leaves 0 free.\n\
+             20 AtTargetCapacity: taken\n  \
+             This is normal while a crawl runs, and further crawls share these proxies with it.\n"
         );
     }
 
     #[test]
-    fn a_closed_pool_has_its_cause_its_next_trial_and_its_fallback() {
-        let status = json!({"free": 2, "fallbackPool": "residential"});
-        let closed = json!({"namespace": "n", "name": "eu", "cause": "Banned", "nextTrialTime": "2030-01-01T00:10:00Z"});
-        let limits = SiteLimits::of(vec![site(
-            "n",
-            &json!({}),
-            &json!({"closedPools": [closed]}),
-        )]);
-        let text = render(
-            &serde_json::from_value(status).unwrap(),
-            &limits,
-            &question(),
+    fn only_a_terminal_gets_a_shortened_table() {
+        let proxies: Vec<_> = (0..20)
+            .map(|it| proxy(it, (it > 4).then_some("InCooldown")))
+            .collect();
+        let status = from_value(json!({"free": 5, "proxies": proxies})).unwrap();
+        assert_eq!(render_proxies(&status, false).lines().count(), 21);
+        let short = render_proxies(&status, true);
+        assert!(
+            short.ends_with("eu-7    InCooldown\n--all shows 14 more.\n"),
+            "{short}"
         );
-        for words in [
-            "the fallback pool residential",
-            "Pool n/eu is closed",
-            "because the site banned one exit after another",
-            "From 2030-01-01T00:10:00Z on",
-        ] {
-            assert!(text.contains(words), "{text}");
+    }
+
+    #[test]
+    fn the_seconds_after_a_replacement_are_no_cooldown() {
+        let mut replaced = proxy(1, Some("InCooldown"));
+        replaced["justReplaced"] = json!(true);
+        for (proxies, is_cooldown) in [(1, false), (2, true)] {
+            let reason = json!({"reason": "InCooldown", "proxies": proxies, "message": "rests"});
+            let review = json!({"free": 0, "reasons": [reason], "proxies": [replaced]});
+            let text = answer(&review, &json!({}), &Value::Null);
+            assert!(text.contains("1 JustReplaced"), "{text}");
+            for words in [
+                "1 InCooldown",
+                "more slowly",
+                "kubectl px forgive --pool n/eu --site example.com",
+            ] {
+                assert_eq!(text.contains(words), is_cooldown, "{text}");
+            }
         }
     }
 
     #[test]
-    fn a_failing_host_is_quoted_and_gets_no_advice_about_speed_or_exits() {
-        let failing = json!({"host": "www.example.com", "answer": "403 Forbidden\u{1b}"});
-        let quote =
-            r"No exit gets a page from www.example.com. The last answer was: 403 Forbidden\u{1b}";
-        for site in [json!({"leases": 2, "failingHosts": [failing]}), Value::Null] {
-            let text = answer_in_full_pool(json!({"hostFailure": failing}), &site);
-            assert_eq!(text.matches(quote).count(), 1, "{text}");
-            for advice in ["own delay", "more slowly", "add proxies", "refuses 0%"] {
-                assert!(!text.contains(advice), "{text}");
-            }
+    fn a_failing_host_is_quoted_once_and_gets_no_advice_about_speed_or_exits() {
+        let failing = json!({"host": "www.example.com", "answer": "502 Bad Gateway\u{1b}"});
+        for reason in ["AtCapacity", "AtTargetCapacity", "InCooldown"] {
+            let review = full(reason, json!({"hostFailure": failing}));
+            let text = answer(&review, &json!({}), &json!({"failingHosts": [failing]}));
+            assert_eq!(text.matches(r"502 Bad Gateway\u{1b}").count(), 1, "{text}");
+            assert!(
+                text.contains("HostDown") && text.contains("not the cause"),
+                "{text}"
+            );
         }
     }
 
@@ -306,85 +415,49 @@ mod tests {
         let closed =
             json!({"name": "old.example.com", "refusesAllExitsSince": "2030-01-01T00:00:00Z"});
         let failing = json!({"host": "dead.example.com", "answer": "503"});
-        let site = json!({"leases": 2, "hosts": [closed], "failingHosts": [failing]});
-        let text = answer_in_full_pool(json!({"hostHasWorked": true}), &site);
+        let activity = json!({"hostFailure": failing, "secondsSincePage": 20});
+        let site = json!({"hosts": [closed], "failingHosts": [failing]});
+        let text = answer(&json!({"free": 1, "hostHasWorked": true}), &activity, &site);
         assert!(
-            text.ends_with("No limit holds the crawl back now.\n"),
+            text.contains("Healthy") && text.contains("dead.example.com"),
             "{text}"
         );
     }
 
     #[test]
-    fn more_proxies_are_advised_only_for_a_host_that_has_served_a_page() {
-        for site in [
-            Value::Null,
-            json!({"leases": 2, "limitedBy": "SitePerExit"}),
-        ] {
-            for has_worked in [false, true] {
-                let text = answer_in_full_pool(json!({"hostHasWorked": has_worked}), &site);
-                let advises = text.contains("add proxies") || text.contains("exits would help");
-                assert_eq!(advises, has_worked, "{text}");
-            }
-        }
-    }
-
-    #[test]
     fn a_block_is_named_and_gets_advice_only_if_no_exit_works() {
-        let failure = |name| json!({"hostFailure": {"host": "www.example.com", "answer": "202", "block": name}});
-        let some_exits = json!({"blocks": {"aws-waf": 3}, "hostHasWorked": true});
-        for (review, named, needs_browser) in [
-            (
-                some_exits,
-                "3 proxies have got the challenge of AWS WAF (aws-waf).",
-                false,
-            ),
-            (
-                json!({"blocks": {"aws-waf": 1}}),
-                "1 proxy has got the challenge",
-                true,
-            ),
-            (failure("aws-waf"), "was tried with the challenge", true),
-            (
-                failure("shopify"),
-                "(shopify). Exits with other addresses",
-                false,
-            ),
-            (
-                failure("new"),
-                "a block page (new). This plugin does not know",
-                false,
-            ),
-        ] {
-            let text = answer_in_full_pool(review, &Value::Null);
-            assert!(text.contains(named), "{text}");
-            assert_eq!(text.contains("Only a browser"), needs_browser, "{text}");
+        for has_worked in [false, true] {
+            let review = json!({"free": 1, "blocks": {"aws-waf": 3}, "hostHasWorked": has_worked});
+            let text = answer(&review, &json!({}), &Value::Null);
+            assert!(
+                text.contains("3 proxies have got the challenge of AWS WAF (aws-waf)."),
+                "{text}"
+            );
+            assert_eq!(text.contains("only a browser"), !has_worked, "{text}");
         }
     }
 
     #[test]
     fn a_pool_without_members_leads_to_doctor() {
-        let status = LeaseReviewStatus::default();
-        let text = render(&status, &SiteLimits::default(), &question());
-        assert!(text.contains("has no members: kubectl px doctor"), "{text}");
+        let text = answer(&json!({"free": 0}), &json!({"leases": 0}), &Value::Null);
+        assert!(
+            text.contains("NoProxy") && text.contains("has no members: kubectl px doctor"),
+            "{text}"
+        );
     }
 
     #[test]
-    fn a_crawl_at_its_ceiling_is_not_told_to_add_proxies() {
-        let reason = json!({"reason": "AtTargetCapacity", "proxies": 3, "message": "taken"});
-        let status = serde_json::from_value(json!({"free": 0, "reasons": [reason]})).unwrap();
-        let site = site(
-            "fleet",
-            &json!({"maxRequestsPerSecond": 20}),
-            &json!({"limitedBy": "Ceiling", "leases": 3, "requestsPerSecond": 19.5}),
-        );
-        let text = render(&status, &SiteLimits::of(vec![site]), &question());
-        let end = "3 AtTargetCapacity: taken\n  \
-             Wait for a lease to end. More proxies would not make this crawl faster.\n\
-             \n\
-             ProxySite fleet/example.com:\n  \
-             The ceiling is 20 requests a second for the whole fleet.\n  \
-             Crawlers send 19.5 requests a second now, and the site refuses 0% of them.\n\
-             The crawl is held back by the ceiling for the whole fleet in the ProxySite. More exits would not help.\n";
-        assert!(text.ends_with(end), "{text}");
+    fn a_crawl_at_a_limit_for_all_exits_is_not_told_to_add_proxies() {
+        for limit in ["Ceiling", "SiteTotal"] {
+            let text = answer(
+                &full("AtCapacity", json!({})),
+                &json!({}),
+                &json!({"limitedBy": limit}),
+            );
+            assert!(
+                text.ends_with("More proxies would not make this crawl faster.\n"),
+                "{text}"
+            );
+        }
     }
 }

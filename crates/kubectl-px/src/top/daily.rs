@@ -44,7 +44,7 @@ impl Group {
             Key::Pool => Ok(Self::Pool),
             Key::Namespace => Ok(Self::Namespace),
             Key::Day => Ok(Self::Day),
-            Key::Exit | Key::Both => Err(Error::Usage(
+            Key::Exit | Key::Both | Key::Crawl => Err(Error::Usage(
                 "the daily sums have no exits: use --by exit or --by both without --since, -A and other keys".to_owned(),
             )),
         }

@@ -15,7 +15,7 @@ pub(super) enum Format {
     Csv,
 }
 
-/// The heading in a table, and the name of the field in JSON and CSV.
+/// The heading in a table, and the name of the field in JSON and CSV. If one is empty, those formats lack the column.
 pub(super) type Column = (&'static str, &'static str);
 
 /// The text for a table, and the exact value for JSON and CSV.
@@ -52,9 +52,12 @@ impl Cell {
     }
 }
 
-/// A small amount gets more than two decimal places, so that it does not look like nothing.
 pub(crate) fn decimal_money(amount: Money) -> String {
-    let number = amount.to_f64();
+    decimal_number(amount.to_f64())
+}
+
+/// A small amount gets more than two decimal places, so that it does not look like nothing.
+pub(crate) fn decimal_number(number: f64) -> String {
     let limits = (1..15).map(|places| 0.1_f64.powi(places));
     let places = 2 + limits
         .filter(|limit| number > 0.0 && number < *limit)
@@ -72,26 +75,29 @@ impl Sheet {
         self.rows.iter().map(|row| {
             let cells = self.columns.iter().zip(row);
             cells
+                .filter(|(column, _)| !column.1.is_empty())
                 .map(|(column, cell)| (column.1.to_owned(), cell.1.clone()))
                 .collect()
         })
     }
 
     pub(super) fn render(&self, format: Format) -> String {
-        let (headings, fields): (Vec<_>, Vec<_>) = self.columns.iter().copied().unzip();
+        let columns = self.columns.iter();
+        let names = columns.map(|it| if format == Format::Table { it.0 } else { it.1 });
+        let (shown, names): (Vec<_>, Vec<_>) =
+            names.enumerate().filter(|it| !it.1.is_empty()).unzip();
         let texts = |text: fn(&Cell) -> String| -> Vec<Vec<String>> {
-            self.rows
-                .iter()
-                .map(|row| row.iter().map(text).collect())
+            let rows = self.rows.iter();
+            rows.map(|row| shown.iter().map(|index| text(&row[*index])).collect())
                 .collect()
         };
         match format {
             Format::Table if self.rows.is_empty() => String::new(),
-            Format::Table => render_table(&headings, &texts(|cell| cell.0.clone())),
+            Format::Table => render_table(&names, &texts(|cell| cell.0.clone())),
             Format::Json => format!("{:#}\n", self.objects().collect::<Value>()),
             Format::Csv => {
                 let lines = texts(Cell::csv).into_iter().map(|row| row.join(","));
-                [fields.join(",")]
+                [names.join(",")]
                     .into_iter()
                     .chain(lines)
                     .map(|line| line + "\n")

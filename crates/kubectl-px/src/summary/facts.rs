@@ -1,0 +1,190 @@
+//! The further sentences of a summary: what the owner of a site has set, and what the server has found.
+
+use crawl_api::lease_report::ReportedFailure;
+use crawl_api::pace::{OTHER_HOSTS, Rate};
+use crawl_api::site::{ClosedPool, HostStatus, LearnedFor, ProxySite};
+use crawl_api::text::single_line;
+use jiff::Timestamp;
+use kube::ResourceExt;
+use runtime_kit::plural::{count, count_with};
+
+use super::{Evidence, State, short};
+use crate::doctor::{Finding, Level};
+
+impl Evidence<'_> {
+    /// They leave out the failure that the verdict for `state` quotes.
+    pub(super) fn facts(&self, state: State) -> Vec<String> {
+        let it = &self.activity;
+        let of_proxy = it
+            .proxy_failure
+            .as_ref()
+            .filter(|_| state != State::ProxiesFail);
+        let mut facts: Vec<_> = of_proxy.map(describe_failing_proxies).into_iter().collect();
+        let quoted = it
+            .host_failure
+            .as_ref()
+            .filter(|_| state.gets_no_page() && state != State::ProxiesFail);
+        for object in &self.objects {
+            let namespace = object.namespace().unwrap_or_default();
+            if namespace != self.namespace {
+                let owner = format!("The ProxySite in namespace {namespace} applies too.");
+                facts.extend(
+                    ceilings(object)
+                        .into_iter()
+                        .map(|fact| format!("{owner} {fact}")),
+                );
+                continue;
+            }
+            facts.extend(ceilings(object));
+            let Some(status) = &object.status else {
+                continue;
+            };
+            let failing = status.failing_hosts.iter();
+            let failing = failing.filter(|it| quoted.is_none_or(|quoted| quoted.host != it.host));
+            facts.extend(
+                failing.map(|it| {
+                    format!("No exit gets a page from {}. {}", it.host, quote_answer(it))
+                }),
+            );
+            facts.extend(
+                status
+                    .closed_pools
+                    .iter()
+                    .map(|it| describe_closing(it, self.now)),
+            );
+            let has_limit =
+                status.learned_requests_per_second.is_some() || !ceilings(object).is_empty();
+            facts.extend(unpaced(object).filter(|_| has_limit).map(|phrase| {
+                format!("{phrase}. That is so for browsers, for other HTTPS tunnels through the forwarder, and with pacing off.")
+            }));
+            facts.extend(status.hosts.iter().flat_map(host_facts).flatten());
+        }
+        facts.iter().map(|fact| single_line(fact)).collect()
+    }
+}
+
+fn ceilings(site: &ProxySite) -> Vec<String> {
+    let spec = &site.spec;
+    let ceilings = [
+        (spec.max_requests_per_second, "the whole fleet"),
+        (spec.max_requests_per_second_per_exit, "each exit"),
+    ];
+    let sentence = |(rate, scope): (Option<Rate>, _)| {
+        Some(format!(
+            "The ceiling is {} a second for {scope}.",
+            count(rate?.0, "request")
+        ))
+    };
+    ceilings.into_iter().filter_map(sentence).collect()
+}
+
+pub(crate) fn describe_failing_proxies(failure: &ReportedFailure) -> String {
+    format!(
+        "A proxy fails for {}. {}",
+        failure.host,
+        quote_answer(failure)
+    )
+}
+
+fn quote_answer(failure: &ReportedFailure) -> String {
+    let time = failure
+        .time
+        .as_ref()
+        .map(|time| format!(", at {},", time.0));
+    format!(
+        "The last answer{} was: {}",
+        time.unwrap_or_default(),
+        failure.answer
+    )
+}
+
+/// Whether leases try a closed pool again.
+pub(crate) fn is_on_trial(pool: &ClosedPool, now: Timestamp) -> bool {
+    pool.next_trial_time
+        .as_ref()
+        .is_none_or(|time| time.0 <= now)
+}
+
+fn describe_closing(pool: &ClosedPool, now: Timestamp) -> String {
+    let (name, cause) = (
+        format!("Pool {}/{}", pool.namespace, pool.name),
+        pool.cause.meaning(),
+    );
+    match pool
+        .next_trial_time
+        .as_ref()
+        .filter(|_| !is_on_trial(pool, now))
+    {
+        Some(time) => format!(
+            "{name} is closed, because {cause}. From {} on, leases try the pool again.",
+            time.0
+        ),
+        None => format!("{name} is on trial, so new leases try it again. Earlier, {cause}."),
+    }
+}
+
+fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
+    let name = if host.name == OTHER_HOSTS {
+        "any other host"
+    } else {
+        &host.name
+    };
+    let scope = match host.learned_for {
+        Some(LearnedFor::AllExits) => "all exits together",
+        Some(LearnedFor::EachExit) | None => "each exit",
+    };
+    let rate = host
+        .learned_requests_per_second
+        .map(|rate| format!("{} a second for {scope}", count(short(rate.0), "request")));
+    let change = host.last_change_time.as_ref().zip(host.last_change_cause);
+    let change = change.map(|(time, cause)| {
+        format!(
+            " It last changed at {}, because {}.",
+            time.0,
+            cause.meaning()
+        )
+    });
+    let learned = (rate.is_some() || change.is_some()).then(|| {
+        let rate = rate.as_deref().unwrap_or("unlimited");
+        format!(
+            "The learned rate of {name} is {rate}.{}",
+            change.unwrap_or_default()
+        )
+    });
+    let closed = host.refuses_all_exits_since.as_ref().map(|since| {
+        let until = host.refuses_all_exits_until.as_ref();
+        let until = until.map(|until| format!(", and has asked for no requests until {}", until.0));
+        format!(
+            "Since {}, {name} refuses every exit{}.",
+            since.0,
+            until.unwrap_or_default()
+        )
+    });
+    [learned, closed]
+}
+
+fn unpaced(site: &ProxySite) -> Option<String> {
+    let status = site
+        .status
+        .as_ref()
+        .filter(|status| status.unpaced_leases > 0)?;
+    let leases = count_with(status.unpaced_leases, "lease keeps", "leases keep");
+    let them = if status.unpaced_leases == 1 {
+        "it"
+    } else {
+        "them"
+    };
+    Some(format!(
+        "{leases} no pace, so no rate and no ceiling binds {them}"
+    ))
+}
+
+/// Warns if the owner has set a ceiling, and some leases are not bound by it.
+pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
+    let phrase = unpaced(site).filter(|_| !ceilings(site).is_empty())?;
+    let (namespace, name) = (site.namespace().unwrap_or_default(), site.name_any());
+    let message = format!("{namespace}/{name} has a ceiling, but {phrase}");
+    let remedy = "these are browsers, or leases that lack spec.keepsPace. Upgrade the clients of those, or switch their pacing \
+                  on. Clients of the forwarder must report each HTTPS response, see docs/pacing.md";
+    Some(Finding::new(Level::Warn, "sites", message).remedy(remedy))
+}

@@ -1,0 +1,374 @@
+//! The summary of each site: how its crawl is going, and what to do about it. `why`, `top` and the dashboard show it.
+
+mod facts;
+#[cfg(test)]
+pub(crate) mod tests;
+mod verdict;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crawl_api::activity::SiteActivity;
+use crawl_api::pace::{Rate, RateLimit};
+use crawl_api::site::{self, LearnedFor, ProxySite, ProxySiteStatus};
+use crawl_api::usage::{Money, PoolUsage, ProxyUsage, day_of};
+use jiff::Timestamp;
+use kube::ResourceExt;
+use serde::Serialize;
+
+pub(crate) use self::facts::{describe_failing_proxies, escaped_ceiling, is_on_trial};
+pub(crate) use self::verdict::{Severity, State};
+use crate::top::daily::rows_since;
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Summaries {
+    pub(crate) total: Total,
+    /// The worst comes first.
+    pub(crate) sites: Vec<SiteSummary>,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Total {
+    pub(crate) pages_per_second: Option<f64>,
+    pub(crate) refused_percent: Option<f64>,
+    /// It includes what has no site.
+    pub(crate) cost_today: f64,
+}
+
+/// The crawl of one site by one namespace. Speeds and shares are those of the last minute, and `None` if they are unknown.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SiteSummary {
+    pub(crate) namespace: String,
+    pub(crate) site: String,
+    pub(crate) pool_namespace: Option<String>,
+    pub(crate) pool: Option<String>,
+    pub(crate) state: State,
+    pub(crate) title: &'static str,
+    pub(crate) level: Severity,
+    /// One sentence with the remedy.
+    pub(crate) verdict: String,
+    /// The command that helps next.
+    pub(crate) command: Option<String>,
+    pub(crate) pages_per_second: Option<f64>,
+    pub(crate) refusals_per_second: Option<f64>,
+    pub(crate) errors_per_second: Option<f64>,
+    pub(crate) refused_percent: Option<f64>,
+    /// Status codes and names of block pages.
+    pub(crate) refused_with: Vec<String>,
+    /// The limit that holds the crawl back now.
+    pub(crate) limited_by: Option<RateLimit>,
+    /// Such as `0.33/s for each proxy`. It need not be reached.
+    pub(crate) limit: Option<String>,
+    pub(crate) exits: Option<Exits>,
+    pub(crate) leases: i32,
+    pub(crate) cost_today: Option<f64>,
+    /// Further sentences about ceilings, hosts, pools and failures.
+    pub(crate) facts: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Exits {
+    pub(crate) total: i32,
+    pub(crate) working: i32,
+    pub(crate) banned: i32,
+}
+
+/// Everything from which the summary of one site follows.
+#[derive(Debug)]
+pub(crate) struct Evidence<'a> {
+    namespace: &'a str,
+    pub(crate) activity: SiteActivity,
+    /// Whether the speeds in `activity` are known.
+    pub(crate) has_speed: bool,
+    /// The `ProxySite` of the namespace, and that of the namespace of its pool.
+    objects: Vec<&'a ProxySite>,
+    /// If the question is about one host, the other hosts of the site do not count.
+    pub(crate) host: Option<&'a str>,
+    cost: Option<Money>,
+    now: Timestamp,
+}
+
+/// Selects today's `ProxyUsage` or `PoolUsage`. Only with this selector does a list have the activity.
+pub(crate) fn today_selector(now: Timestamp) -> String {
+    format!("metadata.name={}", day_of(now))
+}
+
+/// The lists from which summaries are made, by namespace and site.
+pub(crate) struct Sources<'a> {
+    activity: BTreeMap<(&'a str, String), &'a SiteActivity>,
+    objects: BTreeMap<(&'a str, String), &'a ProxySite>,
+    costs: BTreeMap<(&'a str, String), Money>,
+    total_cost: Money,
+    /// The namespaces whose activity is known.
+    measured: BTreeSet<&'a str>,
+    now: Timestamp,
+}
+
+impl<'a> Sources<'a> {
+    pub(crate) fn new(
+        leased: &'a [ProxyUsage],
+        owned: &'a [PoolUsage],
+        sites: &'a [ProxySite],
+        now: Timestamp,
+    ) -> Self {
+        let objects = sites.iter().filter_map(|it| {
+            let namespace = it.metadata.namespace.as_deref()?;
+            Some(((namespace, site::domain_of(&it.name_any())), it))
+        });
+        let mut sources = Self {
+            activity: BTreeMap::new(),
+            objects: objects.collect(),
+            costs: BTreeMap::new(),
+            total_cost: Money::default(),
+            measured: BTreeSet::new(),
+            now,
+        };
+        for usage in leased {
+            let activity = usage.status.as_ref().and_then(|it| it.activity.as_ref());
+            if let Some((namespace, all)) = usage.metadata.namespace.as_deref().zip(activity) {
+                sources.measured.insert(namespace);
+                let all = all.iter().map(|it| ((namespace, it.site.clone()), it));
+                sources.activity.extend(all);
+            }
+        }
+        for (_, row) in rows_since(leased, owned, day_of(now)) {
+            sources.total_cost = sources.total_cost.saturating_add(row.total.cost);
+            if let Some(site) = row.site.clone() {
+                let cost = sources.costs.entry((&row.namespace, site)).or_default();
+                *cost = cost.saturating_add(row.total.cost);
+            }
+        }
+        sources
+    }
+
+    /// `owner` is the namespace of the pool, if the caller knows it.
+    pub(crate) fn evidence(
+        &self,
+        namespace: &'a str,
+        site: &str,
+        owner: Option<&'a str>,
+    ) -> Evidence<'a> {
+        let key = (namespace, site.to_owned());
+        let (measured, own) = (
+            self.activity.get(&key).copied(),
+            self.objects.get(&key).copied(),
+        );
+        let owner = owner.or_else(|| measured.map(|it| it.pool_namespace.as_str()));
+        let of_owner = owner.filter(|owner| *owner != namespace);
+        let of_owner =
+            of_owner.and_then(|owner| self.objects.get(&(owner, site.to_owned())).copied());
+        let (status, cost) = (
+            own.and_then(|it| it.status.as_ref()),
+            self.costs.get(&key).copied(),
+        );
+        let has_speed = measured.is_some()
+            || match status {
+                Some(status) => status.leases == 0 || status.leases > status.unpaced_leases,
+                None => self.measured.contains(namespace) || cost.is_none(),
+            };
+        let mut activity = measured
+            .cloned()
+            .or_else(|| status.map(estimate))
+            .unwrap_or_default();
+        site.clone_into(&mut activity.site);
+        Evidence {
+            namespace,
+            activity,
+            has_speed,
+            objects: own.into_iter().chain(of_owner).collect(),
+            host: None,
+            cost,
+            now: self.now,
+        }
+    }
+}
+
+/// What a `ProxySite` tells of a crawl whose activity is unknown: that of a tenant, or any on a server before 0.5.0.
+fn estimate(status: &ProxySiteStatus) -> SiteActivity {
+    let (rate, share) = (status.requests_per_second.0, status.refused_percent / 100.0);
+    let mut activity = SiteActivity::default();
+    (activity.pages_per_second, activity.refusals_per_second) =
+        (Rate(rate * (1.0 - share)), Rate(rate * share));
+    activity.seconds_since_page = (status.successes > 0).then_some(u32::MAX);
+    activity.host_failure = status.failing_hosts.first().cloned();
+    activity.leases = status.leases;
+    activity
+}
+
+/// Summarises each site that has activity, a `ProxySite` or a cost of today.
+pub(crate) fn summarize(
+    leased: &[ProxyUsage],
+    owned: &[PoolUsage],
+    sites: &[ProxySite],
+    now: Timestamp,
+) -> Summaries {
+    let sources = Sources::new(leased, owned, sites, now);
+    let mut keys: BTreeSet<_> = sources.objects.keys().collect();
+    // The object of a pool's owner counts the same requests as the activity of its tenants.
+    for activity in sources.activity.values() {
+        keys.remove(&(activity.pool_namespace.as_str(), activity.site.clone()));
+    }
+    keys.extend(sources.activity.keys().chain(sources.costs.keys()));
+    let sites = keys.into_iter();
+    let sites = sites.map(|(namespace, site)| sources.evidence(namespace, site, None).summary());
+    let mut sites: Vec<_> = sites.collect();
+    sites.sort_by_cached_key(|it| (it.state, it.site.clone()));
+    let sum =
+        |rate: fn(&SiteSummary) -> Option<f64>| sites.iter().filter_map(rate).reduce(|a, b| a + b);
+    let rates = [
+        sum(|it| it.pages_per_second),
+        sum(|it| it.refusals_per_second),
+        sum(|it| it.errors_per_second),
+    ];
+    let total = Total {
+        pages_per_second: rates[0].map(rounded),
+        refused_percent: percent(rates[1].unwrap_or(0.0), rates.into_iter().flatten().sum()),
+        cost_today: sources.total_cost.to_f64(),
+    };
+    Summaries { total, sites }
+}
+
+impl Evidence<'_> {
+    pub(crate) fn summary(&self) -> SiteSummary {
+        let (activity, state) = (&self.activity, self.state());
+        let (verdict, command) = self.verdict(state);
+        let speed = |rate: Rate| self.has_speed.then(|| rounded(rate.0));
+        let limits = [
+            RateLimit::Ceiling,
+            RateLimit::CeilingPerExit,
+            RateLimit::SiteTotal,
+            RateLimit::SitePerExit,
+        ];
+        let limit = self
+            .limited_by()
+            .into_iter()
+            .chain(limits)
+            .find_map(|limit| {
+                let scope = if limit.yields_to_more_exits() {
+                    "for each proxy"
+                } else {
+                    "in total"
+                };
+                Some(format!("{}/s {scope}", self.rate_of(limit)?))
+            });
+        SiteSummary {
+            namespace: self.namespace.to_owned(),
+            site: activity.site.clone(),
+            pool_namespace: Some(activity.pool_namespace.clone()).filter(|it| !it.is_empty()),
+            pool: activity.pool.clone(),
+            state,
+            title: state.title(),
+            level: state.severity(),
+            verdict,
+            command,
+            pages_per_second: speed(activity.pages_per_second),
+            refusals_per_second: speed(activity.refusals_per_second),
+            errors_per_second: speed(activity.errors_per_second),
+            refused_percent: self.percent(activity.refusals_per_second),
+            refused_with: activity.refused_with.clone(),
+            limited_by: self.limited_by(),
+            limit,
+            exits: (activity.proxies > 0).then(|| Exits {
+                total: activity.proxies,
+                working: if state.gets_no_page() {
+                    0
+                } else {
+                    activity.working_proxies
+                },
+                banned: activity.banned_proxies,
+            }),
+            leases: activity.leases,
+            cost_today: self.cost.map(Money::to_f64),
+            facts: self.facts(state),
+        }
+    }
+
+    fn statuses(&self) -> impl Iterator<Item = &ProxySiteStatus> {
+        self.objects.iter().filter_map(|it| it.status.as_ref())
+    }
+
+    /// The share of these requests among all. It is `None` without requests.
+    fn percent(&self, part: Rate) -> Option<f64> {
+        let it = &self.activity;
+        percent(
+            part.0,
+            it.pages_per_second.0 + it.refusals_per_second.0 + it.errors_per_second.0,
+        )
+    }
+
+    /// If the objects differ, a limit that more exits do not raise decides.
+    fn limited_by(&self) -> Option<RateLimit> {
+        let limits = self.statuses().filter_map(|it| it.limited_by);
+        limits.min_by_key(|limit| limit.yields_to_more_exits())
+    }
+
+    /// The requests a second that a limit allows, if it exists.
+    fn rate_of(&self, limit: RateLimit) -> Option<f64> {
+        let specs = self.objects.iter().map(|it| &it.spec);
+        let lowest = |a: Rate, b: Rate| if b < a { b } else { a };
+        if limit == RateLimit::Ceiling {
+            specs
+                .filter_map(|it| it.max_requests_per_second)
+                .reduce(lowest)
+                .map(|it| it.0)
+        } else if limit == RateLimit::CeilingPerExit {
+            specs
+                .filter_map(|it| it.max_requests_per_second_per_exit)
+                .reduce(lowest)
+                .map(|it| it.0)
+        } else {
+            let is_total = limit == RateLimit::SiteTotal;
+            let statuses = self.statuses();
+            let mut learned =
+                statuses.filter(|it| (it.learned_for == Some(LearnedFor::AllExits)) == is_total);
+            learned
+                .find_map(|it| it.learned_requests_per_second)
+                .map(|it| short(it.0))
+        }
+    }
+}
+
+impl SiteSummary {
+    /// Such as `4% (429)`.
+    pub(crate) fn describe_refusals(&self) -> Option<String> {
+        // If no request gets a response, 0% would sound like good news.
+        let has_responses =
+            self.pages_per_second > Some(0.0) || self.refusals_per_second > Some(0.0);
+        let percent = self.refused_percent.filter(|_| has_responses)?;
+        let answers = if percent > 0.0 {
+            &self.refused_with[..]
+        } else {
+            &[]
+        };
+        Some(format!("{}%{}", short(percent), in_brackets(answers)))
+    }
+}
+
+fn percent(part: f64, all: f64) -> Option<f64> {
+    (all > 0.0).then(|| rounded(100.0 * part / all))
+}
+
+/// Such as ` (403, 429)`, or nothing.
+fn in_brackets(answers: &[String]) -> String {
+    if answers.is_empty() {
+        return String::new();
+    }
+    format!(" ({})", answers.join(", "))
+}
+
+/// Keeps three significant digits, and all digits before the point.
+pub(crate) fn rounded(number: f64) -> f64 {
+    with_digits(number, 3.0)
+}
+
+/// Like [`rounded`], but with two digits, for sentences.
+pub(crate) fn short(number: f64) -> f64 {
+    with_digits(number, 2.0)
+}
+
+fn with_digits(number: f64, digits: f64) -> f64 {
+    let decimals = (digits - 1.0 - number.log10().floor()).clamp(0.0, 6.0);
+    let scale = 10_f64.powf(decimals).round();
+    (number * scale).round() / scale
+}

@@ -1,0 +1,165 @@
+use serde_json::{Value, from_value, json};
+
+use super::*;
+
+pub(crate) const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+/// The object of example.com.
+pub(crate) fn site(namespace: &str, spec: &Value, status: &Value) -> ProxySite {
+    let metadata = json!({"namespace": namespace, "name": "example.com"});
+    from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
+}
+
+/// Today's usage of namespace `n`, in which example.com has cost 0.5. `changes` alter the activity of a healthy crawl, and
+/// null stands for a server that has none.
+pub(crate) fn usage(changes: &Value) -> ProxyUsage {
+    let mut activity = json!({"site": "example.com", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 6.5,
+        "secondsSincePage": 1, "leases": 20, "proxies": 20, "workingProxies": 20});
+    for (name, value) in changes.as_object().into_iter().flatten() {
+        activity[name] = value.clone();
+    }
+    let total = json!({"pages": 9, "refusals": 0, "errors": 0, "bytes": 9, "cost": "0.5"});
+    let row =
+        |site| json!({"namespace": "n", "poolNamespace": "fleet", "site": site, "total": total});
+    let activity = changes.is_object().then_some([activity]);
+    let status = json!({"total": total, "rows": [row(Some("example.com")), row(None)], "activity": activity});
+    from_value(
+        json!({"metadata": {"namespace": "n"}, "spec": {"day": "1970-01-01"}, "status": status}),
+    )
+    .unwrap()
+}
+
+fn summary(changes: &Value, status: &Value) -> SiteSummary {
+    let sites: Vec<_> = status
+        .is_object()
+        .then(|| site("n", &json!({}), status))
+        .into_iter()
+        .collect();
+    summarize(&[usage(changes)], &[], &sites, NOW)
+        .sites
+        .remove(0)
+}
+
+#[test]
+fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
+    let failure = |owner: &str, block: Option<&str>, seconds: u32| json!({owner: {"host": "www.example.com", "answer": "no\u{1b}", "block": block}, "secondsSincePage": seconds});
+    let learned = |limit, of| json!({"limitedBy": limit, "learnedRequestsPerSecond": 0.333, "learnedFor": of});
+    let (per_exit, total) = (
+        learned("SitePerExit", "EachExit"),
+        learned("SiteTotal", "AllExits"),
+    );
+    let closed = |trial| json!({"closedPools": [{"namespace": "fleet", "name": "eu", "cause": "Banned", "nextTrialTime": trial}]});
+    let refusing =
+        json!({"hosts": [{"name": "example.com", "refusesAllExitsSince": "1970-01-01T00:00:00Z"}]});
+    let waits = |reason| json!({"leases": 0, "waitReason": reason});
+    let none = &Value::Null;
+    #[rustfmt::skip]
+    let cases = [
+        (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
+        (json!({}), &per_exit, State::AtSiteLimit, "each proxy to 0.33 requests a second, so only more proxies"),
+        (json!({"leases": 2, "pagesPerSecond": 0.6}), &per_exit, State::AtSiteLimit, "leaves proxies unused"),
+        (json!({"secondsSincePage": null}), &per_exit, State::Starting, "no page yet"),
+        (json!({}), &total, State::AtSiteLimit, "all proxies together to 0.33 requests a second, so more proxies would not"),
+        (failure("hostFailure", Some("aws-waf"), 60), none, State::BlockPages, "(aws-waf): only a browser can help"),
+        (failure("hostFailure", Some("new"), 60), none, State::BlockPages, "a block page (new): this plugin does not know"),
+        (failure("hostFailure", None, 60), none, State::HostDown, r#"from www.example.com ("no\u{1b}")"#),
+        (failure("proxyFailure", None, 60), none, State::ProxiesFail, "check your balance"),
+        // Other hosts or other proxies still serve pages.
+        (failure("hostFailure", None, 1), none, State::Healthy, "healthy"),
+        (failure("proxyFailure", None, 1), none, State::Healthy, "healthy"),
+        (json!({"refusedWith": ["aws-waf"], "pagesPerSecond": 0}), none, State::Idle, "in the last minute"),
+        (waits("Unhealthy"), none, State::ProxiesFail, "No proxy for example.com is healthy"),
+        (waits("BudgetSpent"), &per_exit, State::BudgetSpent, "midnight"),
+        (waits("AtTargetCapacity"), none, State::NoProxy, "add proxies, or wait"),
+        (waits("Cordoned"), none, State::NoProxy, "(cordoned): run kubectl px uncordon"),
+        (json!({"refusedWith": ["403"]}), &refusing, State::RefusesAll, "refuses every exit (403)"),
+        (json!({"bannedProxies": 13, "refusedWith": ["403"]}), &per_exit, State::MostlyBanned, "13 of 20 proxies (403)"),
+        (json!({}), &closed("1970-01-01T00:10:00Z"), State::OnFallback, "uses a fallback pool"),
+        (json!({}), &closed("1970-01-01T00:00:00Z"), State::OnFallback, "testing again"),
+        (json!({"errorsPerSecond": 6.5}), none, State::ManyErrors, "50% of the requests"),
+        (json!({"refusalsPerSecond": 6.5, "refusedWith": ["403"]}), none, State::ManyRefusals, "50% of the requests (403)"),
+        (json!({"tunnelsPerSecond": 6.5}), none, State::OnlyTunnels, "nobody sees"),
+    ];
+    for (activity, status, state, words) in cases {
+        let found = summary(&activity, status);
+        assert!(
+            found.state == state && found.verdict.contains(words),
+            "{activity}: {found:?}"
+        );
+        assert!(!found.verdict.contains(". "), "{}", found.verdict);
+        assert_eq!(found.exits.unwrap().working == 0, state.gets_no_page());
+        let says_closed = found.facts.concat().contains("is closed");
+        assert_eq!(says_closed, words == "uses a fallback pool", "{found:?}");
+    }
+}
+
+#[test]
+fn the_ceiling_of_the_owner_applies_and_its_requests_count_once() {
+    let status = json!({"limitedBy": "Ceiling", "leases": 20, "requestsPerSecond": 7});
+    let sites = [site(
+        "fleet",
+        &json!({"maxRequestsPerSecond": 7.5}),
+        &status,
+    )];
+    let all = summarize(
+        &[usage(&json!({"refusalsPerSecond": 0.5}))],
+        &[],
+        &sites,
+        NOW,
+    );
+    let [only] = all.sites.as_slice() else {
+        panic!("{all:?}");
+    };
+    assert_eq!(
+        (only.state, only.limit.as_deref()),
+        (State::AtCeiling, Some("7.5/s in total"))
+    );
+    assert_eq!(only.cost_today, Some(0.5));
+    assert_eq!(
+        json!(all.total),
+        json!({"pagesPerSecond": 6.5, "refusedPercent": 7.14, "costToday": 1.0})
+    );
+}
+
+#[test]
+fn an_old_server_gives_the_speed_only_for_a_site_that_has_an_object() {
+    let unknown = summary(&Value::Null, &Value::Null);
+    assert_eq!(
+        (unknown.state, unknown.pages_per_second, unknown.cost_today),
+        (State::Unknown, None, Some(0.5))
+    );
+    let status = json!({"leases": 2, "requestsPerSecond": 10, "refusedPercent": 2, "successes": 9, "limitedBy": "SitePerExit"});
+    let limited = summary(&Value::Null, &status);
+    assert_eq!(
+        (limited.state, limited.pages_per_second, limited.exits),
+        (State::AtSiteLimit, Some(9.8), None)
+    );
+}
+
+#[test]
+fn hosts_have_their_rates_their_last_change_and_their_outages() {
+    let www = json!({"name": "www.example.com", "learnedRequestsPerSecond": 3, "learnedFor": "EachExit",
+        "refusesAllExitsSince": "2026-03-02T10:15:00Z", "refusesAllExitsUntil": "2026-03-02T10:30:00Z"});
+    let api = json!({"name": "api.example.com", "lastChangeTime": "2026-03-02T09:00:00Z", "lastChangeCause": "Random"});
+    assert_eq!(
+        summary(&json!({}), &json!({"hosts": [www, api]})).facts,
+        [
+            "The learned rate of www.example.com is 3 requests a second for each exit.",
+            "Since 2026-03-02T10:15:00Z, www.example.com refuses every exit, and has asked for no requests until 2026-03-02T10:30:00Z.",
+            "The learned rate of api.example.com is unlimited. It last changed at 2026-03-02T09:00:00Z, because a lower rate did not prevent the refusals.",
+        ]
+    );
+}
+
+#[test]
+fn unpaced_leases_are_a_problem_only_under_a_ceiling() {
+    let ceiling = json!({"maxRequestsPerSecondPerExit": 2});
+    let unpaced = json!({"leases": 3, "unpacedLeases": 1});
+    assert_eq!(escaped_ceiling(&site("a", &json!({}), &unpaced)), None);
+    assert_eq!(escaped_ceiling(&site("a", &ceiling, &json!({}))), None);
+    let finding = escaped_ceiling(&site("a", &ceiling, &unpaced)).unwrap();
+    assert_eq!(
+        finding.message,
+        "a/example.com has a ceiling, but 1 lease keeps no pace, so no rate and no ceiling binds it"
+    );
+}

@@ -1,0 +1,152 @@
+//! The summary of each crawl, for `kubectl px top`.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use crawl_api::lease::PoolRef;
+use crawl_api::site::ProxySite;
+use crawl_api::usage::ProxyUsage;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::ListParams;
+use kube::{Api, Resource};
+use runtime_kit::decode::RawObject;
+use runtime_kit::plural::count;
+use runtime_kit::{Clock, SystemClock};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::Top;
+use super::output::{Cell, Format, Sheet, decimal_number};
+use crate::error::Error;
+use crate::listing::Listing;
+use crate::session::Session;
+use crate::summary::{Severity, SiteSummary, State, short, summarize, today_selector};
+
+/// Plain `top` shows so many crawls above its table of proxies, and a table has the verdicts of so many.
+const MAX_SHOWN: usize = 10;
+
+impl Top {
+    /// The summaries that `--pool` and `--site` select. The worst comes first.
+    pub(super) async fn crawls(
+        &self,
+        session: &Session,
+        pool: Option<&PoolRef>,
+    ) -> Result<Vec<SiteSummary>, Error> {
+        let (now, all) = (SystemClock::new().now(), ListParams::default());
+        let usage: Vec<ProxyUsage> = self
+            .list(session, &all.clone().fields(&today_selector(now)))
+            .await?;
+        let activity = usage
+            .iter()
+            .filter_map(|it| it.status.as_ref()?.activity.as_ref());
+        let owners = activity
+            .flatten()
+            .map(|it| &it.pool_namespace)
+            .filter(|_| !self.all_namespaces);
+        let mut sites = Vec::<ProxySite>::new();
+        for namespace in owners.chain([&session.namespace]).collect::<BTreeSet<_>>() {
+            match self.list(&session.in_namespace(namespace), &all).await {
+                // A crawler need not be allowed to read the ceilings of its pool's owner.
+                Err(error) if error.is_forbidden() && *namespace != session.namespace => {},
+                found => sites.extend(found?),
+            }
+        }
+        let mut crawls = summarize(&usage, &[], &sites, now).sites;
+        crawls.retain(|it| {
+            let is_of = |pool: &PoolRef| {
+                let owner = pool.namespace.as_ref().unwrap_or(&session.namespace);
+                (it.pool_namespace.as_ref(), it.pool.as_ref()) == (Some(owner), Some(&pool.name))
+            };
+            (self.all_namespaces || it.namespace == session.namespace)
+                && pool.is_none_or(is_of)
+                && self.domain.as_ref().is_none_or(|domain| *domain == it.site)
+        });
+        Ok(crawls)
+    }
+
+    /// The list is empty if the server is older than the resource.
+    async fn list<K>(&self, session: &Session, params: &ListParams) -> Result<Vec<K>, Error>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+            + Clone
+            + Debug
+            + DeserializeOwned,
+    {
+        let api: Api<RawObject<K>> = if self.all_namespaces {
+            Api::all(session.client.clone())
+        } else {
+            session.api()
+        };
+        let plural = K::plural(&());
+        match session
+            .request_for(&plural, "list", async || api.list(params).await)
+            .await
+        {
+            Err(error) if error.is_resource_missing() => Ok(Vec::new()),
+            list => Ok(Listing::of(list?).skip_unreadable()),
+        }
+    }
+}
+
+/// The worst of the crawls that run now, to stand above another table.
+pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
+    crawls.retain(|it| it.level != Severity::Idle);
+    let more = crawls.split_off(MAX_SHOWN.min(crawls.len())).len();
+    let mut text = render(&crawls, Format::Table, false);
+    if more > 0 {
+        text.extend([format!("--by crawl shows {}.\n", count(more, "more site"))]);
+    }
+    if !text.is_empty() {
+        text.push('\n');
+    }
+    text
+}
+
+pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: bool) -> String {
+    if format == Format::Json {
+        return format!("{:#}\n", json!(crawls));
+    }
+    let columns = vec![
+        (if with_namespace { "NAMESPACE" } else { "" }, "namespace"),
+        ("SITE", "site"),
+        ("STATE", "state"),
+        ("PAGES/S", "pagesPerSecond"),
+        ("REFUSED", "refusedPercent"),
+        ("LIMIT", "limit"),
+        ("WORKING", "workingExits"),
+        ("COST-TODAY", "costToday"),
+        ("", "verdict"),
+    ];
+    let rows = crawls.iter().map(|it| {
+        let cell = |text: Option<String>, value| Cell(text.unwrap_or_default(), value);
+        vec![
+            Cell::plain(it.namespace.clone()),
+            Cell::plain(it.site.clone()),
+            Cell::plain(format!("{:?}", it.state)),
+            cell(
+                it.pages_per_second.map(|it| short(it).to_string()),
+                json!(it.pages_per_second),
+            ),
+            cell(it.describe_refusals(), json!(it.refused_percent)),
+            cell(it.limit.clone(), json!(it.limit)),
+            cell(
+                it.exits.map(|it| format!("{}/{}", it.working, it.total)),
+                json!(it.exits.map(|it| it.working)),
+            ),
+            cell(it.cost_today.map(decimal_number), json!(it.cost_today)),
+            Cell::plain(it.verdict.clone()),
+        ]
+    });
+    let mut text = Sheet {
+        columns,
+        rows: rows.collect(),
+    }
+    .render(format);
+    let advised = crawls
+        .iter()
+        .filter(|it| it.state < State::Healthy && format == Format::Table);
+    for (number, crawl) in advised.take(MAX_SHOWN).enumerate() {
+        text.extend([if number == 0 { "\n" } else { "" }, &crawl.verdict, "\n"]);
+    }
+    text
+}
