@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use http::{Request, Response, Uri, header};
+use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
@@ -132,11 +132,22 @@ pub(super) async fn get(
             .send_request(request)
             .await
             .map_err(|error| http_failure(&error))?;
-        read_response(response, credentials)
-            .await
-            .map_err(|error| http_failure(&error))
+        let refuses_login = matches!(form, RequestForm::Absolute) && is_refused_login(&response);
+        let response = read_response(response, credentials).await;
+        let response = response.map_err(|error| http_failure(&error))?;
+        if refuses_login {
+            return Err(ProbeFailure::ProxyAuth(Some(response.head)));
+        }
+        Ok(response)
     };
     run_with_connection(exchange, connection).await
+}
+
+/// tinyproxy answers a wrong password with 401, as if it were the target.
+fn is_refused_login(response: &Response<Incoming>) -> bool {
+    let server = response.headers().get(header::SERVER);
+    response.status() == StatusCode::UNAUTHORIZED
+        && server.is_some_and(|name| name.as_bytes().starts_with(b"tinyproxy"))
 }
 
 async fn read_response(

@@ -22,7 +22,7 @@ use crate::existing::NamespacedKind;
 use crate::listing::Listing;
 use crate::probe_cost::check_probe_costs;
 use crate::session::Session;
-use crate::site_limits::escaped_ceiling;
+use crate::summary::escaped_ceiling;
 
 /// With `all_namespaces`, it checks all that the user may read. Otherwise it checks the namespace of the session.
 pub(crate) async fn check(
@@ -180,12 +180,17 @@ pub(super) async fn how_to_connect(session: &Session, namespace: &str) -> String
     let lease = read_leader_lease(session, namespace).await.ok().flatten();
     let leader = lease.and_then(|lease| lease.spec?.holder_identity);
     let target = match leader.filter(|leader| !leader.is_empty()) {
-        Some(leader) => format!("pod/{leader}"),
+        Some(leader) => format!("pod/{}", pod_of(&leader)),
         None => "deployment/proxy-operator".to_owned(),
     };
     format!(
         "add --operator-url http://127.0.0.1:8081 while this runs: kubectl port-forward -n {namespace} {target} 8081"
     )
+}
+
+/// The identity of a leader is the name of its pod, an underscore and a random suffix.
+fn pod_of(identity: &str) -> &str {
+    identity.split_once('_').map_or(identity, |(pod, _)| pod)
 }
 
 fn not_readable(subject: &str, error: &Error) -> Finding {

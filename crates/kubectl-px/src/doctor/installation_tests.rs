@@ -40,3 +40,10 @@ fn a_leader_that_does_not_renew_its_lease_is_a_failure() {
         Level::Warn
     );
 }
+
+#[test]
+fn the_port_is_forwarded_to_the_pod_of_the_leader() {
+    let config = runtime_kit::leader::LeaderConfig::new("x", "proxy-operator", "operator-7d9-abc");
+    assert_eq!(pod_of(&config.identity), "operator-7d9-abc");
+    assert_eq!(pod_of("operator-0"), "operator-0");
+}
