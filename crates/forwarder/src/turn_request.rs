@@ -1,4 +1,4 @@
-//! What a client says in a request to `/turn`, which docs/turns.md describes.
+//! What a client says in a request to `/turn`, which docs/writing-a-client.md describes.
 
 use lease_client::{BlockName, RateRefusal, ReportResult};
 

@@ -14,8 +14,6 @@ const MAX_HOSTS: usize = 4096;
 
 pub(super) struct HostRecord {
     pub(super) rule: Host,
-    /// Why its pages wait, with the last answer of a proxy or the site.
-    pub(super) trouble: Option<String>,
     /// The server hears of the host's failures again at this time.
     pub(super) next_report: f64,
     /// When a request for it last failed at a proxy.
@@ -53,7 +51,6 @@ impl Hosts {
         }
         let new = || HostRecord {
             rule: Host::new(RETRY_DEADLINE),
-            trouble: None,
             next_report: 0.0,
             proxy_failed_at: f64::NEG_INFINITY,
         };

@@ -179,7 +179,9 @@ impl Usage {
         } = admission;
         if let (Some(from), Some(session)) = (&moved_from, &visit.key.selection.session) {
             let (from, to) = (from.address(), visit.exit.address());
-            let text = format!("session {session:?} has moved from exit {from} to {to}");
+            let proxy = &visit.exit.proxy.name;
+            let text =
+                format!("session {session:?} has moved from exit {from} to {to} (proxy {proxy})");
             fleet.log.warn(&text, &text);
             fleet.monitor.count_session_move();
         }
@@ -233,7 +235,8 @@ impl Usage {
     /// The client gets this block page. If it has come in a turn, the rule for failures decides about the warning.
     pub(crate) fn warn_of_block(&self, to: &Destination, block: BlockName) {
         if !self.is_reported() {
-            self.fleet.warn_of_block(&to.host, block, Extent::Page);
+            self.fleet
+                .warn_of_block(&to.host, block, Extent::Page, false);
         }
     }
 

@@ -337,6 +337,18 @@ impl Pacer {
         matches!(limit, Some(RateLimit::SitePerExit | RateLimit::SiteTotal))
     }
 
+    /// The limit that sets the pace, and the requests a second that it leaves to this lease.
+    pub fn limit(&self) -> Option<(RateLimit, Rate)> {
+        let timekeeper = self.timekeeper.lock();
+        let pace = timekeeper.pace.as_ref()?;
+        pace.limited_by.zip(pace.requests_per_second)
+    }
+
+    /// Whether a request has had to wait for its turn since the report before the last one.
+    pub fn has_held_back(&self) -> bool {
+        self.timekeeper.lock().has_held_back()
+    }
+
     /// Signals each new pace and each pause.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()

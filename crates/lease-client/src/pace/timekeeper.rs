@@ -256,6 +256,10 @@ impl Timekeeper {
         })
     }
 
+    pub(super) fn has_held_back(&self) -> bool {
+        self.held_back || self.reported_held_back == Some(true)
+    }
+
     /// A request has to wait. [`Self::end_wait`] must follow.
     pub(super) fn begin_wait(&mut self, now: Duration) {
         self.waiting += 1;

@@ -27,6 +27,8 @@ pub(super) struct Client {
     is_aside: bool,
     /// Whether its last request asks for a turn at another page if this one has ended.
     has_next_page: bool,
+    /// Why its last request has got no response. The next answer has this.
+    pub(super) failure: Option<Value>,
 }
 
 impl Client {
@@ -37,6 +39,7 @@ impl Client {
             can_wait,
             is_aside: false,
             has_next_page: false,
+            failure: None,
         }
     }
 
@@ -48,6 +51,7 @@ impl Client {
             oneshot::channel(),
         );
         answer["id"] = id.clone().into();
+        answer["failure"] = self.failure.take().into();
         self.fleet.table.lock().turns.insert(id.clone(), sender);
         let limit = reply
             .send(Ok(answer))
@@ -108,7 +112,7 @@ impl Client {
     /// The page has ended. `message` says why, if it was given up.
     pub(super) fn stop(self, message: Option<String>) {
         if let Some(reply) = self.reply.filter(|_| !self.has_next_page) {
-            let mut answer = json!({"action": "Stop"});
+            let mut answer = json!({"action": "Stop", "failure": self.failure});
             answer["message"] = message.into();
             drop(reply.send(Ok(answer)));
         }

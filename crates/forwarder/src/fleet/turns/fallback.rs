@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crawl_api::pace::MAX_PAUSE;
 use lease_client::{AfterReport, LeaseReportSpec};
+use serde_json::json;
 
 use super::{Attempts, Reported};
 use crate::fleet::leases::await_replacement;
@@ -152,9 +153,9 @@ impl Attempts {
     ) -> Option<bool> {
         while self.fleet.clock.elapsed() < since + LONGEST_WAIT {
             let error = refusal.with_cause(WAIT_CAUSE);
-            let mut fields = self.describe_wait(&error);
-            fields["error"] = error.to_string().into();
-            self.fleet.log.warn(&error.reason(), &error.to_string());
+            let text = error.to_string();
+            self.fleet.log.warn(&error.reason(), &text);
+            let fields = json!({"message": text, "error": text});
             refusal = match self.await_lease(Some(pool), fields).await? {
                 Err(refusal) if !is_final(&refusal) => refusal,
                 Ok(()) | Err(_) => return Some(true),

@@ -73,7 +73,7 @@ impl Attempts {
         for (culprit, refusal) in blamed {
             if let Some(block) = refusal.report.response.block {
                 self.fleet
-                    .warn_of_block(&self.to.host, block, Extent::SomeExits);
+                    .warn_of_block(&self.to.host, block, Extent::SomeExits, false);
             }
             self.blame(culprit, refusal, true).await;
         }
@@ -101,6 +101,7 @@ impl Attempts {
         let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
         if needs_connect && !control_connect(&self.fleet.config, &usage.exit.grant()).await {
             last.attempt.kind = Kind::ProxyError;
+            self.client.failure = last.describe_failure();
         }
         let needs_control = self
             .retries
@@ -167,7 +168,6 @@ impl Attempts {
         decision: Decision,
         proxy_failures: u32,
     ) -> Option<Failure> {
-        self.trouble = None;
         let block = last.report.response.block;
         if decision.owner == Owner::Proxy {
             return self.tell_of_proxy(last, proxy_failures);
@@ -191,11 +191,14 @@ impl Attempts {
         if host.rule.is_open() {
             self.fleet.log.warn("FailingHost", &text);
         }
-        (host.trouble, self.trouble) = (Some(text.clone()), Some(text));
-        if !host.rule.is_open()
-            || host.rule.streak.failures < REPORTED_FAILURES
-            || now < host.next_report
-        {
+        let has_failed_often =
+            host.rule.is_open() && host.rule.streak.failures >= REPORTED_FAILURES;
+        // A single page opens no circuit breaker. A broad crawl reports only its first dead hosts.
+        let is_dead = decision.delay.is_none()
+            && !(host.rule.has_worked || self.retries.is_robots_txt)
+            && host.rule.streak.failures > IN_A_ROW
+            && last.attempt.dead_hosts < IN_A_ROW;
+        if !(has_failed_often || is_dead) || now < host.next_report {
             return None;
         }
         host.next_report = now + REPORT_SECONDS;
@@ -211,19 +214,21 @@ impl Attempts {
         decision: Decision,
     ) -> Option<Failure> {
         let (name, streak, now) = (&self.to.host, &host.rule.streak, self.now());
-        host.trouble = None;
         let is_given_up = decision.delay.is_none() && !self.retries.is_robots_txt;
         // While the proxies were failing, the exits that are not blocked could not show it.
         let seconds = streak.seconds().min(now - host.proxy_failed_at);
         let has_lasted = streak.failures >= IN_A_ROW && seconds >= BLOCKED_SECONDS;
         let was_retried = self.suspects.len() > 1;
+        let in_browser = last.report.response.is_of_browser;
         if last.attempt.returns_challenge() || !(has_lasted || (is_given_up && was_retried)) {
             if is_given_up {
-                self.fleet.warn_of_block(name, block, Extent::Page);
+                self.fleet
+                    .warn_of_block(name, block, Extent::Page, in_browser);
             }
             return None;
         }
-        self.fleet.warn_of_block(name, block, Extent::EveryExit);
+        self.fleet
+            .warn_of_block(name, block, Extent::EveryExit, in_browser);
         if decision.owner != Owner::Host || now < host.next_report {
             return None;
         }
@@ -232,13 +237,8 @@ impl Attempts {
     }
 
     pub(super) fn tell_of_proxy(&mut self, last: &Reported, failures: u32) -> Option<Failure> {
-        let (name, answer, proxy) = (&self.to.host, &last.answer, &last.exit.grant().proxy.name);
-        self.trouble = Some(format!(
-            "pages of {name} are waiting, because they fail at proxy {proxy}: {answer}"
-        ));
-        let mut host = self.host.lock();
-        host.trouble.clone_from(&self.trouble);
-        host.proxy_failed_at = last.attempt.ended;
+        let (name, answer) = (&self.to.host, &last.answer);
+        self.host.lock().proxy_failed_at = last.attempt.ended;
         self.proxies_fail_since.get_or_insert(last.at);
         (failures >= IN_A_ROW).then(|| Failure::new(FailureOwner::Proxy, name, answer))
     }

@@ -106,7 +106,6 @@ async fn find_answer(
         lasting_tried: 0,
         suspects: Vec::new(),
         last_answer: None,
-        trouble: None,
     };
     tokio::spawn(attempts.run());
     answer.await.unwrap_or(Ok(stop))
@@ -137,8 +136,6 @@ struct Attempts {
     suspects: Vec<Suspect>,
     /// What the proxy or the site has answered, if the last attempt has failed.
     last_answer: Option<String>,
-    /// Why the page waits, if a proxy or the host is at fault.
-    trouble: Option<String>,
 }
 
 impl Attempts {

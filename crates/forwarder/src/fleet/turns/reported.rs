@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lease_client::{Pacer, Traffic, Turn};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Attempts;
 use crate::destination::Destination;
@@ -56,6 +56,13 @@ impl Reported {
             .filter(|_| follows && self.attempt.kind == Kind::Ok)
     }
 
+    /// Describes a request without a response for the log of the client, which cannot see what the proxy has answered.
+    pub(super) fn describe_failure(&self) -> Option<Value> {
+        let kind = self.attempt.kind;
+        matches!(kind, Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse)
+            .then(|| json!({"answer": self.answer, "ofProxy": kind == Kind::ProxyError}))
+    }
+
     /// Counts a success for the exit and its pace. A redirect is one only if its page comes, because it may be a refusal.
     pub(super) fn record_success(&self) {
         let mut turns = self.exit.turns.lock();
@@ -81,7 +88,16 @@ impl Attempts {
             generation => format!("{EXIT_KEY}{name}{GENERATION_MARK}{generation}"),
         };
         let fallback = (visit.key.selection.pool != self.selection.pool).then_some(true);
-        let answer = json!({"action": action, "user": user, "exit": name, "exitIP": visit.exit.ip, "fallback": fallback});
+        let pacer = exit.pacer.as_deref();
+        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
+        let limit = pacer.and_then(|pacer| {
+            let (by, rate) = pacer.limit()?;
+            Some(json!({"by": by, "requestsPerSecond": rate, "heldBack": pacer.has_held_back()}))
+        });
+        let answer = json!({
+            "action": action, "user": user, "exit": name, "exitIP": visit.exit.ip, "fallback": fallback,
+            "proxy": visit.exit.proxy.name, "gateway": is_gateway.then_some(true), "limit": limit,
+        });
         let report = self.client.exchange(answer).await;
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
         let seen = exit.turns.lock().end(&self.to.domain, began_at, response);
@@ -94,13 +110,8 @@ impl Attempts {
             (None, Some(it)) => (it.attempt.kind, it.attempt.status, it.answer.clone()),
             (None, None) => (response.kind(), response.status, response.quote()),
         };
-        let (at, grant, pacer) = (
-            self.fleet.clock.elapsed(),
-            exit.grant(),
-            exit.pacer.as_deref(),
-        );
+        let (at, grant) = (self.fleet.clock.elapsed(), exit.grant());
         let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
-        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
         let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
         self.host.lock().rule.has_worked |= has_rate || (grant.host_has_worked && is_own_host);
         let random = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
@@ -143,6 +154,7 @@ impl Attempts {
             turn: usage.turn,
         };
         self.count(&reported);
+        self.client.failure = reported.describe_failure();
         Some(reported)
     }
 

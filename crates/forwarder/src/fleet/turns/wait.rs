@@ -74,9 +74,7 @@ impl Attempts {
         loop {
             let backoff = self.not_before.saturating_sub(self.fleet.clock.elapsed());
             if !backoff.is_zero() {
-                self.client
-                    .pause(backoff, json!({"message": self.trouble}))
-                    .await?;
+                self.client.pause(backoff, json!({})).await?;
                 continue;
             }
             if !self.is_probe && pool.is_none() {
@@ -103,19 +101,13 @@ impl Attempts {
                 })
             };
             match find_obstacle() {
-                Some(Obstacle::Backoff(time)) => {
-                    let fields = json!({"message": self.host.lock().trouble});
-                    self.client.pause(time, fields).await?;
-                    continue;
-                },
-                Some(Obstacle::Pause(time)) => {
+                Some(Obstacle::Backoff(time) | Obstacle::Pause(time)) => {
                     self.client.pause(time, json!({})).await?;
                     continue;
                 },
                 Some(Obstacle::Denied(refusal) | Obstacle::Full(refusal)) => {
-                    if let Err(refusal) =
-                        self.await_lease(pool, self.describe_wait(&refusal)).await?
-                    {
+                    let fields = json!({"message": refusal.to_string()});
+                    if let Err(refusal) = self.await_lease(pool, fields).await? {
                         return Some(Err(refusal));
                     }
                 },
@@ -155,16 +147,16 @@ impl Attempts {
     /// Waits while the circuit breaker holds the pages of the host, or the rule spaces them.
     async fn pass_circuit_breaker(&mut self) -> Option<()> {
         loop {
-            let (time, trouble) = {
+            let time = {
                 let mut host = self.host.lock();
                 let time = Duration::from_secs_f64(host.rule.take_turn(self.now()));
                 self.is_probe = host.rule.is_open();
-                (time, host.trouble.clone().filter(|_| self.is_probe))
+                time
             };
             if time.is_zero() {
                 return Some(());
             }
-            self.client.pause(time, json!({"message": trouble})).await?;
+            self.client.pause(time, json!({})).await?;
         }
     }
 
@@ -183,10 +175,6 @@ impl Attempts {
             .as_ref()
             .is_some_and(|it| it.has(Reason::Unhealthy));
         is_patient && is_outage && !self.client.can_wait
-    }
-
-    pub(super) fn describe_wait(&self, refusal: &Refusal) -> Value {
-        json!({"message": format!("requests to {} are waiting for an exit. {refusal}", self.to.host)})
     }
 
     /// Asks for a lease while the client waits aside. If one comes, the client is ready afterwards.
