@@ -56,7 +56,7 @@ def crawl(name):
         kept = {}
         while not ended.wait(1):
             counts = {"successes": 2, "milliseconds": 1000, "heldBack": True}
-            pace = report(name, "OK", pace=kept | counts)["status"]["pace"]
+            pace = report(name, "OK", pace=kept | counts, inTraffic=True, traffic={"ok": 2})["status"]["pace"]
             kept = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
 
     with ThreadPoolExecutor() as executor:
@@ -107,6 +107,10 @@ def page(browser, no_leftovers):
     faults = []
     with browser.new_context() as context:
         page = context.new_page()
+        # The failures of other tests keep their cards for ten minutes, and must not hide those of this one.
+        page.add_init_script(
+            "setInterval(() => document.querySelectorAll('details').forEach((it) => it.open = true), 200)"
+        )
         page.on("pageerror", faults.append)
         page.on("console", lambda line: re.search("Content.Security|Trusted", line.text) and faults.append(line.text))
         page.on("request", lambda request: urlsplit(request.url).hostname == "127.0.0.1" or faults.append(request.url))
@@ -128,6 +132,14 @@ def row(page, text):
     return page.get_by_role("row").filter(has_text=text)
 
 
+def pool_row(page):
+    return page.locator(f'[data-key="Pools"] [data-key="{namespace()}/eu"]')
+
+
+def site_row(page, site):
+    return page.get_by_role("row").filter(has=page.get_by_role("link", name=site, exact=True))
+
+
 def test_only_the_printed_url_works_and_only_for_reading(url):
     origin = url.rsplit("/", 2)[0]
     assert origin.startswith("http://127.0.0.1:")
@@ -147,8 +159,10 @@ def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup
     report("counted", "OK", inTraffic=True, traffic={"ok": 1200, "refusals": 34, "bytes": 5_600_000})
     with dashboard("--kubeconfig", ADMIN) as process:
         page.goto(process.url)
-        expect(page.get_by_role("img", name=re.compile(r"Pages a day: .* [\d,]{5,} in 35 days"))).to_be_visible()
-        page.get_by_role("link", name="By site and pool").click()
+        page.get_by_role("link", name="By day, site and pool").click()
+        # The first day has no chart. The tests can also run across midnight.
+        expect(page.get_by_text(re.compile("^Pages (today|a day)$"))).to_be_visible()
+        assert page.locator(".pages rect").count() <= 2
         cells = ["counted.example", f"{namespace()}/eu", namespace(), "1,200", "34", "5.6 MB", "0.00", "0.00"]
         expect(row(page, "counted.example").get_by_role("cell")).to_have_text(cells)
 
@@ -157,32 +171,38 @@ def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup
 def test_a_site_bans_most_exits(page, url, cleanup):
     create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
     for n, result in enumerate(["Banned", "Banned", "OK"]):
-        report(f"shop-{n}", result)
+        report(f"shop-{n}", result, httpStatus=200 if result == "OK" else 403)
     page.goto(url)
-    found = problem(page, f"banning.example bans 2 of 3 exits of pool {namespace()}/eu")
-    expect(found).to_contain_text("2 bans")
-    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
-    found.get_by_role("button", name="Copy").click()
-    forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
-    wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
-    expect(page.get_by_role("img", name="Refusals a second over time")).to_be_visible()
-    found.get_by_role("link", name="Exits by site").click()
-    cells = [re.compile(r"banned, \d+ min left 0 ok · 1 ban")] * 2 + ["100% 1 ok"]
-    expect(page.locator(".matrix td").filter(has_text=re.compile("banned|^100% 1 ok"))).to_contain_text(cells)
-    row(page, "banning.example").get_by_role("link", name="Why no proxy?").click()
+    expect(problem(page, "Mostly banned").first).to_be_visible()
+    page.get_by_label("Filter", exact=True).fill("banning.example")
+    found = site_row(page, "banning.example")
+    expect(found).to_contain_text("banning.example has banned 2 of 3 proxies (403)")
+    exits = [re.compile(r"^banned, \d+ min left 0 ok · 1 refused \(403\)$")] * 2 + ["100% succeed 1 ok"]
+    expect(found.locator(".counts")).to_have_text(exits)
+    found.get_by_role("link", name="Why no proxy?").click()
     expect(page.get_by_role("status")).to_have_text("A lease for banning.example can get none of 3 proxies")
     expect(row(page, "because of a ban")).to_contain_text("2InCooldown")
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    row(page, "because of a ban").get_by_role("button", name="Copy").click()
+    forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
+    wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
 
 
 @pytest.mark.alone
 def test_a_block_page_is_named(page, url, cleanup):
     create(lease("walled", "eu", target="walled.example"))
     report("walled", "OK", failure={"owner": "Host", "host": "walled.example", "answer": "202", "block": "aws-waf"})
-    page.goto(url)
-    expect(problem(page, "walled.example blocks the crawlers")).to_contain_text("(aws-waf). Only a browser can help")
     page.goto(f"{url}#sites?q=walled.example")
-    expect(page.locator(".matrix td")).to_have_text("block page aws-waf")
-    expect(row(page, "aws-waf 1 exit")).to_contain_text("walled.example")
+    expect(site_row(page, "walled.example")).to_contain_text("(aws-waf): only a browser can help")
+    expect(page.locator(".counts").first).to_have_text("block page aws-waf")
+
+
+@pytest.mark.alone
+def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
+    create(lease("blind", "eu", target="blind.example"))
+    report("blind", "OK", inTraffic=True, traffic={"ok": 30, "tunnels": 30})
+    page.goto(f"{url}#sites?q=blind.example")
+    expect(page.locator(".counts").first).to_have_text("responses not seen 30 tunnels")
 
 
 @pytest.mark.alone
@@ -218,11 +238,13 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
     with crawl("paced"):
         page.goto(url)
         expect(problem(page, "holds back 1 lease")).to_contain_text("capped.example is held back by the ceiling")
-        problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Rates").click()
-        expect(page.get_by_role("article")).to_contain_text("More exits would not help")
-        expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ successes and 0 refusals"))).to_be_visible()
+        problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
+        expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
+        expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
+        uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
+        assert requests.get(f"{url}api/rates?{uid}").json()[uid][-1]["successes"] > 0
         page.get_by_label("Filter", exact=True).fill("blocked")
-        expect(page.get_by_role("article")).to_contain_text("closed.example")
+        expect(site_row(page, "closed.example")).to_be_visible()
 
         page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
         expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
@@ -254,7 +276,7 @@ def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
         page.goto(process.url)
         expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
         expect(page.get_by_text(f"Forbidden outside namespace {namespace()}")).to_be_visible()
-        expect(row(page, f"{namespace()}/eu").first).to_contain_text(re.compile("forbidden.*0 of 6"))
+        expect(pool_row(page)).to_contain_text(re.compile("forbidden.*0 of 6"))
         page.get_by_role("link", name="AutoScalers").click()
         expect(page.get_by_text("autoscalers: forbidden")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
@@ -272,7 +294,7 @@ def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
         expect(page.get_by_text("proxyleases: unavailable")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
         page.get_by_role("link", name="The lease API is unavailable").click()
-        expect(row(page, f"{namespace()}/eu")).to_contain_text(re.compile("3 of 3.*unavailable"))
+        expect(pool_row(page)).to_contain_text(re.compile("3 of 3.*unavailable"))
 
 
 # Gives the page the data of a fleet that has no echo target, and two AutoScalers.
@@ -299,7 +321,7 @@ def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, c
     expect(page.locator("h3 .badge.warn")).to_have_text(["TooManyReplicas"])
 
 
-# Gives the page copies of a real proxy and a real lease.
+# Gives the page copies of a real proxy, a real lease and a real site.
 COPIES = """
 const json = Response.prototype.json;
 Response.prototype.json = async function () {
@@ -307,6 +329,7 @@ Response.prototype.json = async function () {
   const copies = ([row], length) => row ? Array.from({length}, (_, n) => ({...row, name: `copy-${n}`})) : [];
   if (data.proxies) data.proxies = copies(data.proxies, 1000);
   if (data.leases) data.leases = copies(data.leases, 10000);
+  if (data.summary) data.summary.sites = copies(data.summary.sites, 500).map((row) => ({...row, site: row.name}));
   return data;
 };
 """
@@ -314,8 +337,13 @@ Response.prototype.json = async function () {
 
 @pytest.mark.alone
 def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
-    create(lease("model", "eu"))
+    create(lease("model", "eu", target="model.example"))
     page.add_init_script(COPIES)
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.goto(f"{url}#rates?page=2")
+    page.get_by_role("link", name="copy-20", exact=True).press("Enter")
+    expect(site_row(page, "copy-20").get_by_role("heading", name="Exits")).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
     page.goto(f"{url}#proxies")
     page.get_by_role("link", name="Next").press("Enter")
     expect(page.get_by_text("51 to 100 of 1,000")).to_be_visible()

@@ -122,11 +122,12 @@ fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
     best.filter(|index| explained[*index] > 0)
 }
 
-/// One command mends both, or they are the same problem in two places.
+/// One command mends both, or they are the same problem in two places. A site always keeps its own card.
 fn has_same_remedy(card: &Problem, problem: &Problem) -> bool {
     let has_command = |remedy: &Remedy| remedy.command.is_some();
     card.link.is_some()
         && problem.link.is_some()
+        && problem.state.is_none()
         && card.remedy == problem.remedy
         && (card.title == problem.title || card.remedy.as_ref().is_some_and(has_command))
 }

@@ -16,32 +16,33 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
-use crawl_api::site::ProxySite;
+use crawl_api::site::{self, ProxySite};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};
+use url::form_urlencoded;
 
 use super::dry_runs::{DryRuns, Results};
 use super::history::History;
 use super::leases::{self, Question};
-use super::overview;
-use super::rates::RateHistory;
 use super::source::{Access, Cached, Part, Reader, Source};
 use super::trend::Trend;
-use super::usage::Usage;
+use super::usage::{Days, Usage};
+use super::{key, overview};
 use crate::doctor::{
     Finding, Remedy, Scope, denial_remedy, lease_groups, read_api_service, read_leader,
 };
 use crate::error::Error;
 use crate::session::Session;
 use crate::site_limits::SiteLimits;
+use crate::summary::{Summaries, summarize};
 use crate::why;
 
 /// Without `--request-timeout`. An API that hangs must not stop the rest of the page.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often replicas, rates and reports are recorded while no page is open.
+/// How often replicas and the speed of crawls are recorded while no page is open.
 const RECORD_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The fleet at one time.
@@ -56,6 +57,7 @@ pub(super) struct Snapshot {
     pub(super) metrics: Rc<Part<ProxyMetrics>>,
     pub(super) cooldowns: Rc<Part<ProxyCooldown>>,
     pub(super) sites: Rc<Part<ProxySite>>,
+    pub(super) today: Days,
     pub(super) pending: Rc<Part<ProxyLease>>,
     pub(super) api_service: Rc<Finding>,
     pub(super) leader: Rc<Finding>,
@@ -63,6 +65,10 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    pub(super) fn summarize(&self) -> Summaries {
+        summarize_parts(&self.today, &self.sites, self.now)
+    }
+
     /// What kube-apiserver serves itself, by resource.
     pub(super) fn own_parts(&self) -> [(&'static str, &Access); 4] {
         [
@@ -81,6 +87,7 @@ impl Snapshot {
             ("proxymetrics", &self.metrics.access),
             ("proxycooldowns", &self.cooldowns.access),
             ("proxysites", &self.sites.access),
+            ("proxyusages", &self.today.leased.access),
             ("proxyleases", &self.pending.access),
         ];
         parts.retain(|(_, access)| **access != Access::NotServed);
@@ -92,10 +99,10 @@ pub(super) struct Cluster {
     reader: Reader,
     operator_namespace: String,
     history: RefCell<History>,
-    rate_history: RefCell<RateHistory>,
     trend: RefCell<Trend>,
     dry_runs: DryRuns,
     usage: Usage,
+    today: Usage,
     pools: Source<ProxyPool>,
     proxies: Source<Proxy>,
     scalers: Source<AutoScaler>,
@@ -118,7 +125,8 @@ impl Cluster {
         operator_namespace: String,
     ) -> Self {
         session.request_timeout.get_or_insert(REQUEST_TIMEOUT);
-        let rescales = format!("involvedObject.kind=AutoScaler,reason={REASON_SUCCESSFUL_RESCALE}");
+        let rescales =
+            |_| format!("involvedObject.kind=AutoScaler,reason={REASON_SUCCESSFUL_RESCALE}");
         Self {
             reader: Reader {
                 session,
@@ -127,20 +135,20 @@ impl Cluster {
             },
             operator_namespace,
             history: RefCell::default(),
-            rate_history: RefCell::default(),
             trend: RefCell::default(),
             dry_runs: DryRuns::default(),
-            usage: Usage::new(),
+            usage: Usage::of_all_days(),
+            today: Usage::of_today(),
             pools: Source::all(),
             proxies: Source::all(),
             scalers: Source::all(),
-            rescales: Source::with_fields(&rescales),
+            rescales: Source::all().with_fields(rescales),
             demands: Source::all(),
             endpoints: Source::all(),
             metrics: Source::all(),
             cooldowns: Source::all(),
             sites: Source::optional(),
-            pending: Source::with_fields("status.phase=Pending"),
+            pending: Source::all().with_fields(|_| "status.phase=Pending".to_owned()),
             leases: Source::all(),
             api_service: Cached::new(),
             leader: Cached::new(),
@@ -150,7 +158,7 @@ impl Cluster {
     pub(super) async fn overview(&self) -> Value {
         let snapshot = self.snapshot().await;
         let mut page = overview::render(&snapshot, &self.history.borrow());
-        page["trend"] = json!(self.trend.borrow().samples());
+        page["trend"] = json!(self.trend.borrow().total);
         let session = &self.reader.session;
         page["cluster"] = json!({
             "server": session.server,
@@ -171,11 +179,21 @@ impl Cluster {
         self.usage.read(&self.reader, days).await
     }
 
-    /// The traffic over time of the sites with these UIDs.
-    pub(super) fn rates<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Value {
-        let history = self.rate_history.borrow();
-        let samples: BTreeMap<_, _> = uids.map(|uid| (uid, history.samples(uid))).collect();
-        json!(samples)
+    /// The traffic over time of the sites that the query names, each as `NAMESPACE/SITE` or by the UID of its `ProxySite`.
+    pub(super) async fn rates(&self, query: &str) -> Value {
+        let sites = self.sites.get(&self.reader).await;
+        let trend = self.trend.borrow();
+        let samples = form_urlencoded::parse(query.as_bytes()).map(|(asked, _)| {
+            let mut sites = sites.objects.iter();
+            let object = sites.find(|site| site.metadata.uid.as_deref() == Some(&*asked));
+            let name = object.map(key).map_or_else(
+                || asked.to_string(),
+                |(namespace, name)| format!("{namespace}/{}", site::domain_of(&name)),
+            );
+            let samples: Vec<_> = trend.sites.get(&name).into_iter().flatten().collect();
+            (asked, samples)
+        });
+        json!(samples.collect::<BTreeMap<_, _>>())
     }
 
     pub(super) async fn why(&self, question: Question) -> Value {
@@ -194,7 +212,7 @@ impl Cluster {
 
     pub(super) async fn record_history(self: Rc<Self>) {
         loop {
-            tokio::join!(self.read_scalers(), self.read_sites(), self.read_metrics());
+            tokio::join!(self.read_scalers(), self.read_crawls());
             tokio::time::sleep(RECORD_INTERVAL).await;
         }
     }
@@ -207,20 +225,17 @@ impl Cluster {
         scalers
     }
 
-    async fn read_sites(&self) -> Rc<Part<ProxySite>> {
-        let sites = self.sites.get(&self.reader).await;
-        if let Access::Read { time, .. } = sites.access {
-            self.rate_history.borrow_mut().record(&sites.objects, time);
+    async fn read_crawls(&self) -> (Days, Rc<Part<ProxySite>>) {
+        let reader = &self.reader;
+        let (today, sites) = tokio::join!(self.today.get(reader), self.sites.get(reader));
+        // An outage must not erase the history.
+        let is_down = |access: &Access| matches!(access, Access::Unavailable { .. });
+        if !is_down(&today.leased.access) && !is_down(&sites.access) {
+            let now = reader.clock.now();
+            let summaries = summarize_parts(&today, &sites, now);
+            self.trend.borrow_mut().record(&summaries, now);
         }
-        sites
-    }
-
-    async fn read_metrics(&self) -> Rc<Part<ProxyMetrics>> {
-        let metrics = self.metrics.get(&self.reader).await;
-        if let Access::Read { time, .. } = metrics.access {
-            self.trend.borrow_mut().record(&metrics.objects, time);
-        }
-        metrics
+        (today, sites)
     }
 
     async fn snapshot(&self) -> Snapshot {
@@ -237,7 +252,7 @@ impl Cluster {
             endpoints,
             metrics,
             cooldowns,
-            sites,
+            (today, sites),
             pending,
             api_service,
             leader,
@@ -248,9 +263,9 @@ impl Cluster {
             self.rescales.get(reader),
             self.demands.get(reader),
             self.endpoints.get(reader),
-            self.read_metrics(),
+            self.metrics.get(reader),
             self.cooldowns.get(reader),
-            self.read_sites(),
+            self.read_crawls(),
             self.pending.get(reader),
             self.api_service.get(clock, api_service),
             self.leader.get(clock, leader),
@@ -274,11 +289,16 @@ impl Cluster {
             metrics,
             cooldowns,
             sites,
+            today,
             pending,
             api_service,
             leader,
         }
     }
+}
+
+fn summarize_parts(today: &Days, sites: &Part<ProxySite>, now: Timestamp) -> Summaries {
+    summarize(&today.leased.objects, today.owned(), &sites.objects, now)
 }
 
 /// The remedies that have the names of the review's pool, site or proxies. The page knows the general ones.

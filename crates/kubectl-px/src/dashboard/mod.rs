@@ -1,13 +1,12 @@
 //! `kubectl px dashboard`: a live, read-only web page of the fleet.
 //!
 //! [`cluster`] reads the objects, [`overview`] turns them into the data of the page, and [`server`] serves both. The files
-//! in `page` only display that data: what counts as a problem is decided in [`problems`], and [`causes`] leaves one
-//! problem for each cause.
+//! in `page` only display that data: the state of each site comes from [`crate::summary`], what else counts as a problem is
+//! decided in [`problems`], and [`causes`] leaves one problem for each cause.
 
-mod block_pages;
 mod causes;
-mod closed_pools;
 mod cluster;
+mod crawls;
 mod dry_runs;
 mod history;
 mod leases;

@@ -12,9 +12,10 @@ use crate::autoscaler::why;
 
 pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let waiters = leases::waiters(&snapshot.pending.objects);
+    let summary = snapshot.summarize();
     let proxies = proxies::rows(snapshot);
     let sites = sites::rows(&proxies);
-    let rates = rates::rows(&snapshot.sites.objects);
+    let rates = rates::rows(&snapshot.sites.objects, &summary.sites);
     let pools = pools::rows(snapshot, &proxies, &waiters, &sites);
     let access = snapshot
         .own_parts()
@@ -25,8 +26,9 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     json!({
         "now": snapshot.now,
         "access": access.collect::<BTreeMap<_, _>>(),
-        "problems": problems::find(snapshot, &pools, &sites, &rates, &waiters),
+        "problems": problems::find(snapshot, &summary.sites, &pools, &sites, &rates, &waiters),
         "unchecked": problems::unchecked(snapshot),
+        "summary": summary,
         "pools": pools,
         "proxies": proxies,
         "sites": sites,

@@ -13,11 +13,12 @@ use super::pools::PoolRow;
 use super::rates::{self, RateRow};
 use super::sites::{self, SiteRow};
 use super::source::Access;
-use super::{block_pages, closed_pools, count, key, shortage};
+use super::{count, crawls, key, shortage};
 use crate::autoscaler::why::describe_problem;
 use crate::doctor::{
     Finding, Level, Remedy, Scope, Topic, check_fleet, check_leasing, unreadable_object,
 };
+use crate::summary::{SiteSummary, State};
 
 /// There is a group for each site. The view Leases has all.
 const MAX_WAITING_GROUPS: usize = 3;
@@ -35,10 +36,12 @@ pub(super) struct Problem {
     /// The view with the details, and the text for its filter.
     view: Option<(&'static str, String)>,
     pub(super) why: Option<Question>,
+    /// The state of the sites, if the problem comes from their summary. Then `cause` is a verdict, and includes the advice.
+    pub(super) state: Option<State>,
 }
 
 /// A broad crawl can have the same problem with hundreds of sites, which must not hide other problems.
-const MAX_OF_ONE_KIND: usize = 3;
+pub(super) const MAX_OF_ONE_KIND: usize = 3;
 
 /// Returns a card for each of the first few items, and a summary that gets the number of the others.
 pub(super) fn first_few<T>(
@@ -65,6 +68,7 @@ impl Problem {
             link: None,
             view: None,
             why: None,
+            state: None,
         }
     }
 
@@ -99,6 +103,7 @@ impl Problem {
 /// Each cause is one problem. Failures come before warnings.
 pub(super) fn find(
     snapshot: &Snapshot,
+    summaries: &[SiteSummary],
     pools: &[PoolRow],
     sites: &[SiteRow],
     rates: &[RateRow],
@@ -106,16 +111,12 @@ pub(super) fn find(
 ) -> Vec<Problem> {
     let mut problems = unavailable(snapshot);
     problems.extend(of_doctor(snapshot));
-    problems.extend(sites::problems(sites, snapshot.now));
+    problems.extend(crawls::problems(summaries, snapshot));
+    problems.extend(sites::problems(sites, summaries, snapshot.now));
     for pool in pools {
         problems.extend(shortage::problems(pool, sites, &snapshot.scalers.access));
         problems.extend(shortage::at_site_limit(pool, rates));
     }
-    problems.extend(closed_pools::problems(
-        &snapshot.sites.objects,
-        snapshot.now,
-    ));
-    problems.extend(block_pages::problems(&snapshot.sites.objects));
     problems.extend(rates::problems(&snapshot.sites.objects));
     let groups = waiters.iter().filter_map(|group| uncounted(group, pools));
     problems.extend(groups.take(MAX_WAITING_GROUPS));

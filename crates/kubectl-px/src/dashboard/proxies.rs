@@ -84,11 +84,14 @@ impl Requests {
 
 /// One exit and one site.
 #[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Cell {
     #[serde(flatten)]
     pub(super) requests: Requests,
     /// The name of the last block page.
     pub(super) block: Option<String>,
+    /// The status of the last refusal.
+    refusal_status: Option<i32>,
     /// The one that ends last.
     pub(super) cooldown: Option<Cooldown>,
 }
@@ -137,6 +140,7 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
             let cell = row.sites.entry(name.to_owned()).or_default();
             cell.requests.add(site.requests);
             cell.block.clone_from(&site.block);
+            cell.refusal_status = site.refusal_status;
         }
     }
     let cooldowns = cooldowns_by_exit(snapshot);
@@ -209,7 +213,7 @@ impl ProxyRow {
     }
 }
 
-/// Such as `40 s` or `3 min`. The matrix and the problem above it both use this, so they agree.
+/// Such as `40 s` or `3 min`. The grid of exits and the problem above it both use this, so they agree.
 pub(super) fn time_left(until: Timestamp, now: Timestamp) -> String {
     let seconds = until.duration_since(now).as_secs().max(1);
     let in_units = |unit: i64| (seconds + unit / 2) / unit;

@@ -32,10 +32,10 @@ const FILES: [(&str, &str, &str); 16] = [
     ("app.js", SCRIPT, include_str!("page/app.js")),
     ("chart.js", SCRIPT, include_str!("page/chart.js")),
     ("dom.js", SCRIPT, include_str!("page/dom.js")),
+    ("exits.js", SCRIPT, include_str!("page/exits.js")),
     ("leases.js", SCRIPT, include_str!("page/leases.js")),
     ("overview.js", SCRIPT, include_str!("page/overview.js")),
     ("proxies.js", SCRIPT, include_str!("page/proxies.js")),
-    ("rates.js", SCRIPT, include_str!("page/rates.js")),
     ("reasons.js", SCRIPT, include_str!("page/reasons.js")),
     ("scalers.js", SCRIPT, include_str!("page/scalers.js")),
     ("sites.js", SCRIPT, include_str!("page/sites.js")),
@@ -123,7 +123,7 @@ impl Server {
         match path {
             "api/overview" => json(&self.cluster.overview().await),
             "api/leases" => json(&self.cluster.leases().await),
-            "api/rates" => json(&self.cluster.rates(query.split('&'))),
+            "api/rates" => json(&self.cluster.rates(query).await),
             "api/usage" => json(&self.cluster.usage(query.parse().unwrap_or(0)).await),
             "api/why" => match Question::of_query(query) {
                 Ok(question) => json(&self.cluster.why(question).await),

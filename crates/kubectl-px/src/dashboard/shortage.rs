@@ -15,7 +15,7 @@ use super::sites::SiteRow;
 use super::source::Access;
 use crate::doctor::{Level, Remedy, denial_remedy};
 
-/// The view Rates has all of them.
+/// The table of sites has all of them.
 const MAX_NAMED_SITES: usize = 3;
 
 /// `scalers` tells whether a pool without an AutoScaler really has none.

@@ -1,4 +1,4 @@
-//! How each site treats each pool: the sums of the matrix, and the problem that a site bans most exits.
+//! How each site treats each pool: the sums of its exits, and the problem that most of them are in cooldown.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use super::leases::Question;
 use super::problems::{Problem, first_few};
 use super::proxies::{ALL_SITES, ProxyRow, Requests, time_left};
 use crate::doctor::{Level, Remedy, Scope};
+use crate::summary::{Severity, SiteSummary};
 use crate::top::OTHER_SITES;
 
 #[derive(Debug, Default, Serialize)]
@@ -74,9 +75,20 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
     rows
 }
 
-/// The sites for which more than half of a pool is in cooldown. `rows` has the worst first.
-pub(super) fn problems(rows: &[SiteRow], now: Timestamp) -> Vec<Problem> {
-    let blocked = rows.iter().filter(|row| row.in_cooldown > row.exits / 2);
+/// The sites for which more than half of a pool is in cooldown, and whose summary has no card. That happens if the
+/// crawl has ended or belongs to another namespace, or if the server is too old. `rows` has the worst first.
+pub(super) fn problems(
+    rows: &[SiteRow],
+    summaries: &[SiteSummary],
+    now: Timestamp,
+) -> Vec<Problem> {
+    let judged = summaries
+        .iter()
+        .filter(|it| matches!(it.level, Severity::Fail | Severity::Warn));
+    let judged: BTreeSet<_> = judged.map(|it| &it.site).collect();
+    let blocked = rows
+        .iter()
+        .filter(|row| row.in_cooldown > row.exits / 2 && !judged.contains(&row.site));
     first_few(
         blocked,
         |row| row.problem(now),
@@ -132,7 +144,7 @@ impl SiteRow {
         let group = Scope::group_of(namespace, self.pool.as_deref());
         let forgive = group.forgive_command(self.host());
         let (level, remedy) = if self.banned_exits + self.rate_limited_exits > 0 {
-            let advice = "Crawl the site more slowly: it would probably ban new proxies, too";
+            let advice = "Crawl the site more gently, or use other proxies";
             let remedy = Remedy::run(
                 format!("{advice}. If the reports were wrong, end the cooldowns"),
                 forgive,
@@ -148,15 +160,7 @@ impl SiteRow {
     }
 
     fn cause(&self, now: Timestamp) -> String {
-        let totals = self.requests.totals;
         let mut sentences = Vec::new();
-        let reports = [(totals.banned, "ban"), (totals.rate_limited, "rate limit")];
-        let reports = reports.into_iter().filter(|(number, _)| *number > 0);
-        let reports: Vec<_> = reports.map(|(number, noun)| count(number, noun)).collect();
-        if !reports.is_empty() {
-            let reports = reports.join(" and ");
-            sentences.push(format!("Crawlers reported {reports} in the last hour."));
-        }
         let requested = self.in_cooldown - self.banned_exits - self.rate_limited_exits;
         if requested > 0 {
             sentences.push(format!(

@@ -108,7 +108,8 @@ impl<T> Cached<T> {
 }
 
 pub(super) struct Source<K> {
-    params: ListParams,
+    /// Returns the field selector for a list at this time.
+    fields: Option<fn(Timestamp) -> String>,
     is_optional: bool,
     last: Cached<Part<K>>,
     all_forbidden_until: Cell<Duration>,
@@ -123,7 +124,7 @@ where
 {
     pub(super) fn all() -> Self {
         Self {
-            params: ListParams::default().limit(PAGE_SIZE),
+            fields: None,
             is_optional: false,
             last: Cached::new(),
             all_forbidden_until: Cell::default(),
@@ -144,10 +145,9 @@ where
         self
     }
 
-    pub(super) fn with_fields(selector: &str) -> Self {
-        let mut source = Self::all();
-        source.params.field_selector = Some(selector.to_owned());
-        source
+    pub(super) fn with_fields(mut self, selector: fn(Timestamp) -> String) -> Self {
+        self.fields = Some(selector);
+        self
     }
 
     pub(super) async fn get(&self, reader: &Reader) -> Rc<Part<K>> {
@@ -187,7 +187,8 @@ where
         api: Api<RawObject<K>>,
         only: Option<String>,
     ) -> Result<Part<K>, Error> {
-        let (mut params, plural) = (self.params.clone(), K::plural(&()));
+        let (mut params, plural) = (ListParams::default().limit(PAGE_SIZE), K::plural(&()));
+        params.field_selector = self.fields.map(|selector| selector(reader.clock.now()));
         let (mut objects, mut unreadable) = (Vec::new(), Vec::new());
         loop {
             let request = async || api.list(&params).await;

@@ -12,9 +12,9 @@ use super::dry_runs::Results;
 use super::history::History;
 use super::leases::{self, Question};
 use super::overview;
-use super::rates::RateHistory;
 use super::source::{Access, Part};
 use super::trend::Trend;
+use super::usage::Days;
 use crate::doctor::{Finding, Level, Outcome, Scope};
 
 fn at(minute: u32) -> Timestamp {
@@ -69,10 +69,28 @@ fn fleet() -> Snapshot {
         metrics: part([]),
         cooldowns: part([]),
         sites: part([]),
+        today: crawls([]),
         pending: part([]),
         api_service: Rc::clone(&fine),
         leader: fine,
         dry_runs: Results::default(),
+    }
+}
+
+/// Today's usage of namespace fleet. Each item alters the activity of a healthy crawl of shop.example.
+fn crawls(changes: impl IntoIterator<Item = Value>) -> Days {
+    let activity = changes.into_iter().map(|changes| {
+        let mut activity = json!({"site": "shop.example", "poolNamespace": "fleet", "pool": "eu", "pagesPerSecond": 9,
+            "secondsSincePage": 1, "leases": 4, "proxies": 4, "workingProxies": 4});
+        let changes = changes.as_object().unwrap().clone();
+        activity.as_object_mut().unwrap().extend(changes);
+        activity
+    });
+    let total = json!({"pages": 0, "refusals": 0, "errors": 0, "bytes": 0, "cost": "0"});
+    let status = json!({"total": total, "rows": [], "activity": activity.collect::<Vec<_>>()});
+    Days {
+        leased: part([object("2030-01-01", &json!({"day": "2030-01-01"}), &status)]),
+        owned: None,
     }
 }
 
@@ -127,8 +145,11 @@ fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
         &json!({"failingHosts": [failure]}),
     )]);
     let found = problems(&snapshot).concat();
-    assert!(found.starts_with("www.shop.example blocks"), "{found}");
-    assert!(found.contains("(aws-waf). Only a browser"), "{found}");
+    assert!(
+        found.starts_with("shop.example: Block pages | www.shop.example"),
+        "{found}"
+    );
+    assert!(found.contains("(aws-waf): only a browser"), "{found}");
 }
 
 #[test]
@@ -286,34 +307,65 @@ fn a_server_without_proxysites_is_no_problem() {
 }
 
 #[test]
-fn the_counters_of_a_site_become_requests_a_second() {
+fn a_steady_crawl_gives_a_steady_line_until_it_has_no_summary() {
     let time = |second| at(0) + SignedDuration::from_secs(second);
-    let mut history = RateHistory::default();
-    for (second, successes, refusals) in [
-        (0, 1000, 50),
-        (300, 1000, 50),
-        (600, 1000, 50),
-        (610, 1200, 60),
-        (611, 1200, 60),
-        (620, 1200, 60),
-        (700, 0, 0),
-    ] {
-        let status = json!({"successes": successes, "refusals": refusals, "requestsPerSecond": 7});
-        let sites = part([object("a.example", &json!({}), &status)]);
-        history.record(&sites.objects, time(second));
+    let (mut snapshot, mut trend) = (fleet(), Trend::default());
+    snapshot.today = crawls([
+        json!({"refusalsPerSecond": 1}),
+        json!({"site": "b.example"}),
+    ]);
+    for second in [0, 3, 6, 21] {
+        trend.record(&snapshot.summarize(), time(second));
     }
-    let expected = [
-        (0, 0.0, 0.0),
-        (600, 20.0, 1.0),
-        (610, 10.0, 0.5),
-        (620, 0.0, 0.0),
+    let line = |successes: f64| {
+        json!([0, 6, 21].map(|second| {
+            json!({"time": time(second), "rate": successes + 1.0, "successes": successes, "refusals": 1.0})
+        }))
+    };
+    assert_eq!(json!(trend.sites["fleet/shop.example"]), line(9.0));
+    assert_eq!(json!(trend.total), line(18.0));
+    trend.record(&fleet().summarize(), time(30));
+    assert!(trend.sites.is_empty());
+}
+
+#[test]
+fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
+    let dead = |number: i32| {
+        let failure = json!({"host": "a.example", "answer": "502"});
+        json!({"site": format!("{number}.example"), "secondsSincePage": 60, "hostFailure": failure})
+    };
+    let mut snapshot = fleet();
+    snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "fleet", true)));
+    snapshot.demands = part([demand(&json!({"deniedInCooldown": 2}))]);
+    let others = [
+        json!({"bannedProxies": 3}),
+        json!({"site": "healthy.example"}),
     ];
-    let expected = expected.map(|(second, successes, refusals)| {
-        json!({"time": time(second), "rate": 7.0, "successes": successes, "refusals": refusals})
-    });
-    assert_eq!(json!(history.samples("a.example")), json!(expected));
-    history.record(&[], time(800));
-    assert!(history.samples("a.example").is_empty());
+    for (sites, title) in [(1, "0.example: Host down"), (500, "500 sites: Host down")] {
+        snapshot.today = crawls((0..sites).map(dead).chain(others.clone()));
+        let found = problems(&snapshot);
+        assert!(found.len() == 2 && found[0].starts_with(title), "{found:?}");
+        assert!(found[1].starts_with("shop.example: Mostly banned"));
+        let effects = &page(&snapshot)["problems"][1]["effects"];
+        assert_eq!(
+            *effects,
+            json!(["Cooldowns in pool fleet/eu hold back 2 leases"])
+        );
+    }
+}
+
+#[test]
+fn each_site_of_a_failing_vendor_has_a_card_and_the_pool_has_none() {
+    let failing = |site| json!({"site": site, "waitReason": "Unhealthy"});
+    let mut snapshot = fleet();
+    snapshot.today = crawls(["a.example", "b.example"].map(failing));
+    snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, None)];
+    let found = problems(&snapshot);
+    let is_of_site = |card: &String| card.contains(".example: Proxies fail");
+    assert!(
+        found.len() == 2 && found.iter().all(is_of_site),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -340,6 +392,7 @@ fn an_outage_is_told_once_and_names_what_is_down() {
     );
     (snapshot.demands, snapshot.endpoints) = (without(&down), without(&down));
     (snapshot.cooldowns, snapshot.sites) = (without(&down), without(&Access::NotServed));
+    snapshot.today.leased = without(&down);
     snapshot.pending = without(&Access::Forbidden {
         message: String::new(),
     });
@@ -538,18 +591,13 @@ fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
     };
     let mut snapshot = fleet();
     snapshot.sites = part([site(0)]);
-    assert_eq!(
-        problems(&snapshot),
-        [
-            "a.example refuses pool shared/eu, so its crawlers use a fallback pool | \
-             Pool shared/eu is closed for the crawlers of namespace fleet, because the site banned one exit after another. \
-             From 2030-01-01T00:15:00Z on, leases try the pool again."
-        ]
-    );
+    let found = problems(&snapshot).concat();
+    let start = "a.example: On a fallback pool | a.example refuses pool shared/eu";
+    assert!(found.starts_with(start), "{found}");
     snapshot.now = at(16);
     assert_eq!(problems(&snapshot), [""; 0]);
-    snapshot.sites = part((1..=10).map(site));
-    assert!(problems(&snapshot)[3].contains("7 more cases"));
+    snapshot.sites = part([site(1)]);
+    assert_eq!(problems(&snapshot).len(), 1);
 }
 
 #[test]
@@ -619,18 +667,4 @@ fn a_ban_and_the_leases_that_wait_for_its_end_are_one_problem_with_one_time() {
     );
     let cell = &page(&snapshot)["proxies"][0]["sites"]["shop.example"];
     assert_eq!(cell["cooldown"]["left"], "2 min");
-}
-
-#[test]
-fn the_trend_survives_the_end_of_old_reports() {
-    let mut trend = Trend::default();
-    for (minute, ok, banned) in [(0, 6000, 60), (1, 6600, 66), (2, 100, 0), (3, 220, 0)] {
-        let total = json!({"ok": ok, "rateLimited": 0, "banned": banned, "errors": 0, "bytes": 0});
-        let metrics = object("eu-1", &json!({"proxyUID": "u"}), &json!({"total": total}));
-        trend.record(&part([metrics]).objects, at(minute));
-    }
-    let samples = json!(trend.samples());
-    let of = |field| json!([0, 1, 2].map(|index| &samples[index][field]));
-    assert_eq!(of("successes"), json!([10.0, 0.0, 2.0]));
-    assert_eq!(of("refusals"), json!([0.1, 0.0, 0.0]));
 }

@@ -1,50 +1,71 @@
-//! The successes and refusals that crawlers report over time, for all proxies and sites together.
+//! The pages and refusals a second over time, for each site and for all together. The server keeps no such history.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
-use crawl_api::proxy_metrics::ProxyMetrics;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+use serde::Serialize;
 
-use super::rates::{Reading, Readings, Sample};
+use super::history::MAX_SAMPLES;
+use crate::summary::{Summaries, rounded};
+
+/// An open page causes a list every few seconds, which would fill the history too soon.
+const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+
+/// The requests a second in the minute before `time`.
+#[derive(Debug, Serialize)]
+pub(super) struct Sample {
+    time: Timestamp,
+    /// The successes and the refusals together.
+    rate: f64,
+    successes: f64,
+    refusals: f64,
+}
+
+/// The oldest sample comes first.
+type Samples = VecDeque<Sample>;
 
 #[derive(Debug, Default)]
 pub(super) struct Trend {
-    /// The last successes and refusals of each proxy, by its UID. `None` before the first list.
-    last: Option<HashMap<String, (i64, i64)>>,
-    /// The sums since the first list.
-    successes: i64,
-    refusals: i64,
-    readings: Readings,
+    pub(super) total: Samples,
+    /// The key is `NAMESPACE/SITE`.
+    pub(super) sites: HashMap<String, Samples>,
 }
 
 impl Trend {
-    pub(super) fn record(&mut self, metrics: &[ProxyMetrics], time: Timestamp) {
-        let counts = metrics.iter().filter_map(|proxy| {
-            let total = proxy.status.as_ref()?.total;
-            Some((proxy.spec.proxy_uid.clone(), (total.ok, total.refused())))
-        });
-        let counts: HashMap<_, _> = counts.collect();
-        if let Some(last) = &self.last {
-            for (uid, (successes, refusals)) in &counts {
-                let (old_successes, old_refusals) = last.get(uid).copied().unwrap_or_default();
-                // The counts fall when the server forgets reports that are an hour old. That one interval is lost.
-                let growth = |new: &i64, old| new.saturating_sub(old).max(0);
-                self.successes = self
-                    .successes
-                    .saturating_add(growth(successes, old_successes));
-                self.refusals = self.refusals.saturating_add(growth(refusals, old_refusals));
-            }
+    /// Forgets the sites that have no summary any more.
+    pub(super) fn record(&mut self, summaries: &Summaries, time: Timestamp) {
+        let mut before = std::mem::take(&mut self.sites);
+        let mut all_refusals = 0.0;
+        for site in &summaries.sites {
+            let key = format!("{}/{}", site.namespace, site.site);
+            let mut samples = before.remove(&key).unwrap_or_default();
+            let refusals = site.refusals_per_second.unwrap_or_default();
+            all_refusals += refusals;
+            add(&mut samples, time, site.pages_per_second, refusals);
+            self.sites.insert(key, samples);
         }
-        self.last = Some(counts);
-        self.readings.add(Reading {
-            time,
-            rate: 0.0,
-            successes: self.successes,
-            refusals: self.refusals,
-        });
+        let pages = summaries.total.pages_per_second;
+        add(&mut self.total, time, pages, all_refusals);
     }
+}
 
-    pub(super) fn samples(&self) -> Vec<Sample> {
-        self.readings.samples()
+/// A site whose speed is unknown has no chart.
+fn add(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64) {
+    let Some(pages) = pages else {
+        samples.clear();
+        return;
+    };
+    let is_recent = |last: &Sample| time.duration_since(last.time) < MIN_INTERVAL;
+    if samples.back().is_some_and(is_recent) {
+        return;
+    }
+    samples.push_back(Sample {
+        time,
+        rate: rounded(pages + refusals),
+        successes: rounded(pages),
+        refusals: rounded(refusals),
+    });
+    if samples.len() > MAX_SAMPLES {
+        samples.pop_front();
     }
 }

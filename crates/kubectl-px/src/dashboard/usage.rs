@@ -1,10 +1,13 @@
-//! The data of the view Usage: the daily sums that the server keeps.
+//! Reads the daily sums that the server keeps, for the view Usage and for the summaries of sites.
+
+use std::rc::Rc;
 
 use crawl_api::usage::{KEPT_DAYS, PoolUsage, ProxyUsage, first_day};
 use runtime_kit::Clock;
 use serde_json::{Value, json};
 
-use super::source::{Access, Reader, Source};
+use super::source::{Access, Part, Reader, Source};
+use crate::summary::today_selector;
 use crate::top::daily::{Group, rows_since, sheet};
 
 /// The table has only the most expensive rows.
@@ -15,16 +18,34 @@ pub(super) struct Usage {
     owned: Source<PoolUsage>,
 }
 
+/// What the readable namespaces have leased, and what others have leased from their pools.
+pub(super) struct Days {
+    pub(super) leased: Rc<Part<ProxyUsage>>,
+    pub(super) owned: Option<Rc<Part<PoolUsage>>>,
+}
+
+impl Days {
+    pub(super) fn owned(&self) -> &[PoolUsage] {
+        self.owned.as_ref().map_or(&[], |part| &part.objects)
+    }
+}
+
 impl Usage {
-    pub(super) fn new() -> Self {
+    pub(super) fn of_today() -> Self {
+        Self {
+            leased: Source::optional().with_fields(today_selector),
+            owned: Source::optional().with_fields(today_selector),
+        }
+    }
+
+    pub(super) fn of_all_days() -> Self {
         Self {
             leased: Source::optional().read_seldom(),
             owned: Source::optional().read_seldom(),
         }
     }
 
-    /// The sums of each day that is kept, and the rows of the last `days` days.
-    pub(super) async fn read(&self, reader: &Reader, days: u8) -> Value {
+    pub(super) async fn get(&self, reader: &Reader) -> Days {
         let leased = self.leased.get(reader).await;
         // A list of all namespaces has every row already.
         let is_complete =
@@ -34,14 +55,19 @@ impl Usage {
         } else {
             Some(self.owned.get(reader).await)
         };
-        let owned = owned.as_ref().map_or(&[][..], |part| &part.objects);
+        Days { leased, owned }
+    }
+
+    /// The sums of each day that is kept, and the rows of the last `days` days.
+    pub(super) async fn read(&self, reader: &Reader, days: u8) -> Value {
+        let kept = self.get(reader).await;
         let since = |days| first_day(days, reader.clock.now());
         let sums = |days, groups: &[Group]| -> Vec<_> {
-            let rows = rows_since(&leased.objects, owned, since(days));
+            let rows = rows_since(&kept.leased.objects, kept.owned(), since(days));
             sheet(&rows, groups).objects().take(MAX_ROWS).collect()
         };
         json!({
-            "access": leased.access,
+            "access": kept.leased.access,
             "dates": (1..=KEPT_DAYS).rev().map(since).collect::<Vec<_>>(),
             "days": sums(KEPT_DAYS, &[Group::Day]),
             "rows": sums(days, &[Group::Site, Group::Pool, Group::Namespace]),

@@ -4,9 +4,8 @@ import { h, show } from "./dom.js";
 import { leases } from "./leases.js";
 import { overview, problemSummary } from "./overview.js";
 import { proxies } from "./proxies.js";
-import { rates, ratesRequest } from "./rates.js";
 import { scalers } from "./scalers.js";
-import { sites } from "./sites.js";
+import { sites, sitesRequest } from "./sites.js";
 import { usage, usageRequest } from "./usage.js";
 import { why, whyRequest, whySubmitted } from "./why.js";
 import { duration, href, hrefWith, isRead, route } from "./widgets.js";
@@ -16,22 +15,24 @@ const STALE_MILLISECONDS = 30_000;
 
 // `request` gives the URL of what a view needs besides the overview. It may depend on the overview and the filter.
 const VIEWS = new Map([
-  ["overview", { title: "Overview", render: overview, request: () => "api/usage" }],
+  ["overview", { title: "Overview", render: overview, request: sitesRequest }],
   ["proxies", { title: "Proxies", render: proxies }],
-  ["sites", { title: "Sites", render: sites }],
-  ["rates", { title: "Rates", render: rates, request: ratesRequest }],
   ["usage", { title: "Usage", render: usage, request: usageRequest }],
   ["leases", { title: "Leases", render: leases, request: () => "api/leases" }],
   ["scalers", { title: "AutoScalers", render: scalers }],
   ["why", { title: "Why no proxy?", render: why, request: whyRequest }],
 ]);
-const currentView = () => VIEWS.get(route().view) ?? VIEWS.get("overview");
+// These two addresses have no tab. They show the table of sites without the rest of the overview.
+const ONLY_SITES = ["sites", "rates"];
+const currentView = () => VIEWS.get(route().view) ?? { ...VIEWS.get("overview"), render: ONLY_SITES.includes(route().view) ? sites : overview };
 const byId = (id) => document.getElementById(id);
 
 /** Keeps the last response of one URL. */
 class Feed {
   async load(url) {
-    if (url !== this.url) Object.assign(this, { url, data: null, failure: null, loading: null, time: Date.now() });
+    // The charts of the sites that stay on the page must not flicker when another site comes or goes.
+    const data = [url, this.url].every((one) => one?.startsWith("api/rates")) ? this.data : null;
+    if (url !== this.url) Object.assign(this, { url, data, failure: null, loading: null, time: Date.now() });
     if (!url || this.loading) return;
     const request = (this.loading = fetchJson(url));
     const result = await request;
@@ -108,7 +109,7 @@ addEventListener("hashchange", ({ oldURL }) => {
 
 addEventListener("input", ({ target }) => {
   if (target.id !== "filter") return;
-  history.replaceState(null, "", hrefWith({ q: target.value, page: null }));
+  history.replaceState(null, "", hrefWith({ q: target.value, page: null, open: null }));
   render();
 });
 

@@ -1,9 +1,12 @@
-// Numbers over time, drawn as steps or columns.
+// Numbers over time, drawn as lines, steps or columns.
 
 import { h } from "./dom.js";
 
 const MIN_SPAN_MILLISECONDS = 5 * 60_000;
+const MAX_COLUMN_WIDTH = 48;
 const [WIDTH, HEIGHT, LEFT, RIGHT, TOP, BOTTOM] = [640, 190, 36, 628, 14, 166];
+
+const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
 
 /**
  * Draws a line for each of the `fields` of the samples, the last on top. A sample holds from its `time` until the next one.
@@ -31,7 +34,6 @@ export function chart({ samples, fields, levels, now, description }) {
     h("svg:line", { x1: LEFT, x2: RIGHT, y1: y(value), y2: y(value) }),
     label({ x: LEFT - 6, y: y(value) + 4, "text-anchor": "end" }, value),
   ];
-  const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
   const tick = (anchor, index) => {
     const time = start + ((now - start) * index) / 2;
     return label({ x: x(time), y: HEIGHT - 6, "text-anchor": anchor }, clock(time));
@@ -40,12 +42,41 @@ export function chart({ samples, fields, levels, now, description }) {
   return h("svg:svg.chart", attributes, marked.map(level), ["start", "middle", "end"].map(tick), fields.map(steps));
 }
 
+/** The chart of an opened site. */
+export function trafficChart(samples, now) {
+  const fields = ["refusals", "successes"];
+  const top = roundedUp(Math.max(0, ...samples.flatMap((sample) => fields.map((field) => sample[field]))) || 1);
+  const last = samples.at(-1);
+  const description = `Requests a second over time: ${last ? `now ${last.successes} pages and ${last.refusals} refusals` : "not measured yet"}`;
+  const legend = h("figcaption", h("span.successes", "pages a second"), h("span.refusals", "refusals a second"));
+  return h("figure", chart({ samples, fields, levels: [top, top / 2, 0], now, description }), legend);
+}
+
+/** The next number with one significant digit. */
+function roundedUp(value) {
+  const unit = 10 ** Math.floor(Math.log10(value));
+  return Number((Math.ceil(value / unit) * unit).toPrecision(1));
+}
+
+/** A small line without axes. Its scale goes from zero to at least `minTop`, so a steady number gives a flat line. */
+export function sparkline(samples, valueOf, description, minTop = 0) {
+  if (samples.length < 2) return null;
+  const [start, end] = [samples[0], samples.at(-1)].map((sample) => Date.parse(sample.time));
+  const top = Math.max(minTop, ...samples.map(valueOf)) || 1;
+  const point = (sample) => `${((100 * (Date.parse(sample.time) - start)) / (end - start)).toFixed(1)} ${(95 - (80 * valueOf(sample)) / top).toFixed(1)}`;
+  const line = `M${samples.map(point).join("L")}`;
+  const attributes = { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img" };
+  const title = h("svg:title", `${description} since ${clock(start)}`);
+  return h("svg:svg.spark", attributes, title, h("svg:path.area", { d: `${line}V100H0Z` }), h("svg:path", { d: line }));
+}
+
 /** Draws a column for each of the `values`. Its tooltip has its name and its value. */
 export function columnChart({ names, values, format, description }) {
   const [top, step] = [Math.max(...values), WIDTH / values.length];
   const column = (value, index) => {
     const height = value && Math.max(1, ((BOTTOM - TOP) * value) / top);
-    const box = { x: index * step + 1, y: BOTTOM - height, width: step - 2, height };
+    const width = Math.min(step - 2, MAX_COLUMN_WIDTH);
+    const box = { x: (index + 0.5) * step - width / 2, y: BOTTOM - height, width, height };
     return h("svg:rect", box, h("svg:title", `${names[index]}: ${format(value)}`));
   };
   return h(
@@ -53,8 +84,8 @@ export function columnChart({ names, values, format, description }) {
     { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": description },
     [TOP, BOTTOM].map((y) => h("svg:line", { x1: 0, x2: WIDTH, y1: y, y2: y })),
     h("svg:text", { x: 0, y: TOP - 4 }, top > 0 && format(top)),
-    h("svg:text", { x: 0, y: HEIGHT - 6 }, names[0]),
-    h("svg:text", { x: WIDTH, y: HEIGHT - 6, "text-anchor": "end" }, names.at(-1)),
+    h("svg:text", { x: Math.max(0, (step - MAX_COLUMN_WIDTH) / 2), y: HEIGHT - 6 }, names[0]),
+    h("svg:text", { x: WIDTH - Math.max(0, (step - MAX_COLUMN_WIDTH) / 2), y: HEIGHT - 6, "text-anchor": "end" }, names.at(-1)),
     values.map(column),
   );
 }

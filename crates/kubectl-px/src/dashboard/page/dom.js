@@ -52,6 +52,8 @@ function patch(old, wanted) {
     const isChanged = old.getAttribute(property) !== wanted.getAttribute(property);
     if (old.nodeName === "INPUT" && isChanged && old[property] !== wanted[property]) old[property] = wanted[property];
   }
+  // What the user has opened stays open.
+  if (old.nodeName === "DETAILS") wanted.open = old.open;
   for (const name of old.getAttributeNames()) {
     if (!wanted.hasAttribute(name)) old.removeAttribute(name);
   }

@@ -1,34 +1,46 @@
-// The first view: what is wrong, the pools, and the worst rows of the matrix.
+// The first view: the main figures, what is wrong, the sites, and the pools.
 
+import { sparkline } from "./chart.js";
 import { h } from "./dom.js";
-import { trend } from "./rates.js";
-import { matrix } from "./sites.js";
-import { dailyCharts } from "./usage.js";
-import { badge, bar, card, count, empty, fullName, href, isRead, link, missing, note, notices, number, remedy, table, whyLink } from "./widgets.js";
+import { sites } from "./sites.js";
+import { badge, bar, card, copyable, count, empty, figure, fullName, href, isRead, link, missing, money, note, notices, number, percent, rate, remedy, table, toneOf, whyLink } from "./widgets.js";
 
-const FIRST_PROBLEMS = 5;
+const FIRST_PROBLEMS = 6;
 const FIRST_UNCHECKED = 3;
-const FIRST_EXITS = 8;
-const DETAILS = { proxies: "Proxies", sites: "Exits by site", rates: "Rates", leases: "Leases", scalers: "AutoScaler" };
+/** The chart of the share refused reaches at least this share, so that a few refusals look small. */
+const FEW_REFUSALS = 0.2;
+const DETAILS = { proxies: "Proxies", sites: "Details", rates: "Details", leases: "Leases", scalers: "AutoScaler" };
 
-export function overview(data, usage) {
-  const hasCells = data.sites.length > 0;
-  const more = data.proxies.length > FIRST_EXITS && h("p.more", link("sites", "", `All ${count(data.proxies.length, "exit")}`));
+export function overview(data, histories) {
   return [
+    figures(data),
     h("section.problems", { "aria-label": "Problems" }, problems(data), blindSpots(data)),
+    sites(data, histories),
     card("Pools", notices(data, "proxypools", "leasedemands"), pools(data)),
-    card("Exits by site", matrix(data, FIRST_EXITS), hasCells && more),
-    usage?.days.length > 0 && card("Daily usage", dailyCharts(usage, ["pages", "cost"]), h("p.more", link("usage", "", "By site and pool"))),
-    hasCells && isRead(data.access.proxymetrics) && card("Reported requests", trend(data)),
   ];
 }
 
-const tone = (problem) => (problem.level === "fail" ? "bad" : "warn");
+function figures({ summary: { total, sites: rows }, trend, access }) {
+  const isKnown = rows.length > 0 || (access.proxyusages && isRead(access.proxyusages));
+  const known = (value) => (isKnown ? value : null);
+  const share = ({ successes, refusals }) => refusals && refusals / (successes + refusals);
+  const running = rows.filter((row) => row.level !== "idle");
+  const troubled = running.filter((row) => row.level !== "ok");
+  const crawls = running.length ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
+  const attention = troubled.length ? badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`) : "none needs attention";
+  return h(
+    "div.figures",
+    figure("pages", "Pages a second", rate(rows.length ? total.pagesPerSecond : known(0)), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
+    figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, share, "The share refused", FEW_REFUSALS), note("in the last minute")),
+    figure("cost", "Cost today", money(known(total.costToday)), note(link("usage", "", "By day, site and pool"))),
+    figure("crawls", "Crawls that are all right", crawls, note(running.length ? attention : "none is known to run")),
+  );
+}
 
 /** One line above the other views. */
 export function problemSummary({ problems: [first, ...others] }) {
   const more = others.length > 0 && h("span.muted", ` and ${count(others.length, "more problem")}`);
-  return first && h(`a.summary.${tone(first)}`, { href: href("overview") }, h("strong", first.title), more);
+  return first && h(`a.summary.${toneOf(first)}`, { href: href("overview") }, h("strong", first.title), more);
 }
 
 function problems(data) {
@@ -40,26 +52,20 @@ function problems(data) {
   const cards = data.problems.map(problem);
   const rest = cards.splice(FIRST_PROBLEMS);
   const title = count(rest.length, "more problem");
-  return [cards, rest.length > 0 && h("div", { "data-key": "more" }, moreProblems(title, rest))];
-}
-
-function moreProblems(title, cards) {
-  const open = document.getElementById("more-problems")?.open ?? false;
-  return h("details", { id: "more-problems", open }, h("summary", title), cards);
+  return [h("div.cards", cards), rest.length > 0 && h("details", { "data-key": "more" }, h("summary", title), h("div.cards", rest))];
 }
 
 function problem(found) {
   const [view, q] = found.view ?? [];
+  // The verdict of a site has its remedy already.
+  const next = found.remedy && (found.state ? copyable(found.remedy.command) : [h("strong", "What to do: "), remedy(found.remedy)]);
   return h(
-    `article.problem.${tone(found)}`,
-    h(
-      "div",
-      h("h2", badge(tone(found), found.level === "fail" ? "Failure" : "Warning"), found.title),
-      h("p", found.cause),
-      found.effects.length > 0 && h("p.effects", h("strong", "Because of this: "), `${found.effects.join(". ")}.`),
-      found.remedy && h("p.remedy", h("strong", "What to do: "), remedy(found.remedy)),
-    ),
-    h("div.actions", found.why && whyLink(found.why), view && h("a.button", { href: href(view, { q }) }, DETAILS[view])),
+    `article.problem.${toneOf(found)}.${found.state ? "brief" : ""}`,
+    h("h2", badge(toneOf(found), found.level === "fail" ? "Failure" : "Warning"), found.title),
+    h("p", found.cause),
+    next && h("p.remedy", next),
+    found.effects.length > 0 && h("details", h("summary", `This causes ${count(found.effects.length, "other problem")}`), `${found.effects.join(". ")}.`),
+    h("div.actions", view && h("a.button", { href: href(view, { q }) }, DETAILS[view]), found.why && !found.state && whyLink(found.why)),
   );
 }
 
@@ -85,7 +91,7 @@ function pools(data) {
     const { waiting, denied, deniedInCooldown } = forScaling ?? older;
     const groups = [
       [waiting - spare, "waiting"],
-      [spare, "spare", "plain"],
+      [spare, "extra", "plain"],
       [denied, "denied"],
       [deniedInCooldown, "waiting for cooldowns"],
       [atSiteLimit, "at the limit of their site"],

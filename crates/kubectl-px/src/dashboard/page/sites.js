@@ -1,118 +1,101 @@
-// The matrix of exits by site, and the sums for each site and pool.
+// One row for each site, with the summary that `kubectl px why` and `kubectl px top` also show.
 
+import { sparkline, trafficChart } from "./chart.js";
 import { h } from "./dom.js";
-import { badge, bar, card, count, covers, empty, exitName, filterBox, filtered, fullName, isRead, link, missing, note, notices, number, paged, poolName, route, sum, table, whyLink } from "./widgets.js";
+import { exitGrid } from "./exits.js";
+import { badge, card, count, empty, exitName, filterBox, filtered, fullName, href, hrefWith, money, none, note, notices, number, paged, percent, poolName, rate, route, sorted, table, toneOf, whyLink } from "./widgets.js";
 
-const MAX_COLUMNS = 10;
-const MAX_SUMS = 10;
-const ALL_SITES = "(all sites)";
-const COOLDOWNS = { Banned: "banned", RateLimited: "rate-limited", Requested: "cooldown" };
+const PAGE_SIZE = 20;
+/** A table with more rows than this offers a filter for each state. */
+const FEW_SITES = 8;
+/** These states need no attention, but they must not look like a healthy crawl. */
+const TONES = { AtSiteLimit: "info", AtCeiling: "info", OnlyTunnels: "plain", Starting: "plain" };
 
-export function sites(data) {
-  const { rows: sums } = selection(data);
-  const ofMetrics = (cell) => (row) => (row.success === null ? missing(data.access.proxymetrics, row.namespace) : cell(row));
-  const total = (title, field) => ({ title, kind: "number", cell: ofMetrics((row) => number(row[field])) });
-  const cooldowns = (row) =>
-    covers(data.access.proxycooldowns, row.namespace)
-      ? [bar(row.inCooldown, row.exits, "bad"), `${number(row.inCooldown)} of ${number(row.exits)}`]
-      : missing(data.access.proxycooldowns, row.namespace);
-  const columns = [
-    { title: "Site", kind: "name", cell: (row) => link("sites", row.site, row.site) },
-    { title: "Pool", cell: (row) => (row.pool ? poolName(row) : `${row.namespace}, no pool`) },
-    { title: "Exits in cooldown", kind: "nowrap", cell: cooldowns },
-    { title: "Success", kind: "number", cell: ofMetrics((row) => `${row.success}%`) },
-    total("OK", "ok"),
-    total("Refusals", "refusals"),
-    total("Bans", "banned"),
-    total("Rate limits", "rateLimited"),
-    total("Errors", "errors"),
-    { title: "Block pages", cell: (row) => Object.entries(row.blocks).map(([name, exits]) => h("div", badge("bad", name), ` ${count(exits, "exit")}`)) },
-    { title: "Ask", kind: "action", cell: (row) => whyLink(row.why) },
-  ];
-  const more = sums.length > MAX_SUMS && h("p.more", `The filter finds ${count(sums.length - MAX_SUMS, "more row")}.`);
-  return [
-    card(
-      "Sites",
-      h("div.tools", filterBox("Site, pool, proxy or IP address")),
-      sums.length > 0 && [table(columns, sums.slice(0, MAX_SUMS), (row) => `${poolName(row)} ${row.site}`), more],
-    ),
-    card("Exits by site", matrix(data)),
-  ];
+const siteKey = (row) => `${row.namespace}/${row.site}`;
+const tone = (row) => TONES[row.state] ?? toneOf(row);
+const poolOf = (row) => row.pool && `${row.poolNamespace}/${row.pool}`;
+
+/** A site that has only cooldowns, or whose summary the user may not read, still needs a row that leads to its exits. */
+function allRows({ summary, sites }) {
+  const known = new Set(summary.sites.map((row) => row.site));
+  const unknown = { state: "Unknown", title: "No summary", level: "idle", refusedWith: [], facts: [] };
+  const others = sites.filter((row) => !known.has(row.site));
+  const rows = others.map(({ namespace, site, pool }) => ({ ...unknown, namespace, site, pool, poolNamespace: namespace }));
+  return [...summary.sites, ...new Map(rows.map((row) => [siteKey(row), row])).values()];
 }
 
-/** The filter selects cells: a word may name the exit or the site. */
-function selection(data) {
-  if (!route().params.q) return { exits: data.proxies, rows: data.sites };
-  const cells = data.proxies.flatMap((proxy) => ["", ...Object.keys(proxy.sites)].map((site) => ({ proxy, site })));
-  const found = filtered(cells, ({ proxy, site }) => [fullName(proxy), poolName(proxy), exitName(proxy), site]);
-  const keys = new Set(found.map(({ proxy, site }) => `${poolName(proxy)} ${site}`));
-  return {
-    exits: [...new Set(found.map(({ proxy }) => proxy))],
-    rows: data.sites.filter((row) => keys.has(`${poolName(row)} ${row.site}`)),
-  };
+/** The filter also finds a site by the pools and the exits that were used for it, and by the settings of its ProxySite. */
+function matching(data) {
+  if (!route().params.q) return allRows(data);
+  const words = Map.groupBy(
+    [
+      ...data.proxies.flatMap((proxy) => Object.keys(proxy.sites).map((site) => [site, fullName(proxy), poolName(proxy), exitName(proxy)])),
+      ...data.rates.map((row) => [row.site, fullName(row), row.escapesCeiling && "unpaced"]),
+    ],
+    ([site]) => site,
+  );
+  return filtered(allRows(data), (row) => [siteKey(row), poolOf(row), row.state, row.title, row.limitedBy, ...(words.get(row.site) ?? []).flat()]);
 }
 
-// A site may be called "constructor".
-const cellOf = (proxy, site) => (Object.hasOwn(proxy.sites, site) ? proxy.sites[site] : null);
+/** There can be thousands of sites, so only the histories of those on the page are loaded. */
+export function sitesRequest(data) {
+  const [shown] = data ? paged(sorted(columns(data), matching(data)), PAGE_SIZE) : [[]];
+  return shown.length ? `api/rates?${shown.map((row) => encodeURIComponent(siteKey(row))).sort().join("&")}` : null;
+}
 
-/** The exits with most trouble come first. With `limit`, only so many, and no pages. */
-export function matrix(data, limit) {
-  const { proxymetrics, proxycooldowns, proxies, proxyendpoints } = data.access;
-  const failed = notices(data, "proxymetrics", "proxycooldowns", ...(isRead(proxies) ? [] : ["proxyendpoints"]));
-  if (!data.sites.length) {
-    const hasExits = isRead(proxies) || isRead(proxyendpoints);
-    return [failed, hasExits && empty("Crawlers have reported no requests in the last hour", proxymetrics)];
-  }
-  const { exits, rows } = selection(data);
-  if (!rows.length) return [failed, h("p.empty", "Nothing matches the filter.")];
-  const allSites = [...new Set(rows.map((row) => row.site))];
-  const names = allSites.slice(0, MAX_COLUMNS);
-  const trouble = (cell) => (cell ? (cell.cooldown ? 1000 : cell.block ? 100 : 1) + 100 - (cell.success ?? 100) : 0);
-  const scored = exits.map((proxy) => [sum(names, (site) => trouble(cellOf(proxy, site))), proxy]);
-  const sorted = scored.sort(([a], [b]) => b - a).map(([, proxy]) => proxy);
-  const [shown, pager] = limit ? [sorted.slice(0, limit)] : paged(sorted);
-
-  const head = (site) => {
-    const cooling = exits.filter((proxy) => cellOf(proxy, site)?.cooldown).length;
-    const text = isRead(proxycooldowns) && `${number(cooling)} in cooldown`;
-    return h("th", { scope: "col", title: site }, link("sites", site, site), note(text));
-  };
-  const line = (proxy) =>
-    h(
-      "tr",
-      { "data-key": fullName(proxy) },
-      h("th", { scope: "row" }, link("proxies", fullName(proxy), exitName(proxy) ?? "no address yet"), " ", h("span.muted", proxy.name)),
-      names.map((site) => cell(proxy, site, data)),
-    );
-  const header = h("tr", h("th", { scope: "col" }, "Exit", note("reports of the last hour")), names.map(head));
-  const hidden = allSites.length - names.length;
-  return [
+export function sites(data, histories) {
+  const [all, rows] = [allRows(data), matching(data)];
+  const failed = notices(data, "proxyusages", "proxysites");
+  if (!all.length) return card("Sites", failed, empty("No crawler has used a proxy today", data.access.proxyusages ?? data.access.proxymetrics));
+  const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
+  const shownColumns = columns(data, histories, open);
+  const [shown, pager] = paged(sorted(shownColumns, rows), PAGE_SIZE);
+  const chip = ([state, those]) => h("a", { href: href(route().view, { q: state }) }, badge(tone(those[0]), `${those[0].title}: ${number(those.length)}`));
+  const states = all.length > FEW_SITES && h("div.chips", [...Map.groupBy(all, (row) => row.state)].map(chip));
+  return h(
+    "section.card.sites",
+    { "data-key": "Sites", "aria-label": "Sites" },
+    h("div.tools", h("h2", "Sites"), filterBox("Site, state, pool or proxy")),
+    h("div.tools", states, pager),
     failed,
-    h("div", pager),
-    h("div.scroll", h("table.matrix", h("thead", header), h("tbody", shown.map(line)))),
-    hidden > 0 && h("p.more", `The filter of the view Sites finds ${count(hidden, "more site")}.`),
+    rows.length ? table(shownColumns, shown, siteKey) : h("p.empty", "Nothing matches the filter."),
+  );
+}
+
+function columns(data, histories, open) {
+  const isOpen = (row) => siteKey(row) === open;
+  const samples = (row) => histories?.[siteKey(row)] ?? [];
+  const name = (row) => [
+    h("a", { href: hrefWith({ open: isOpen(row) ? "none" : siteKey(row), exits: null }), "aria-expanded": String(isOpen(row)), title: row.site }, row.site),
+    note(row.pool && row.poolNamespace === row.namespace ? poolOf(row) : [row.namespace, poolOf(row)].filter(Boolean).join(" · ")),
+  ];
+  const speed = (row) => [h("strong", rate(row.pagesPerSecond)), sparkline(samples(row), (sample) => sample.successes, `Pages a second of ${row.site}`)];
+  // "0%" beside a dead host would look like good news.
+  const hasOnlyErrors = (row) => row.errorsPerSecond > 0 && !row.pagesPerSecond && !row.refusalsPerSecond;
+  const refused = (row) => (hasOnlyErrors(row) ? note("only errors") : [percent(row.refusedPercent), note(row.refusedPercent > 0 && row.refusedWith.join(", "))]);
+  const exits = ({ exits }) => (exits ? [`${number(exits.working)} of ${number(exits.total)}`, exits.banned > 0 && note(`${number(exits.banned)} banned`)] : none());
+  // The table compares texts, so all numbers need the same decimal places.
+  const by = (field) => (row) => row[field]?.toFixed(12);
+  return [
+    { title: "Site", kind: "name", cell: name, sort: (row) => row.site },
+    { title: "State", kind: "state", cell: (row) => badge(tone(row), row.title) },
+    { title: "Pages a second", kind: "speed", cell: speed, sort: by("pagesPerSecond") },
+    { title: "Refused", kind: "figure", cell: refused, sort: by("refusedPercent") },
+    { title: "Limit", kind: "figure", cell: (row) => row.limit ?? none() },
+    { title: "Working proxies", kind: "figure", cell: exits, sort: (row) => row.exits?.working },
+    { title: "Cost today", kind: "figure", cell: (row) => money(row.costToday), sort: by("costToday") },
+    { title: "Verdict", kind: "verdict", cell: (row) => row.verdict },
+    { title: "Details", kind: "details", cell: (row) => isOpen(row) && details(row, samples(row), data) },
   ];
 }
 
-function cell(proxy, site, data) {
-  const { ok, banned, rateLimited, refusals, errors, block, success = null, cooldown: own } = cellOf(proxy, site) ?? {};
-  const cooldown = own ?? cellOf(proxy, ALL_SITES)?.cooldown;
-  if (success === null && !cooldown && !block) return h("td.unused", missing(data.access.proxymetrics, proxy.namespace));
-  const counts = [
-    block,
-    success !== null && `${number(ok)} ok`,
-    banned && count(banned, "ban"),
-    rateLimited && count(rateLimited, "rate limit"),
-    refusals > banned + rateLimited && count(refusals, "refusal"),
-    errors && count(errors, "error"),
-    cooldown?.onlyFor && `only for ${cooldown.onlyFor}`,
+function details(row, samples, data) {
+  const poolRef = row.pool && { name: row.pool, namespace: row.poolNamespace };
+  const own = data.sites.find((other) => other.site === row.site)?.why;
+  const question = row.verdict ? { namespace: row.namespace, spec: { poolRef, target: row.site, schemes: ["http", "https"] } } : own;
+  const leases = row.leases > 0 && h("p", `Crawlers have ${count(row.leases, "lease")} for this site.`);
+  return [
+    h("div.charted", trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),
+    exitGrid(data, row, poolOf(row)),
   ];
-  const details = h("span", counts.filter(Boolean).join(" · "));
-  if (!cooldown) {
-    const tone = success >= 90 ? "good" : success >= 50 ? "warn" : "bad";
-    return h(`td.${tone}`, h("strong", success === null ? "block page" : `${success}%`), " ", details);
-  }
-  const tone = cooldown.reason === "Banned" ? "bad" : "warn";
-  const title = `In cooldown until ${cooldown.until}`;
-  return h(`td.cooldown.${tone}`, { title }, h("strong", `${COOLDOWNS[cooldown.reason]}, ${cooldown.left} left`), " ", details);
 }

@@ -2,16 +2,11 @@
 
 import { columnChart } from "./chart.js";
 import { h } from "./dom.js";
-import { card, empty, filterBox, filtered, hrefWith, isRead, longTable, none, number, refusal, route, sum } from "./widgets.js";
+import { card, empty, figure, filterBox, filtered, hrefWith, isRead, longTable, money, none, number, refusal, route, sum } from "./widgets.js";
 
 const PERIODS = new Map([["1", "Today"], ["7", "7 days"], ["35", "35 days"]]);
 const period = () => (PERIODS.has(route().params.days) ? route().params.days : "7");
 export const usageRequest = () => `api/usage?${period()}`;
-
-function money(value) {
-  const digits = value > 0 && value < 0.1 ? { maximumSignificantDigits: 2 } : { minimumFractionDigits: 2, maximumFractionDigits: 2 };
-  return value.toLocaleString("en-US", digits);
-}
 
 function bytes(value) {
   const [unit, size] = [["GB", 1e9], ["MB", 1e6], ["kB", 1e3]].find(([, size]) => value >= size) ?? ["B", 1];
@@ -20,15 +15,17 @@ function bytes(value) {
 
 const MEASURES = { pages: ["Pages", number], refusals: ["Refusals", number], bytes: ["Traffic", bytes], cost: ["Cost", money] };
 
-export function dailyCharts({ dates, days }, fields = Object.keys(MEASURES)) {
-  const figure = (field) => {
-    const [title, format] = MEASURES[field];
+/** The charts begin with the first day that has requests. A single day needs no chart. */
+function daily({ dates: kept, days }) {
+  const dates = kept.filter((date) => date >= days[0].day);
+  const measure = ([field, [title, format]]) => {
     const values = dates.map((date) => days.find(({ day }) => day === date)?.[field] ?? 0);
+    if (dates.length < 2) return figure(field, `${title} today`, format(days[0][field]));
     const summary = `${format(values.at(-1))} today, ${format(sum(values, (value) => value))} in ${dates.length} days`;
     const drawn = columnChart({ names: dates, values, format, description: `${title} a day: ${summary}` });
     return h(`figure.${field}`, drawn, h("figcaption", h("span", `${title} a day`), summary));
   };
-  return h("div.charted", fields.map(figure));
+  return h(dates.length < 2 ? "div.figures" : "div.charted", Object.entries(MEASURES).map(measure));
 }
 
 export function usage(_, sums) {
@@ -51,7 +48,7 @@ export function usage(_, sums) {
   ];
   const choice = ([days, text]) => (days === period() ? h("strong", text) : h("a.button", { href: hrefWith({ days, page: null }) }, text));
   return [
-    card("Usage", notice, dailyCharts(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.")),
+    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.")),
     card(
       "By site",
       h("div.tools", filterBox("Site, pool or namespace"), [...PERIODS].map(choice)),

@@ -73,6 +73,8 @@ function verdict(data, answer) {
   const hint = site
     ? "If your crawler still gets none, its session may need its own exit, or its pod may have too many leases."
     : "Name the site: cooldowns and maxLeasesPerTarget apply to each site.";
+  // A running crawl usually has all proxies for its site, which is no fault.
+  const isInUse = reasons.some(({ reason }) => reason === "AtTargetCapacity");
   const advice = (reason) => (Object.hasOwn(answer.remedies, reason) ? answer.remedies[reason] : REMEDIES.has(reason) && { advice: REMEDIES.get(reason) });
   const reasonColumns = [
     { title: "Proxies", kind: "nowrap", cell: (row) => [bar(row.proxies, total, "warn"), number(row.proxies)] },
@@ -87,16 +89,16 @@ function verdict(data, answer) {
     { title: "Ends, if no lease is renewed", cell: (row) => (row.until ? relative(row.until, data) : none()), sort: (row) => row.until },
   ];
   return [
-    h(`div.problem.${free ? "good" : "bad"}`, { role: "status" }, h("div", h("h3", headline), free > 0 && h("p", hint))),
-    h("div", reasons.length > 0 && table(reasonColumns, reasons, (row) => row.reason)),
     limits(answer.limits),
+    h(`div.problem.${free ? "good" : isInUse ? "plain" : "bad"}`, { role: "status" }, h("div", h("h3", headline), free > 0 && h("p", hint))),
+    h("div", reasons.length > 0 && table(reasonColumns, reasons, (row) => row.reason)),
     h("div.spaced", proxies.length > 0 && longTable(proxyColumns, proxies, name)),
   ];
 }
 
 function limits({ sites, conclusions }) {
-  const site = ([name, facts]) => h("p", link("rates", name, `ProxySite ${name}`), `: ${facts.join(" ")}`);
-  return h(conclusions.length ? "div.spaced" : "div", conclusions.map((sentence) => h("p", h("strong", sentence))), sites.map(site));
+  const site = ([name, facts]) => h("p", link("sites", name, name), `: ${facts.join(" ")}`);
+  return h("div.facts", conclusions.map((sentence, index) => h("p", index ? sentence : h("strong", sentence))), sites.map(site));
 }
 
 function waiters({ waiters: groups, access }) {

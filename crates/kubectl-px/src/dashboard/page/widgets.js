@@ -37,15 +37,30 @@ export const sum = (rows, value) => rows.reduce((total, row) => total + value(ro
 export const badge = (tone, text) => h(`span.badge.${tone}`, text);
 export const note = (...text) => h("span.note", text);
 export const none = () => h("span.muted", "–");
+export const toneOf = ({ level }) => ({ fail: "bad", warn: "warn", ok: "good" })[level] ?? "plain";
+
+/** Makes a format that shows a dash for a number that is unknown. */
+const ifKnown = (format) => (value) => (Number.isFinite(value) ? format(value) : "–");
+const rounded = (value, digits) => value.toLocaleString("en-US", digits);
+export const rate = ifKnown((value) => rounded(value, value < 1 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: value < 100 ? 1 : 0 }));
+export const percent = ifKnown((value) => (value > 0 && value < 1 ? "<1%" : `${Math.round(value)}%`));
+export const money = ifKnown((value) => {
+  if (value > 0 && value < 0.001) return "<0.001";
+  return rounded(value, { minimumFractionDigits: 2, maximumFractionDigits: value < 0.1 ? 3 : 2 });
+});
 
 /** Without an echo target the exit IP is unknown, and the proxy's own address stands for it. */
 export const exitName = ({ exitIP, address }) => exitIP ?? (address && `via ${address.replace(/^\w+:\/\//, "")}`);
 
 /** A command can have names that strangers chose, so nothing that a shell would interpret is offered for copying. */
+export function copyable(command) {
+  const copy = /^kubectl [\w ./:=,-]+$/.test(command) && h("button.button.copy", { type: "button", "aria-label": `Copy ${command}` }, "Copy");
+  return h("span.command", h("code", command), " ", copy);
+}
+
 export function remedy({ advice, command }) {
   const words = command ? `${advice}:` : advice;
-  const copy = /^kubectl [\w ./:=,-]+$/.test(command) && h("button.button.copy", { type: "button", "aria-label": `Copy ${command}` }, "Copy");
-  return [words[0].toUpperCase() + words.slice(1), command && [" ", h("span.command", h("code", command), " ", copy)]];
+  return [words[0].toUpperCase() + words.slice(1), command && [" ", copyable(command)]];
 }
 
 export function duration(milliseconds) {
@@ -67,6 +82,8 @@ export function bar(value, max, tone) {
 }
 
 export const card = (title, ...content) => h("section.card", { "data-key": title }, h("h2", title), content);
+/** A large number with a title, and with a note or a chart. */
+export const figure = (kind, title, value, ...more) => h(`div.headline.${kind}`, { role: "group", "aria-label": title }, h("h3", title), h("strong", value), more);
 export const isRead = (access) => access.state === "read";
 export const covers = (access, namespace) => isRead(access) && (access.only ?? namespace) === namespace;
 
@@ -81,9 +98,9 @@ export function refusal(what, access) {
   return h(`p.notice.${access.state}`, h("strong", `${what}: ${access.state}.`), " ", access.message);
 }
 
-/** A notice for each of these resources that could not be read. */
+/** A notice for each of these resources that could not be read. An older server does not have all of them. */
 export function notices(data, ...resources) {
-  const failed = resources.filter((resource) => !isRead(data.access[resource]));
+  const failed = resources.filter((resource) => data.access[resource] && !isRead(data.access[resource]));
   return h("div", failed.map((resource) => refusal(resource, data.access[resource])));
 }
 
@@ -112,15 +129,15 @@ export function filtered(rows, texts) {
 
 export const compare = new Intl.Collator("en", { numeric: true }).compare;
 
-/** The rows of the present page, and links to the pages next to it. */
-export function paged(rows, size = PAGE_SIZE) {
+/** The rows of the present page, and links to the pages next to it. `parameter` has the number of the page in the URL. */
+export function paged(rows, size = PAGE_SIZE, parameter = "page") {
   const pages = Math.max(1, Math.ceil(rows.length / size));
-  const page = Math.min(pages, Math.max(1, parseInt(route().params.page) || 1));
+  const page = Math.min(pages, Math.max(1, parseInt(route().params[parameter]) || 1));
   const first = (page - 1) * size;
   const shown = rows.slice(first, first + size);
   const step = (text, to) => {
     const exists = to >= 1 && to <= pages;
-    return h("a.button", { href: hrefWith({ page: exists ? to : page }), "aria-disabled": !exists }, text);
+    return h("a.button", { href: hrefWith({ [parameter]: exists ? to : page }), "aria-disabled": !exists }, text);
   };
   const range = `${number(first + 1)} to ${number(first + shown.length)} of ${number(rows.length)}`;
   const links = [h("span", range), step("Previous", page - 1), step("Next", page + 1)];
@@ -135,16 +152,20 @@ export function table(columns, rows, key) {
     const target = hrefWith({ sort: title, down: order === "ascending", page: null });
     return h(`th.${kind}`, { scope: "col", "aria-sort": order }, isSortable ? h("a", { href: target }, title) : title);
   };
-  const line = (row) => h("tr", { "data-key": key(row) }, columns.map(({ cell, kind = "" }) => h(`td.${kind}`, cell(row))));
+  const line = (row) => h("tr", { "data-key": key(row) }, columns.map(({ title, cell, kind = "" }) => h(`td.${kind}`, { "data-title": title }, cell(row))));
   return h("div.scroll", h("table", h("thead", h("tr", columns.map(head))), h("tbody", rows.map(line))));
+}
+
+/** The rows in the order that the URL asks for. */
+export function sorted(columns, rows) {
+  const { sort, down } = route().params;
+  const value = columns.find(({ title }) => title === sort)?.sort;
+  return value ? rows.toSorted((a, b) => (down ? -1 : 1) * compare(value(a) ?? "", value(b) ?? "")) : rows;
 }
 
 /** A table that is sorted and split into pages as the URL says. */
 export function longTable(columns, rows, key) {
   if (!rows.length) return h("p.empty", "Nothing matches the filter.");
-  const { sort, down } = route().params;
-  const value = columns.find(({ title }) => title === sort)?.sort;
-  const order = (a, b) => (down ? -1 : 1) * compare(value(a) ?? "", value(b) ?? "");
-  const [shown, pager] = paged(value ? rows.toSorted(order) : rows);
+  const [shown, pager] = paged(sorted(columns, rows));
   return [h("div", pager), table(columns, shown, key)];
 }

@@ -1,0 +1,82 @@
+//! The cards of the sites whose summary is a failure or a warning.
+
+use super::causes::{Family, Link, Role};
+use super::cluster::Snapshot;
+use super::leases::Question;
+use super::problems::{MAX_OF_ONE_KIND, Problem};
+use crate::doctor::{Level, Remedy, Scope};
+use crate::summary::{Severity, SiteSummary, State};
+
+/// `summaries` are sorted by their state. If many sites have the same one, they share a card.
+pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for same in summaries.chunk_by(|a, b| a.state == b.state) {
+        let level = match (same[0].state, same[0].level) {
+            // The cards of the pool say better why crawlers get no proxy.
+            (State::NoProxy | State::BudgetSpent, _) | (_, Severity::Ok | Severity::Idle) => {
+                continue;
+            },
+            (_, Severity::Warn) => Level::Warn,
+            (_, Severity::Fail) => Level::Fail,
+        };
+        let sites_per_card = if same.len() > MAX_OF_ONE_KIND {
+            same.len()
+        } else {
+            1
+        };
+        for sites in same.chunks(sites_per_card) {
+            let mut problem = match sites {
+                [site] => of_one(site, level),
+                _ => of_many(sites, level),
+            };
+            (problem.state, problem.link) = (Some(same[0].state), link(sites, snapshot));
+            problems.push(problem);
+        }
+    }
+    problems
+}
+
+fn of_one(site: &SiteSummary, level: Level) -> Problem {
+    let mut question = Question::about(&site.namespace, site.pool.as_deref(), Some(&site.site));
+    if let Some(pool) = &mut question.spec.pool_ref {
+        pool.namespace.clone_from(&site.pool_namespace);
+    }
+    let mut problem = Problem::new(
+        level,
+        format!("{}: {}", site.site, site.title),
+        &site.verdict,
+    );
+    problem.remedy = site.command.as_ref().map(|it| Remedy::run("Run", it));
+    let filter = format!("{}/{}", site.namespace, site.site);
+    problem.view("sites", filter).why(question)
+}
+
+fn of_many(sites: &[SiteSummary], level: Level) -> Problem {
+    let first = &sites[0];
+    let title = format!("{} sites: {}", sites.len(), first.title);
+    let problem = Problem::new(
+        level,
+        title,
+        format!("This is one of them: {}", first.verdict),
+    );
+    problem.view("sites", format!("{:?}", first.state))
+}
+
+/// Lets the card take in what follows from it: the failed health checks of a pool, or the leases that wait for cooldowns.
+fn link(sites: &[SiteSummary], snapshot: &Snapshot) -> Option<Link> {
+    let pools = sites.iter().filter_map(|site| {
+        let namespace = site.pool_namespace.as_ref()?;
+        Some(Scope::group_of(namespace, site.pool.as_deref()))
+    });
+    let mut pools: Vec<_> = pools.collect();
+    pools.sort();
+    pools.dedup();
+    if sites[0].state == State::ProxiesFail {
+        let proxies = snapshot.endpoints.objects.iter().map(Scope::of_endpoint);
+        let members = proxies.filter(|proxy| pools.contains(&proxy.group()));
+        let affected = members.chain(pools.iter().cloned()).collect();
+        return Some(Link::new(Family::Proxies, Role::Cause, affected));
+    }
+    let has_cooldowns = matches!(sites[0].state, State::MostlyBanned | State::RefusesAll);
+    has_cooldowns.then(|| Link::new(Family::Cooldowns, Role::Cause, pools))
+}
