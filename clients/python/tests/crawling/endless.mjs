@@ -25,6 +25,8 @@ function crawlWithFetch(fetch, retries) {
 
 if (library === "fetch") {
   const { leaseFetch } = await import("crawl-leases/fetch");
+  // A program that a signal kills logs no summary.
+  process.on("SIGTERM", () => process.exit());
   crawlWithFetch(leaseFetch({ ...options, tls }), 0);
 } else if (library === "fetch-no-reports") {
   const { fetch, ProxyAgent } = await import("undici");
