@@ -4,6 +4,7 @@ import { Agent, type IncomingMessage, type RequestOptions, request } from "node:
 import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import { check, type LeaseOptions } from "./options.js";
+import type { Limit } from "./site-log.js";
 
 const DEFAULT_URL = "http://127.0.0.1:3128";
 /** The sidecar's variables name this port, on which a browser would not send its user name. */
@@ -50,11 +51,17 @@ export interface Turn {
   user: string;
   exit: string;
   exitIP: string | null;
+  /** The name of the proxy, whether its address may change with each connection, and its pace. They are for the log. */
+  proxy?: string;
+  gateway?: boolean;
+  limit?: Limit;
+  /** Why the request that was just reported has got no response. */
+  failure?: { answer: string; ofProxy: boolean };
   /** The exit is one of a fallback pool, so its page is no good for control requests. */
   fallback?: boolean;
   /** How long to wait. With 0, the wait is over. */
   seconds?: number;
-  /** Why the page waits or was given up, with the answer of the proxy or the site. */
+  /** Why the page gets no exit, or what the proxy or the site has answered if it was given up. */
   message?: string;
   /** Why a fallback pool has given the page no lease within the forwarder's `--wait`. */
   error?: string;

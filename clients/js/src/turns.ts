@@ -1,12 +1,14 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Block } from "./block-table.js";
-import { BlockStreaks, warnOfBlock } from "./block-warnings.js";
+import { adviceFor, BlockStreaks, warnOfBlock } from "./block-warnings.js";
 import { BLOCK_HEADER, findBlock, type Head, isChallenge } from "./blocks.js";
+import { crawlLog, seconds } from "./crawl-log.js";
 import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
 import type { Place } from "./places.js";
 import { Recent } from "./recent.js";
+import type { Failure } from "./site-log.js";
 import { UnknownBlocks } from "./unknown-blocks.js";
 
 const SAFE_METHODS = ["GET", "HEAD"];
@@ -17,7 +19,8 @@ const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "
 /** A forwarder that is started together with the crawler gets so long to begin listening. */
 const START_SECONDS = 5;
 const ASK_AGAIN_MS = 1000;
-const WARN_EVERY_MS = 60_000;
+/** The log hears of a page that takes this long, so that a crawl without any response is not silent. */
+const STALLED_MS = 30_000;
 /** After an error, the forwarder counts the attempts at a page from the start, so it might never give the page up. */
 const MAX_RESTARTS = 10;
 /** For this long, a restart does not count if the page has had no response, because its proxies may be down. */
@@ -111,6 +114,29 @@ function isRobotsTxt({ url }: { url: string }): boolean {
   return new URL(url).pathname === "/robots.txt";
 }
 
+function proxyOf({ proxy, exitIP, exit }: Turn): string {
+  return proxy ?? exitIP ?? exit;
+}
+
+/** Describes a failed attempt for the log. If no response has come, the forwarder's next answer says why. */
+function describe({ reply, error, report, block }: Attempt<unknown>, answer: Turn, inBrowser?: boolean) {
+  if (!reply || answer.failure) {
+    const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
+    const detail = /^[A-Z_\d]{5,60}$/.exec(`${cause?.code ?? code}`) ? ` (${cause?.code ?? code})` : "";
+    const text = answer.failure?.answer ?? (error instanceof LeaseError ? error.message : "no response");
+    return { kind: answer.failure?.ofProxy ? "ProxyError" : "NoResponse", answer: text + detail } as const;
+  }
+  const kinds = { Banned: "Forbidden", RateLimited: "RateLimited", Error: "ServerError", OK: "ServerError" } as const;
+  const advice = block && adviceFor(block, inBrowser).replace(/^./, (first) => first.toLowerCase());
+  const isBusy = !report.result && reply.status === 503 && report.retryAfterSeconds !== undefined;
+  return {
+    kind: isBusy ? "Busy" : kinds[report.result ?? resultOf(reply.status)],
+    answer: `status ${reply.status}${block ? `, ${block.name}` : ""}`,
+    name: block?.name ?? `${reply.status}`,
+    block: block && `${block.title} (${block.name}): ${advice}`,
+  } satisfies Omit<Failure, "proxy">;
+}
+
 function pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
   return sleep(milliseconds, undefined, { signal }).catch(() => signal?.throwIfAborted());
 }
@@ -121,7 +147,6 @@ export class Turns<R extends { url: string; method: string }> {
   readonly #controls = new Recent<string, R[]>(MAX_HOSTS);
   readonly #unknownBlocks = new Recent<string, UnknownBlocks>(MAX_HOSTS);
   readonly #streaks = new BlockStreaks();
-  #warnedAt = -Infinity;
   #waitingPages = 0;
 
   constructor(
@@ -152,7 +177,11 @@ export class Turns<R extends { url: string; method: string }> {
     const { signal, browser, place } = sender;
     const asking: Asking = { target: hostOf(first.url), signal, place, fallbackDeadline: Infinity };
     await place?.enter(asking.target);
-    let turn = await this.#take(asking);
+    const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
+    let turn = await this.#take(asking).catch((error) => {
+      clearInterval(stall);
+      throw error;
+    });
     // If this report is lost, the forwarder forgets the turn by itself. That is no reason to lose the page.
     const finish = (report = {}) => this.forwarder.turn({ id: turn.id, browser, ...report }).catch(() => {});
     const outageEnd = performance.now() + OUTAGE_MS;
@@ -162,7 +191,8 @@ export class Turns<R extends { url: string; method: string }> {
     let next = start;
     let refused: (Attempt<T> & { chain: R[] }) | undefined;
     let blockPages = 0;
-    let earlierBlock: Block | undefined;
+    // The forwarder's answer to the report, or to that of the control request, says whether the page has failed.
+    let countFailure: ((answer: Turn) => void) | undefined;
     try {
       do {
         if (turn.action === "Fetch") start = next;
@@ -170,8 +200,20 @@ export class Turns<R extends { url: string; method: string }> {
         const request = chain.at(-1) as R;
         const host = hostOf(request.url);
         const control = turn.action === "Control" ? this.#nextControl(host) : undefined;
+        const [sent, started, isRetry] = [turn, seconds(), Boolean(refused)];
         const attempt = await this.#attempt(control ?? request, turn, sender, behind?.block);
         const { reply, report, block } = attempt;
+        const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
+        if (attempt.isGood) crawlLog.succeed(host, started, address, sent.limit, !control && !isRobotsTxt(request));
+        else if (!control) {
+          countFailure = (answer) => {
+            if (answer.action === "Control") return;
+            const isLost = answer.action === "Stop" && !behind && !isRobotsTxt(request);
+            const failure = { ...describe(attempt, answer, browser), proxy: proxyOf(sent), isLost };
+            // The refusal of a retry may be due to its page, so it marks no exit.
+            crawlLog.fail(host, started, isRetry || isRobotsTxt(request) ? undefined : address, failure);
+          };
+        }
         // While the proxies are failing, the exits that are not blocked cannot show it.
         if (attempt.isGood || !reply) this.#streaks.end(host);
         if (!control && attempt.isGood && reply) {
@@ -180,7 +222,6 @@ export class Turns<R extends { url: string; method: string }> {
           if (!turn.fallback) this.#compare(request, turn, reply, browser);
           const hop = await sender.follow?.(chain, reply);
           if (!hop) {
-            if (earlierBlock && !this.forwarder.hasSession) warnOfBlock(host, earlierBlock, "someExits");
             await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
             return marked(reply, chain);
           }
@@ -196,10 +237,9 @@ export class Turns<R extends { url: string; method: string }> {
         await reply?.discard?.();
         if (!refused || !control) refused = { ...attempt, chain };
         if (block && !control) blockPages++;
-        earlierBlock = block ?? earlierBlock;
         const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
         const isForProgram = challenge && this.forwarder.hasSession;
-        if (block && !isForProgram) this.#streaks.add(host, block);
+        if (block && !isForProgram) this.#streaks.add(host, block, browser);
         if (isForProgram && !control && !this.forwarder.knowsNewFields) {
           // An older forwarder would retry the challenge and might move the session, so it gets the turn back unused.
           await finish();
@@ -213,7 +253,7 @@ export class Turns<R extends { url: string; method: string }> {
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         const mayBeOutage = !refused.reply && performance.now() < outageEnd;
         const newFields = { idempotent, robotsTxt: isRobotsTxt(request), block: block?.name, challenge };
-        turn = await this.#ask(asking, fields, newFields).catch((error) => {
+        turn = await this.#ask(asking, fields, newFields, countFailure).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
           if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);
           else if (!mayBeOutage) restarts++;
@@ -224,6 +264,8 @@ export class Turns<R extends { url: string; method: string }> {
     } catch (error) {
       await finish();
       throw signal?.aborted ? signal.reason : error;
+    } finally {
+      clearInterval(stall);
     }
     if (!refused) throw new LeaseError("NoResponse", turn.message ?? `this page of ${asking.target} was given up`);
     const { reply, error, report, chain, block } = refused;
@@ -243,7 +285,7 @@ export class Turns<R extends { url: string; method: string }> {
     const { chain } = page;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
-    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? "everyExit" : "page");
+    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? "everyExit" : "page", sender.browser);
     if (this.options.raiseRefused) {
       const text = `${host} answers this page with ${block.title} (${block.name})`;
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
@@ -259,7 +301,7 @@ export class Turns<R extends { url: string; method: string }> {
     this.#unknownBlocks.set(host, site);
     // A browser leaves the body empty unless we need it, and many sites answer every POST alike.
     const isComparable = request.method === "GET" && (reply.body || !isBrowser);
-    site.add(turn.exitIP ?? turn.exit, request.url, reply, isComparable ? reply.body : undefined);
+    site.add(turn.exitIP ?? turn.exit, proxyOf(turn), request.url, reply, isComparable ? reply.body : undefined);
   }
 
   async #attempt<T>(request: R, turn: Turn, sender: Sender<R, T>, behind?: Block): Promise<Attempt<T>> {
@@ -289,9 +331,9 @@ export class Turns<R extends { url: string; method: string }> {
       if (error) {
         if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
         const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
-        const seconds = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
-        if (isPermanent || performance.now() - start >= 1000 * seconds) throw error;
-        if (this.forwarder.hasAnswered) this.#warn(`requests to ${target} are waiting for an exit. ${error.message}`);
+        const patience = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
+        if (isPermanent || performance.now() - start >= 1000 * patience) throw error;
+        if (this.forwarder.hasAnswered) crawlLog.wait(target, error.message);
         await this.#stepAside(asking, () => pause(ASK_AGAIN_MS, signal));
       }
       try {
@@ -303,13 +345,14 @@ export class Turns<R extends { url: string; method: string }> {
   }
 
   /** Sends fields to the forwarder, and waits for as long as it says. The result is never `Wait`. */
-  async #ask(asking: Asking, fields: object, newFields: object = {}): Promise<Turn> {
+  async #ask(asking: Asking, fields: object, newFields: object = {}, onAnswer?: (turn: Turn) => void): Promise<Turn> {
     const { target, signal } = asking;
     let turn = await this.forwarder.turn(fields, signal, { ...newFields, wait: true });
+    onAnswer?.(turn);
     const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });
     const wait = async () => {
       while (turn.seconds) {
-        if (turn.message) this.#warn(turn.message);
+        if (turn.message) crawlLog.wait(target, turn.message);
         const error = parseError(turn.error ?? "");
         if (error) this.#checkFallbackDeadline(asking, error);
         await pause(1000 * turn.seconds, signal);
@@ -345,12 +388,6 @@ export class Turns<R extends { url: string; method: string }> {
     const now = performance.now();
     asking.fallbackDeadline = Math.min(asking.fallbackDeadline, now + 1000 * (this.options.wait ?? Infinity));
     if (now >= asking.fallbackDeadline) throw error;
-  }
-
-  #warn(text: string): void {
-    if (performance.now() < this.#warnedAt + WARN_EVERY_MS) return;
-    this.#warnedAt = performance.now();
-    process.emitWarning(text, "LeaseWarning");
   }
 
   #remember(host: string, request: R): void {

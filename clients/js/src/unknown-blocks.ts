@@ -100,13 +100,13 @@ export class UnknownBlocks {
   #pages = 0;
 
   /** Takes a response that counts as good. Warns once for each status, once for a redirect and once for a body. */
-  add(exit: string, url: string, response: Head & { url: string }, body?: Buffer | string): void {
+  add(exit: string, proxy: string, url: string, response: Head & { url: string }, body?: Buffer | string): void {
     const lastUrl = URL.canParse(response.url) ? response.url : url;
-    if (lastUrl !== url) this.#add(exit, url, { ...lookOfRedirect(url, 302, lastUrl), isFollowed: true });
-    this.#add(exit, lastUrl, lookOf(lastUrl, response, body));
+    if (lastUrl !== url) this.#add(exit, proxy, url, { ...lookOfRedirect(url, 302, lastUrl), isFollowed: true });
+    this.#add(exit, proxy, lastUrl, lookOf(lastUrl, response, body));
   }
 
-  #add(exit: string, url: string, look: Look): void {
+  #add(exit: string, proxy: string, url: string, look: Look): void {
     const { key, status, target, body } = look;
     const redirects = this.#targets.size ? this.#targets.get(hostAndPath(url)) : undefined;
     if (target) this.#targets.set(target, (this.#targets.get(target) ?? 0) + 1);
@@ -129,7 +129,7 @@ export class UnknownBlocks {
     }
     this.#told.add(topic);
     const [what, rule] = describe(look, marker);
-    const start = `exit ${exit} keeps getting ${what} from ${new URL(url).hostname}, but other exits do not.`;
+    const start = `${proxy} keeps getting ${what} from ${new URL(url).hostname}, but other exits do not.`;
     process.emitWarning(`${start} If that is a ban, set this option:\nrule: ${rule} && "Banned"`, "LeaseWarning");
   }
 

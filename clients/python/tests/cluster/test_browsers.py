@@ -135,7 +135,7 @@ def test_the_recipe_for_a_browser_works(web, shop):
 
 
 @pytest.mark.parametrize("name", ["imperva", "fastly"])
-def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, shop, name):
+def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, shop, name, caplog):
     shop.ban_first(3, block_page(name))
     page = lease_context(browser, "six").new_page()
     for url in pages(shop.https, 3):
@@ -147,6 +147,15 @@ def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, s
     refusals = sum(visit.was_refused for visit in shop.visits if visit.path.startswith("/page"))
     assert (usage(shop)["pages"], usage(shop)["refusals"]) == (3, refusals)
     assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
+    assert "SessionMoved" not in caplog.text
+
+
+def test_an_account_that_searches_for_an_exit_causes_one_warning_that_names_the_block(browser, shop, caplog):
+    shop.ban_first(3, block_page("cloudflare-block"))
+    with lease_context(browser, "six", session=f"account-{shop.host}") as context:
+        context.new_page().goto(shop.https)
+    [warning] = [message for message in caplog.messages if "SessionMoved" in message]
+    assert "cloudflare-block" in warning
 
 
 @pytest.mark.parametrize("pool", ["one", "six"])
@@ -172,7 +181,7 @@ def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     assert (len(shop.addresses()), cooldowns(shop)) == (1, set())
 
 
-def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browser, shop):
+def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browser, shop, caplog):
     shop.page = block_page("fastly")
     with lease_context(browser, "six", session="account-7") as context, pytest.raises(PageRefused) as refused:
         context.new_page().goto(shop.https)
@@ -182,6 +191,7 @@ def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browse
         len(page_visits(shop)) - len(requests_for(shop, "/_fs-ch-1T1w/assets/styles.css")),
         len(shop.addresses()),
     ) == (2, 1)
+    assert "Your browser has not passed it" in caplog.text and "Only a browser" not in caplog.text
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])

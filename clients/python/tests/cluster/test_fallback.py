@@ -133,6 +133,7 @@ def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
 
 def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch):
     monkeypatch.setattr("crawl_leases._crawling.fallback.WAIT_SECONDS", 4)
+    monkeypatch.setattr("crawl_leases._crawling.crawl_log.LINE_SECONDS", 3)
     close(shop)
     with two_pools(web, budgetPerDay="0.01") as pool:
         with LeaseSession(pool.dear) as session:

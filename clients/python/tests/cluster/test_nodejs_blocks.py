@@ -55,15 +55,15 @@ def test_the_block_pages_of_the_table_match_and_its_good_pages_do_not():
 
 @each_library
 @pytest.mark.parametrize("name", ["aws-waf", "imperva", "google"])
-def test_all_pages_come_although_some_exits_are_blocked(shop, loader, name):
+def test_all_pages_come_although_some_exits_are_blocked(shop, loader, name, capfd):
     shop.ban_first(2, block_page(name))
     text = """
         for (const text of await load(urls)) assert.match(text, /^Hello/);
-        assert.equal((await warned()).length, 1);
-        assert(warnings[0].includes(`(${name})`));"""
+        assert.deepEqual(await warned(), []);"""
     with connect("six") as forwarder:
-        run(forwarder, loader + text, urls=pages(shop.https, 40), name=name)
+        run(forwarder, loader + text, urls=pages(shop.https, 40))
         wait_until_named(shop, name)
+    assert f" banned ({name})" in capfd.readouterr().err
     assert cooldowns(shop) <= set(shop.addresses()[:2])
 
 

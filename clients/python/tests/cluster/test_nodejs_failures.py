@@ -1,8 +1,10 @@
 """The npm package meets failures of proxies, hosts, exits and pages."""
 
+import json
 from collections import Counter
 
 import pytest
+from conftest import REPOSITORY
 from crawling.node import connect
 from crawling.proxy_sites import site_status
 from crawling.run import pages
@@ -42,6 +44,29 @@ LOADERS = {
 ALL_PAGES_COME = "assert.deepEqual(await load(urls), urls.map(() => 200));"
 PRINT_WARNINGS = 'process.on("warning", ({ message }) => console.log(message));'
 each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
+
+
+def test_the_log_has_the_same_lines_as_in_python():
+    text = """
+        const { CrawlLog, setLog } = await import("../node_modules/crawl-leases/dist/crawl-log.js");
+        for (const { name, steps, lines } of cases) {
+            const [log, written] = [new CrawlLog(), []];
+            let now = 0;
+            performance.now = () => 1000 * now;
+            setLog((line, isProblem) => written.push(isProblem ? `! ${line}` : line));
+            for (const { call, count = 0, every, host = "", exits = [], failure, limit, wait } of steps) {
+                if (call) log[call]();
+                for (let n = 0; n < count; n++) {
+                    const request = [host.replace("{n}", n), now, exits[n % exits.length]];
+                    now += every;
+                    if (wait !== undefined) log.wait(host, wait);
+                    else if (failure) log.fail(...request, failure);
+                    else if (host) log.succeed(...request, limit, true);
+                }
+            }
+            assert.deepEqual(written, lines, name);
+        }"""
+    run("", text, cases=json.loads((REPOSITORY / "testing/log-cases.json").read_text())["cases"])
 
 
 @pytest.mark.parametrize(

@@ -320,7 +320,9 @@ class Page(PageState[R]):
         if outcome.block:
             advice = advice_for(name, in_browser=self.in_browser)
             block = f"{BLOCKS[name].title} ({name}): {advice[0].lower()}{advice[1:]}"
-        failure = Failure(kind_of(use, outcome), use.exit.label, outcome.answer, name, block, is_page and is_last)
+        # The redirect to a block page has counted as the failure of its page.
+        is_lost = is_page and is_last and not outcome.is_block_url
+        failure = Failure(kind_of(use, outcome), use.exit.label, outcome.answer, name, block, is_lost)
         return self.crawl.log.fail(
             self.hostname, use.started, None if is_retry or self.is_robots_txt else exit, failure
         )

@@ -1,0 +1,135 @@
+// Decides when the log gets which lines: once a minute, when a site begins to fail, and when the process ends.
+// It is a port of `crawl_log.py` of the Python client.
+import { check } from "./options.js";
+import { Recent } from "./recent.js";
+import { Counts, type Failure, FEW_REQUESTS, isProblem, type Limit, SiteLog, STATES, type State } from "./site-log.js";
+
+const LINE_MS = 60_000;
+/** With more busy sites, the log has their total and so many of the worst. It also limits the announcements of a minute. */
+const FEW_LINES = 5;
+/** So many sites are remembered. The total also counts those that were forgotten. */
+const MAX_SITES = 1000;
+
+type Write = (line: string, isProblem: boolean) => void;
+let usersLog: Write | undefined;
+
+/** Gives the lines about the crawl to this function. By default they go to stderr, and problems are a `LeaseWarning`. */
+export function setLog(write: Write): void {
+  check(typeof write === "function", "setLog needs a function, such as (line) => console.log(line)");
+  usersLog = write;
+}
+
+export function seconds(): number {
+  return performance.now() / 1000;
+}
+
+export class CrawlLog {
+  readonly #sites = new Recent<string, SiteLog>(MAX_SITES);
+  readonly #total = new Counts(Infinity);
+  #minute = new Counts(Infinity);
+  #hasNamedProxy = false;
+  #announcements = 0;
+  /** It is missing while the crawl is idle. */
+  #timer?: NodeJS.Timeout;
+  #isOver = false;
+
+  /** `exit` is missing at a gateway. Neither robots.txt nor a control request is a page. */
+  succeed(host: string, started: number, exit: string | undefined, limit: Limit | undefined, isPage: boolean): void {
+    const [site, minute] = this.#site(host, started);
+    site.succeed(exit, seconds());
+    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.succeed(limit, isPage);
+  }
+
+  /** `exit` is missing if the failure says nothing about an address. */
+  fail(host: string, started: number, exit: string | undefined, failure: Failure): void {
+    const [site, minute] = this.#site(host, started);
+    site.fail(exit, failure, seconds());
+    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.fail(failure);
+    if (site.lastingFailure(seconds())) this.#announce(site, minute);
+    else if (failure.kind === "ProxyError" && !this.#hasNamedProxy) {
+      this.#hasNamedProxy = true;
+      this.#write(`requests for ${host} fail at a proxy, such as ${failure.proxy}: ${failure.answer}`, true);
+    }
+  }
+
+  /** Requests get no proxy for this reason. Without one, they have not ended for a long time. */
+  wait(host: string, reason?: string): void {
+    const [site, minute] = this.#site(host, seconds());
+    [site.ended, site.waitsFor] = [seconds(), reason ?? site.waitsFor];
+    if (reason) this.#announce(site, minute);
+  }
+
+  endMinute(): void {
+    const busy = [...this.#sites.values()].filter((site) => site.minute);
+    for (const { site, state } of this.#writeSites(busy, this.#minute)) {
+      [site.minute, site.announced] = [undefined, new Set([problemOf(site, state)])];
+    }
+    [this.#minute, this.#announcements, this.#hasNamedProxy] = [new Counts(seconds()), 0, false];
+    if (busy.length) return;
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+  }
+
+  /** Writes the summary. */
+  end(): void {
+    this.#isOver = true;
+    this.#writeSites([...this.#sites.values()], this.#total);
+  }
+
+  #site(host: string, started: number): [SiteLog, Counts] {
+    if (!this.#timer) {
+      [this.#total.since, this.#minute.since] = [Math.min(this.#total.since, started), started];
+      this.#timer = setInterval(() => this.endMinute(), LINE_MS).unref();
+    }
+    const site = this.#sites.get(host) ?? new SiteLog(host, started);
+    this.#sites.set(host, site);
+    site.minute ??= new Counts(Math.max(this.#minute.since, site.total.since));
+    return [site, site.minute];
+  }
+
+  /** A new problem does not wait for the end of the minute. A block has a warning of its own. */
+  #announce(site: SiteLog, minute: Counts): void {
+    if (this.#announcements >= FEW_LINES) return;
+    const { state, line } = site.describe(minute, seconds());
+    if (state === "blockPages" || site.announced.has(problemOf(site, state))) return;
+    site.announced.add(problemOf(site, state));
+    this.#announcements++;
+    this.#write(line, true);
+  }
+
+  #writeSites(sites: SiteLog[], total: Counts): { site: SiteLog; state: State }[] {
+    const isSummary = total === this.#total;
+    const rows = sites.map((site) => {
+      const counts = (!isSummary && site.minute) || site.total;
+      const { state, line } = site.describe(counts, seconds());
+      return { site, state, line, rank: STATES.indexOf(state), requests: counts.requests };
+    });
+    let shown = rows.sort((a, b) => a.rank - b.rank || b.requests - a.requests || (a.site.host < b.site.host ? -1 : 1));
+    if (rows.length > FEW_LINES) {
+      const problems = rows.filter(({ state }) => isProblem(state)).length;
+      const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
+      const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} sites`;
+      const verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.`;
+      this.#write(`${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`, problems > 0);
+      shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");
+    }
+    for (const { state, line } of shown) this.#write(line, isProblem(state));
+    return rows;
+  }
+
+  /** A small program without a problem stays silent. Node.js shows no warning once the process is ending. */
+  #write(line: string, isProblem: boolean): void {
+    if (usersLog) usersLog(line, isProblem);
+    else if (isProblem && !this.#isOver) process.emitWarning(line, "LeaseWarning");
+    else if (isProblem || this.#total.requests >= FEW_REQUESTS) console.error("%s", line);
+  }
+}
+
+/** A reason whose numbers have changed is no news. */
+function problemOf({ waitsFor = "" }: SiteLog, state: State): string {
+  return `${state} ${waitsFor.replace(/\d/g, "")}`;
+}
+
+/** All crawlers and browser contexts of the process share one log. */
+export const crawlLog = new CrawlLog();
+process.once("exit", () => crawlLog.end());

@@ -1,0 +1,218 @@
+// Counts the requests to one site, and describes its state in a line for the log. Times are in seconds.
+// It is a port of `site_log.py` of the Python client, which explains the constants. Both pass testing/log-cases.json.
+import { Recent } from "./recent.js";
+
+const FAILING_SECONDS = 10;
+const MAX_PAUSE = 120;
+const IN_A_ROW = 3;
+export const FEW_REQUESTS = 10;
+const MANY_LOST = 0.1;
+const MANY_FAILED = 0.25;
+const MANY_HELD_BACK = 0.2;
+const BANNED = 2;
+const MAX_NAMES = 5;
+const MAX_EXITS = 256;
+/** How far a failed request has come. */
+const RESPONSE = 2;
+const DEPTH = {
+  ProxyError: 0,
+  NoResponse: 1,
+  ServerError: RESPONSE,
+  Forbidden: RESPONSE,
+  RateLimited: RESPONSE,
+  Busy: RESPONSE,
+};
+
+const AT_LIMIT: Record<string, string> = {
+  SitePerExit: "The site limits each proxy, so only more proxies make the crawl faster.",
+  SiteTotal: "The site limits all proxies together, so more proxies would not help.",
+  CeilingPerExit: "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
+  Ceiling: "Your ceiling limits all proxies together, so more proxies would not help.",
+};
+
+/** The verdict of each state. The worst comes first. */
+const VERDICTS = {
+  proxiesFail: 'The proxies fail, such as {proxy} ("{answer}"), so check your balance and your password at the vendor.',
+  noProxy: "",
+  hostDown: `No proxy gets a page ("{answer}"), so check the host's name and whether it is up; more proxies would not help.`,
+  blockPages: "The site answers every request with {block}",
+  refusesAll:
+    "The site refuses every request, so check your headers, cookies and login. If those are right, crawl it more gently or use other proxies.",
+  stalled: "No request has ended lately. The site is slow, or requests wait for their turn; see kubectl px why.",
+  mostlyBanned: "The site has banned most proxies, so crawl it more gently or use other proxies.",
+  manyLost: 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.',
+  manyErrors: "Many requests have got no response, so check the proxies with kubectl px why.",
+  manyRefusals: "The site has refused many requests, so crawl it more gently or use other proxies.",
+  atLimit: "{limit}",
+  healthy: "The crawl is healthy, so there is nothing to do.",
+};
+export type State = keyof typeof VERDICTS;
+export const STATES = Object.keys(VERDICTS);
+
+export function isProblem(state: State): boolean {
+  return state !== "atLimit" && state !== "healthy";
+}
+
+export interface Limit {
+  by: string;
+  requestsPerSecond: number;
+  /** Whether requests have recently waited for it. */
+  heldBack: boolean;
+}
+
+/** A request that has failed. */
+export interface Failure {
+  kind: keyof typeof DEPTH;
+  proxy: string;
+  /** What the proxy or the site has answered. */
+  answer: string;
+  /** The name of the block, or else the status. */
+  name?: string;
+  /** The title of the block, and a sentence about what helps. */
+  block?: string;
+  /** Whether its page gets no further attempt. */
+  isLost?: boolean;
+}
+
+/** The requests of a minute, or of a whole crawl. */
+export class Counts {
+  requests = 0;
+  pages = 0;
+  heldBack = 0;
+  refused = 0;
+  errors = 0;
+  lost = 0;
+  readonly refusedWith = new Set<string | undefined>();
+  limit?: Limit;
+  lastError?: Failure;
+  lastLost?: Failure;
+
+  constructor(public since: number) {}
+
+  succeed(limit: Limit | undefined, isPage: boolean): void {
+    this.requests++;
+    if (isPage) this.pages++;
+    if (limit?.heldBack) this.heldBack++;
+    this.limit = limit ?? this.limit;
+  }
+
+  fail(failure: Failure): void {
+    this.requests++;
+    if (DEPTH[failure.kind] < RESPONSE) {
+      this.errors++;
+      this.lastError = failure;
+    } else {
+      this.refused++;
+      if (this.refusedWith.size < MAX_NAMES) this.refusedWith.add(failure.name);
+    }
+    if (failure.isLost) [this.lost, this.lastLost] = [this.lost + 1, failure];
+  }
+
+  isMany(failed: number): boolean {
+    return failed > MANY_FAILED * this.requests && (failed >= FEW_REQUESTS || !this.pages);
+  }
+
+  figures(until: number, isSummary: boolean, quotesError = false): string[] {
+    const seconds = Math.max(1, until - this.since);
+    const share = (count: number) => `${Math.ceil((100 * count) / this.requests)}%`;
+    const figures = isSummary ? [`${pages(this.pages)} in ${Math.ceil(seconds)} s`] : [];
+    figures.push(`${rounded(this.pages / seconds)} pages/s`);
+    if (this.lost) figures.push(`${pages(this.lost)} failed`);
+    if (this.refused) figures.push(`${share(this.refused)} refused (${[...this.refusedWith].join(", ")})`);
+    const error = this.lastError;
+    if (error)
+      figures.push(`${share(this.errors)} errors${quotesError ? ` ("${error.answer}" through ${error.proxy})` : ""}`);
+    return figures;
+  }
+}
+
+export class SiteLog {
+  readonly total: Counts;
+  /** It is missing if the site has not been busy in this minute. */
+  minute?: Counts;
+  /** Why its requests get no proxy. */
+  waitsFor?: string;
+  /** The problems that the log has named in this minute. */
+  announced = new Set<string>();
+  /** The failures in a row, by how far they have come. */
+  #streaks: ({ since: number; length: number; last: Failure } | undefined)[] = [];
+  /** The refusals in a row of each exit, up to BANNED, and the name of the last one. */
+  readonly #exits = new Recent<string, number>(MAX_EXITS);
+  #bannedWith?: string;
+
+  constructor(
+    readonly host: string,
+    public ended: number,
+  ) {
+    this.total = new Counts(ended);
+  }
+
+  succeed(exit: string | undefined, now: number): void {
+    [this.ended, this.waitsFor, this.#streaks] = [now, undefined, []];
+    if (exit) this.#exits.set(exit, 0);
+  }
+
+  /** A request that has come further shows that the earlier steps work. */
+  fail(exit: string | undefined, failure: Failure, now: number): void {
+    [this.ended, this.waitsFor] = [now, undefined];
+    const depth = DEPTH[failure.kind];
+    const { since = now, length = 0 } = this.#streaks[depth] ?? {};
+    this.#streaks[depth] = { since, length: length + 1, last: failure };
+    this.#streaks.fill(undefined, 0, depth);
+    if (!exit || failure.kind !== "Forbidden") return;
+    this.#bannedWith = failure.name;
+    this.#exits.set(exit, Math.min(BANNED, (this.#exits.get(exit) ?? BANNED) + 1));
+  }
+
+  /** Returns the last failure if the site gets no page any more. `isOver` says that the crawl has ended. */
+  lastingFailure(now: number, isOver = false): Failure | undefined {
+    const { pages, lost, requests, limit } = this.total;
+    for (const { since, length, last } of this.#streaks.flatMap((streak) => streak ?? [])) {
+      const isLimit = ["RateLimited", "Busy"].includes(last.kind) || (last.kind === "Forbidden" && limit);
+      if (length >= IN_A_ROW && now >= since + (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return last;
+    }
+    return !pages && (isOver || (lost && requests >= IN_A_ROW)) ? this.#streaks.at(-1)?.last : undefined;
+  }
+
+  describe(counts: Counts, now: number): { state: State; line: string } {
+    const isSummary = counts === this.total;
+    const failure = this.lastingFailure(now, isSummary);
+    const banned = [...this.#exits.values()].filter((refusals) => refusals === BANNED).length;
+    const state = failure ? stateOf(failure) : this.#state(counts, banned);
+    const figures = counts.figures(isSummary ? this.ended : now, isSummary, !failure);
+    const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
+    if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
+    if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${this.#bannedWith})`);
+    const facts: Record<string, unknown> = {
+      ...(failure ?? counts.lastLost),
+      limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
+    };
+    const verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
+    const wait = this.waitsFor && `Requests are waiting for a proxy: ${this.waitsFor}`;
+    const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
+    return { state, line: [start, verdict, wait].filter(Boolean).join(" ") };
+  }
+
+  #state(counts: Counts, banned: number): State {
+    const isAtLimit = counts.heldBack > MANY_HELD_BACK * counts.pages;
+    if (this.waitsFor) return "noProxy";
+    if (!counts.requests) return "stalled";
+    if (banned >= IN_A_ROW && 2 * banned > this.#exits.size) return "mostlyBanned";
+    if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
+    if (counts.isMany(counts.errors)) return "manyErrors";
+    return isAtLimit ? "atLimit" : counts.isMany(counts.refused) ? "manyRefusals" : "healthy";
+  }
+}
+
+function stateOf({ kind, block }: Failure): State {
+  if (kind === "ProxyError") return "proxiesFail";
+  return block ? "blockPages" : kind === "Forbidden" || kind === "RateLimited" ? "refusesAll" : "hostDown";
+}
+
+function pages(count: number): string {
+  return count === 1 ? "1 page" : `${count} pages`;
+}
+
+function rounded(rate: number): number {
+  return rate >= 10 ? Math.round(rate) : Number(rate.toPrecision(2));
+}
