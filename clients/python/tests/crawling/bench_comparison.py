@@ -15,7 +15,7 @@ from .failures.cases import Case, Outage, RateLimit, Share
 from .failures.crawl import Crawl, with_our_client, with_round_robin
 
 FOLDER = RESULTS / "comparison"
-CRAWLS_AT_ONCE, TIME_LIMIT = 4, 120
+CRAWLS_AT_ONCE, TIME_LIMIT = 5, 120
 OURS = "proxy-operator"
 #: Round robin gets the five retries that the other clients have by default, also after a 403.
 PEERS: dict[str, dict[str, Any]] = {
