@@ -169,7 +169,7 @@ impl SiteLimits {
             .is_some_and(|limit| !limit.yields_to_more_exits())
         {
             Some("Wait for a lease to end. More proxies would not make this crawl faster")
-        } else if reason == Reason::AtTargetCapacity {
+        } else if reason == Reason::AtTargetCapacity || state == Some(State::Healthy) {
             Some(
                 "This is normal while a crawl runs, and further crawls share these proxies with it",
             )

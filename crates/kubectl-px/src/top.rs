@@ -139,7 +139,7 @@ impl Top {
             return Err(Error::Usage(text.to_owned()));
         }
         let session = self.kube.session().await?;
-        let crawls = self.crawls(&session, pool).await?;
+        let crawls = Box::pin(self.crawls(&session, pool)).await?;
         if crawls.is_empty() {
             session.require_namespace().await?;
             if let Some(pool) = pool {
@@ -180,7 +180,8 @@ impl Top {
     async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let session = self.kube.session_for_pool(pool).await?;
         if self.by.is_empty() && self.output == Format::Table {
-            match self.crawls(&self.kube.session().await?, pool).await {
+            let own = self.kube.session().await?;
+            match Box::pin(self.crawls(&own, pool)).await {
                 Ok(crawls) => print(&crawls::render_running(crawls))?,
                 // Older roles may allow only the table of proxies.
                 Err(error) if error.is_forbidden() => {},
@@ -325,7 +326,9 @@ fn cells(
     cells.push(Cell::plain(decimal_bytes(total.bytes.unsigned_abs())));
     cells.push(Cell(percent.unwrap_or_default(), success.into()));
     cells.extend([total.bytes, total.refused()].map(Cell::plain));
-    cells.extend([blocks, answers].map(|names| Cell::plain(Vec::from_iter(names).join(","))));
+    cells.extend(
+        [blocks, answers].map(|names| Cell::plain(names.into_iter().collect::<Vec<_>>().join(","))),
+    );
     cells
 }
 

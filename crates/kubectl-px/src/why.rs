@@ -222,6 +222,9 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
             "Crawls of this site hold {} of {total} proxies, which leaves {free} free",
             used.proxies
         ),
+        None if limits.summary.as_ref().is_some_and(|it| it.leases > 0) => {
+            format!("Besides those that the crawl has, a lease can get {free} of {total} proxies")
+        },
         None => format!("A lease can get {free} of {total} proxies"),
     };
     // Each namespace has its own share and cooldowns, so the answer says which one has asked.

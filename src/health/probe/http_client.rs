@@ -218,3 +218,28 @@ fn is_invalid_body(error: &hyper::Error) -> bool {
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_401_of_tinyproxy_itself_is_a_refused_login() {
+        let target = Target::new("http://shop.example/".parse().unwrap()).unwrap();
+        for (server, is_refused) in [("tinyproxy/1.11.1", true), ("nginx", false)] {
+            let (near, mut far) = tokio::io::duplex(4096);
+            let proxy = async {
+                far.read_u8().await.unwrap();
+                let head =
+                    format!("HTTP/1.1 401 No\r\nServer: {server}\r\nContent-Length: 0\r\n\r\n");
+                far.write_all(head.as_bytes()).await.unwrap();
+            };
+            let probe = get(Box::new(near), &target, RequestForm::Absolute, None);
+            let (response, ()) = tokio::join!(probe, proxy);
+            let reason = response.err().map(|failure| failure.reason());
+            assert_eq!(reason, is_refused.then_some("ProxyAuthFailed"));
+        }
+    }
+}

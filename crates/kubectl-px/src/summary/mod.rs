@@ -232,7 +232,6 @@ pub(crate) fn summarize(
 impl Evidence<'_> {
     pub(crate) fn summary(&self) -> SiteSummary {
         let (activity, state) = (&self.activity, self.state());
-        let (verdict, command) = self.verdict(state);
         let speed = |rate: Rate| self.has_speed.then(|| rounded(rate.0));
         let limits = [
             RateLimit::Ceiling,
@@ -260,8 +259,8 @@ impl Evidence<'_> {
             state,
             title: state.title(),
             level: state.severity(),
-            verdict,
-            command,
+            verdict: self.verdict(state),
+            command: self.command(state),
             pages_per_second: speed(activity.pages_per_second),
             refusals_per_second: speed(activity.refusals_per_second),
             errors_per_second: speed(activity.errors_per_second),

@@ -221,8 +221,8 @@ impl Evidence<'_> {
         pools.find(|pool| self.activity.leases > 0 || !is_on_trial(pool, self.now))
     }
 
-    /// The sentence for a state, and the command that helps next.
-    pub(super) fn verdict(&self, state: State) -> (String, Option<String>) {
+    /// The sentence for a state.
+    pub(super) fn verdict(&self, state: State) -> String {
         let (it, namespace) = (&self.activity, self.namespace);
         let (site, answers) = (&it.site, in_brackets(&it.refused_with));
         let host = it
@@ -312,8 +312,17 @@ impl Evidence<'_> {
                 "No crawler of namespace {namespace} has reported a request to {site} in the last minute."
             ),
         };
-        let pool = Scope::group_of(&it.pool_namespace, it.pool.as_deref());
-        let command = if matches!(state, State::BudgetSpent | State::OnFallback) {
+        single_line(&sentence)
+    }
+
+    /// The command that helps next.
+    pub(super) fn command(&self, state: State) -> Option<String> {
+        let (it, namespace) = (&self.activity, self.namespace);
+        let (site, pool) = (
+            &it.site,
+            Scope::group_of(&it.pool_namespace, it.pool.as_deref()),
+        );
+        if matches!(state, State::BudgetSpent | State::OnFallback) {
             Some(format!(
                 "kubectl px top --since 1d --by site,pool -n {namespace}"
             ))
@@ -329,8 +338,7 @@ impl Evidence<'_> {
                 )
             });
             top.map(|top| format!("{top} --site {site} --by exit"))
-        };
-        (single_line(&sentence), command)
+        }
     }
 
     fn explain_wait(&self) -> String {

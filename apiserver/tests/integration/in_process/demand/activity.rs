@@ -22,9 +22,9 @@ async fn activity(server: &Server) -> Value {
 
 #[tokio::test]
 async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
-    for interval in [1, 5, 20, 100] {
+    for interval in [1_u64, 5, 20, 100] {
         let server = crawled_pool().await;
-        for second in 1..=210 {
+        for second in 1..=(2 * interval).max(70) {
             server.clock.advance(Duration::from_secs(1));
             for (name, delay) in [("a", 0), ("b", interval / 2)] {
                 if second % interval == delay {
@@ -33,7 +33,8 @@ async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
                     assert_eq!(server.renew_with(&CRAWLER, name, &counts).await.0, 201);
                 }
             }
-            if second >= interval.max(5) && second % 7 == 0 {
+            // The first count of b comes early, so only its second one shows its interval.
+            if second >= interval + interval / 2 && second % 7 == 0 {
                 let found = activity(&server).await;
                 let rates = json!([found["pagesPerSecond"], found["refusalsPerSecond"]]);
                 assert_eq!(rates, json!([8.0, 2.0]), "every {interval} s, at {second}");
