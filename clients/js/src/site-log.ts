@@ -152,11 +152,12 @@ export class SiteLog {
     if (exit) this.#exits.set(exit, 0);
   }
 
-  /** A request that has come further shows that the earlier steps work. */
+  /** A request that has come further ends an outage of the earlier steps, and its own streak then begins anew. */
   fail(exit: string | undefined, failure: Failure, now: number): void {
     [this.ended, this.waitsFor] = [now, undefined];
     const depth = DEPTH[failure.kind];
-    const { since = now, length = 0 } = this.#streaks[depth] ?? {};
+    const endsOutage = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= IN_A_ROW);
+    const { since = now, length = 0 } = (!endsOutage && this.#streaks[depth]) || {};
     this.#streaks[depth] = { since, length: length + 1, last: failure };
     this.#streaks.fill(undefined, 0, depth);
     if (!exit || failure.kind !== "Forbidden") return;
@@ -168,7 +169,7 @@ export class SiteLog {
   lastingFailure(now: number, isOver = false): Failure | undefined {
     const { pages, lost, requests, limit } = this.total;
     for (const { since, length, last } of this.#streaks.flatMap((streak) => streak ?? [])) {
-      const isLimit = ["RateLimited", "Busy"].includes(last.kind) || (last.kind === "Forbidden" && limit);
+      const isLimit = ["RateLimited", "Busy"].includes(last.kind) || last.block || (last.kind === "Forbidden" && limit);
       if (length >= IN_A_ROW && now >= since + (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return last;
     }
     return !pages && (isOver || (lost && requests >= IN_A_ROW)) ? this.#streaks.at(-1)?.last : undefined;

@@ -138,4 +138,4 @@ def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
     shop.delay = 0.05
     run = crawl(tmp_path, pages(shop.https, 100))
     (warning,) = [line for line in run.log.splitlines() if "keeps getting" in line]
-    assert EXITS[0] in warning and "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning
+    assert "WARNING: six-" in warning and "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning

@@ -12,7 +12,7 @@ from .._leases.pace import MAX_PAUSE, Limit
 from .rule.attempt import Kind
 from .rule.host import IN_A_ROW, MAX_EXITS
 
-#: A site fails when no request has worked for so many seconds. A site with a rate limit gets MAX_PAUSE.
+#: A site fails when no request has worked for so many seconds. If that may be due to the rate, it gets MAX_PAUSE.
 FAILING_SECONDS = 10.0
 #: Fewer requests than this say little.
 FEW_REQUESTS = 10
@@ -157,9 +157,11 @@ class SiteLog:
         self._mark(exit, 0)
 
     def fail(self, exit: str | None, failure: Failure, now: float) -> None:
-        """A request that has come further shows that the earlier steps work."""
+        """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
         self.ended, self.waits_for = now, None
         depth = DEPTH.get(failure.kind, RESPONSE)
+        if any(key < depth and it.length >= IN_A_ROW for key, it in self._streaks.items()):
+            self._streaks.pop(depth, None)
         since, length, _ = self._streaks.get(depth, (now, 0, None))
         self._streaks = {key: it for key, it in self._streaks.items() if key > depth}
         self._streaks[depth] = Streak(since, length + 1, failure)
@@ -176,7 +178,8 @@ class SiteLog:
     def lasting_failure(self, now: float, *, is_over: bool = False) -> Failure | None:
         """Returns the last failure if the site gets no page any more. `is_over` says that the crawl has ended."""
         for _, (since, length, last) in sorted(self._streaks.items()):
-            is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or (last.kind is Kind.FORBIDDEN and self.total.limit)
+            is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block)
+            is_limit = is_limit or (last.kind is Kind.FORBIDDEN and self.total.limit is not None)
             if length >= IN_A_ROW and now >= since + (MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS):
                 return last
         has_lost = self.total.lost and self.total.requests >= IN_A_ROW
