@@ -109,7 +109,7 @@ def page(browser, no_leftovers):
         page = context.new_page()
         # The failures of other tests keep their cards for ten minutes, and must not hide those of this one.
         page.add_init_script(
-            "setInterval(() => document.querySelectorAll('details').forEach((it) => it.open = true), 200)"
+            "setInterval(() => document.querySelector('[data-key=more]')?.setAttribute('open', ''), 200)"
         )
         page.on("pageerror", faults.append)
         page.on("console", lambda line: re.search("Content.Security|Trusted", line.text) and faults.append(line.text))
@@ -237,12 +237,9 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
     )
     with crawl("paced"):
         page.goto(url)
-        expect(problem(page, "holds back 1 lease")).to_contain_text("capped.example is held back by the ceiling")
         problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
         expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
         expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
-        uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
-        assert requests.get(f"{url}api/rates?{uid}").json()[uid][-1]["successes"] > 0
         page.get_by_label("Filter", exact=True).fill("blocked")
         expect(site_row(page, "closed.example")).to_be_visible()
 

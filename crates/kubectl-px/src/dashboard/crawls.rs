@@ -10,7 +10,7 @@ use crate::summary::{Severity, SiteSummary, State};
 /// `summaries` are sorted by their state. If many sites have the same one, they share a card.
 pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for same in summaries.chunk_by(|a, b| a.state == b.state) {
+    for same in summaries.chunk_by(|a, b| (a.state, a.level) == (b.state, b.level)) {
         let level = match (same[0].state, same[0].level) {
             // The cards of the pool say better why crawlers get no proxy.
             (State::NoProxy | State::BudgetSpent, _) | (_, Severity::Ok | Severity::Idle) => {

@@ -15,7 +15,7 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let summary = snapshot.summarize();
     let proxies = proxies::rows(snapshot);
     let sites = sites::rows(&proxies);
-    let rates = rates::rows(&snapshot.sites.objects, &summary.sites);
+    let rates: Vec<_> = snapshot.sites.objects.iter().map(rates::row).collect();
     let pools = pools::rows(snapshot, &proxies, &waiters, &sites);
     let access = snapshot
         .own_parts()
@@ -26,7 +26,7 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     json!({
         "now": snapshot.now,
         "access": access.collect::<BTreeMap<_, _>>(),
-        "problems": problems::find(snapshot, &summary.sites, &pools, &sites, &rates, &waiters),
+        "problems": problems::find(snapshot, &summary.sites, &pools, &sites, &waiters),
         "unchecked": problems::unchecked(snapshot),
         "summary": summary,
         "pools": pools,

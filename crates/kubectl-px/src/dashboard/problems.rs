@@ -10,10 +10,9 @@ use super::causes::{self, Link};
 use super::cluster::Snapshot;
 use super::leases::{Question, Waiters};
 use super::pools::PoolRow;
-use super::rates::{self, RateRow};
 use super::sites::{self, SiteRow};
 use super::source::Access;
-use super::{count, crawls, key, shortage};
+use super::{count, crawls, key, rates, shortage};
 use crate::autoscaler::why::describe_problem;
 use crate::doctor::{
     Finding, Level, Remedy, Scope, Topic, check_fleet, check_leasing, unreadable_object,
@@ -106,7 +105,6 @@ pub(super) fn find(
     summaries: &[SiteSummary],
     pools: &[PoolRow],
     sites: &[SiteRow],
-    rates: &[RateRow],
     waiters: &[Waiters],
 ) -> Vec<Problem> {
     let mut problems = unavailable(snapshot);
@@ -115,7 +113,6 @@ pub(super) fn find(
     problems.extend(sites::problems(sites, summaries, snapshot.now));
     for pool in pools {
         problems.extend(shortage::problems(pool, sites, &snapshot.scalers.access));
-        problems.extend(shortage::at_site_limit(pool, rates));
     }
     problems.extend(rates::problems(&snapshot.sites.objects));
     let groups = waiters.iter().filter_map(|group| uncounted(group, pools));

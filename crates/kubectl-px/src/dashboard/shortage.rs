@@ -10,13 +10,9 @@ use super::causes::{Family, Link, Role};
 use super::count;
 use super::pools::{Members, PoolRow};
 use super::problems::Problem;
-use super::rates::RateRow;
 use super::sites::SiteRow;
 use super::source::Access;
 use crate::doctor::{Level, Remedy, denial_remedy};
-
-/// The table of sites has all of them.
-const MAX_NAMED_SITES: usize = 3;
 
 /// `scalers` tells whether a pool without an AutoScaler really has none.
 pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> Vec<Problem> {
@@ -60,39 +56,6 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
     ];
     let found = found.into_iter().flatten();
     found.map(|problem| problem.why(pool.why.clone())).collect()
-}
-
-/// The leases that have no proxy, and whose sites would get no more requests if they had one.
-pub(super) fn at_site_limit(pool: &PoolRow, rates: &[RateRow]) -> Option<Problem> {
-    let leases = pool.demand.as_ref()?.at_site_limit;
-    let leases = count(leases.filter(|leases| *leases > 0)?, "lease");
-    let title = format!(
-        "The limit of a site holds back {leases} in pool {}",
-        name(pool)
-    );
-    // The object of a tenant counts only if its crawlers are those that wait.
-    let namespaces = [&pool.namespace, &pool.why.namespace];
-    let rates = rates
-        .iter()
-        .filter(|row| namespaces.contains(&&row.namespace));
-    let causes = rates.filter_map(|row| {
-        let limit = row
-            .limited_by
-            .filter(|limit| !limit.yields_to_more_exits())?;
-        Some(format!(
-            "The crawl of {} is held back by {}.",
-            row.site,
-            limit.meaning()
-        ))
-    });
-    let mut cause = causes.take(MAX_NAMED_SITES).collect::<Vec<_>>().join(" ");
-    if cause.is_empty() {
-        cause
-            .push_str("The site has reached its ceiling, or its limit for all addresses together.");
-    }
-    let remedy = "Run fewer crawlers for the site, or raise its ceiling if you have set one. More proxies would not help";
-    let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);
-    Some(problem.view("rates", "").why(pool.why.clone()))
 }
 
 /// The leases without a proxy that a larger pool would help.

@@ -13,7 +13,7 @@ use super::leases::Question;
 use super::problems::{Problem, first_few};
 use super::proxies::{ALL_SITES, ProxyRow, Requests, time_left};
 use crate::doctor::{Level, Remedy, Scope};
-use crate::summary::{Severity, SiteSummary};
+use crate::summary::{SiteSummary, State};
 use crate::top::OTHER_SITES;
 
 #[derive(Debug, Default, Serialize)]
@@ -75,20 +75,26 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
     rows
 }
 
-/// The sites for which more than half of a pool is in cooldown, and whose summary has no card. That happens if the
-/// crawl has ended or belongs to another namespace, or if the server is too old. `rows` has the worst first.
+/// The sites for which more than half of a pool is in cooldown, and whose summary does not say so. That happens if the
+/// crawl has ended, has a worse problem or belongs to another namespace, or if the server is too old. `rows` has the worst first.
 pub(super) fn problems(
     rows: &[SiteRow],
     summaries: &[SiteSummary],
     now: Timestamp,
 ) -> Vec<Problem> {
-    let judged = summaries
-        .iter()
-        .filter(|it| matches!(it.level, Severity::Fail | Severity::Warn));
-    let judged: BTreeSet<_> = judged.map(|it| &it.site).collect();
-    let blocked = rows
-        .iter()
-        .filter(|row| row.in_cooldown > row.exits / 2 && !judged.contains(&row.site));
+    let is_about_bans = |it: &&SiteSummary| {
+        matches!(
+            it.state,
+            State::MostlyBanned | State::RefusesAll | State::BlockPages
+        )
+    };
+    let judged = summaries.iter().filter(is_about_bans);
+    let judged = judged.map(|it| (it.pool_namespace.as_ref(), &it.pool, &it.site));
+    let judged: BTreeSet<_> = judged.collect();
+    let blocked = rows.iter().filter(|row| {
+        row.in_cooldown > row.exits / 2
+            && !judged.contains(&(Some(&row.namespace), &row.pool, &row.site))
+    });
     first_few(
         blocked,
         |row| row.problem(now),

@@ -164,7 +164,14 @@ fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
             "shop.example bans 3 of 4 exits of pool fleet/eu | These exits are in cooldown, and the first returns in 11 min."
         ]
     );
-    snapshot.now = at(21);
+    for other in [
+        json!({"errorsPerSecond": 9}),
+        json!({"pool": "us", "bannedProxies": 3}),
+    ] {
+        snapshot.today = crawls([other]);
+        assert!(problems(&snapshot).concat().contains("bans 3 of 4 exits"));
+    }
+    (snapshot.now, snapshot.today) = (at(21), crawls([]));
     assert_eq!(problems(&snapshot), [""; 0], "one has ended");
 }
 
@@ -251,12 +258,6 @@ fn a_shortage_names_the_limit_that_is_reached() {
             "no suitable proxy for 1 lease | No proxy allows the site",
         ),
         (
-            json!({"active": 4, "waiting": 9, "largestTargetWanted": 13, "atSiteLimit": 9, "forScaling": {
-                "waiting": 0, "denied": 0, "deniedInCooldown": 0, "largestTargetWanted": 4, "largestTargetWantedWithCooldown": 4,
-            }}),
-            "The limit of a site holds back 9 leases in pool fleet/eu | The site has reached its ceiling",
-        ),
-        (
             json!({"needOwnExit": 1}),
             "no suitable proxy for 1 lease | A session",
         ),
@@ -269,7 +270,7 @@ fn a_shortage_names_the_limit_that_is_reached() {
 }
 
 #[test]
-fn a_site_at_its_limit_is_named_and_so_is_a_ceiling_that_leases_escape() {
+fn a_limit_is_no_problem_unless_leases_escape_a_ceiling() {
     let ceiling = json!({"maxRequestsPerSecond": 5});
     let mut snapshot = fleet();
     snapshot.demands = part([demand(&json!({"atSiteLimit": 1}))]);
@@ -280,6 +281,7 @@ fn a_site_at_its_limit_is_named_and_so_is_a_ceiling_that_leases_escape() {
             &json!({"limitedBy": "SitePerExit"}),
         ),
         object("b.example", &json!({}), &json!({"limitedBy": "SiteTotal"})),
+        object("closed.example", &json!({"blocked": true}), &json!({})),
         object(
             "c.example",
             &ceiling,
@@ -288,12 +290,8 @@ fn a_site_at_its_limit_is_named_and_so_is_a_ceiling_that_leases_escape() {
     ]);
     assert_eq!(
         problems(&snapshot),
-        [
-            "The limit of a site holds back 1 lease in pool fleet/eu | \
-             The crawl of b.example is held back by the site's limit for all addresses together.",
-            "Leases escape the ceiling of c.example | \
-             fleet/c.example has a ceiling, but 2 leases keep no pace, so no rate and no ceiling binds them",
-        ]
+        ["Leases escape the ceiling of c.example | \
+             fleet/c.example has a ceiling, but 2 leases keep no pace, so no rate and no ceiling binds them",]
     );
 }
 
@@ -307,7 +305,7 @@ fn a_server_without_proxysites_is_no_problem() {
 }
 
 #[test]
-fn a_steady_crawl_gives_a_steady_line_until_it_has_no_summary() {
+fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
     let time = |second| at(0) + SignedDuration::from_secs(second);
     let (mut snapshot, mut trend) = (fleet(), Trend::default());
     snapshot.today = crawls([
@@ -319,12 +317,13 @@ fn a_steady_crawl_gives_a_steady_line_until_it_has_no_summary() {
     }
     let line = |successes: f64| {
         json!([0, 6, 21].map(|second| {
-            json!({"time": time(second), "rate": successes + 1.0, "successes": successes, "refusals": 1.0})
+            json!({"time": time(second), "successes": successes, "refusals": 1.0})
         }))
     };
+    trend.record(&fleet().summarize(), time(30));
     assert_eq!(json!(trend.sites["fleet/shop.example"]), line(9.0));
     assert_eq!(json!(trend.total), line(18.0));
-    trend.record(&fleet().summarize(), time(30));
+    trend.record(&fleet().summarize(), time(700));
     assert!(trend.sites.is_empty());
 }
 

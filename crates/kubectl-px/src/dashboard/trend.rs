@@ -10,13 +10,13 @@ use crate::summary::{Summaries, rounded};
 
 /// An open page causes a list every few seconds, which would fill the history too soon.
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
+/// A site is forgotten when its speed has been unknown for so long. One list without it, as at midnight, is not enough.
+const MEMORY: SignedDuration = SignedDuration::from_mins(10);
 
 /// The requests a second in the minute before `time`.
 #[derive(Debug, Serialize)]
 pub(super) struct Sample {
     time: Timestamp,
-    /// The successes and the refusals together.
-    rate: f64,
     successes: f64,
     refusals: f64,
 }
@@ -32,27 +32,25 @@ pub(super) struct Trend {
 }
 
 impl Trend {
-    /// Forgets the sites that have no summary any more.
     pub(super) fn record(&mut self, summaries: &Summaries, time: Timestamp) {
-        let mut before = std::mem::take(&mut self.sites);
         let mut all_refusals = 0.0;
         for site in &summaries.sites {
             let key = format!("{}/{}", site.namespace, site.site);
-            let mut samples = before.remove(&key).unwrap_or_default();
+            let samples = self.sites.entry(key).or_default();
             let refusals = site.refusals_per_second.unwrap_or_default();
             all_refusals += refusals;
-            add(&mut samples, time, site.pages_per_second, refusals);
-            self.sites.insert(key, samples);
+            add(samples, time, site.pages_per_second, refusals);
         }
+        let is_recent = |last: &Sample| time.duration_since(last.time) < MEMORY;
+        self.sites
+            .retain(|_, samples| samples.back().is_some_and(is_recent));
         let pages = summaries.total.pages_per_second;
         add(&mut self.total, time, pages, all_refusals);
     }
 }
 
-/// A site whose speed is unknown has no chart.
 fn add(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64) {
     let Some(pages) = pages else {
-        samples.clear();
         return;
     };
     let is_recent = |last: &Sample| time.duration_since(last.time) < MIN_INTERVAL;
@@ -61,7 +59,6 @@ fn add(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64
     }
     samples.push_back(Sample {
         time,
-        rate: rounded(pages + refusals),
         successes: rounded(pages),
         refusals: rounded(refusals),
     });

@@ -5,7 +5,7 @@ import { count, exitName, fullName, isRead, link, note, notices, number, paged, 
 
 const PAGE_SIZE = 40;
 const ALL_SITES = "(all sites)";
-const COOLDOWNS = { Banned: "banned", RateLimited: "rate-limited", Requested: "cooldown" };
+const COOLDOWNS = { Banned: "banned", RateLimited: "paused", Requested: "cooldown" };
 
 // A site may be called "constructor".
 const cellOf = (proxy, site) => (Object.hasOwn(proxy.sites, site) ? proxy.sites[site] : null);

@@ -20,20 +20,24 @@ export function overview(data, histories) {
   ];
 }
 
-function figures({ summary: { total, sites: rows }, trend, access }) {
+function figures({ summary: { total, sites: rows }, trend, access, proxies }) {
   const isKnown = rows.length > 0 || (access.proxyusages && isRead(access.proxyusages));
   const known = (value) => (isKnown ? value : null);
   const share = ({ successes, refusals }) => refusals && refusals / (successes + refusals);
   const running = rows.filter((row) => row.level !== "idle");
   const troubled = running.filter((row) => row.level !== "ok");
   const crawls = running.length ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
-  const attention = troubled.length ? badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`) : "none needs attention";
+  const unknown = rows.filter((row) => row.state === "Unknown").length;
+  // Leases without a site are in no summary.
+  const isBlind = !running.length && proxies.some((proxy) => proxy.active > 0) && !rows.some((row) => row.leases > 0);
+  const calm = unknown ? `${number(unknown)} in an unknown state` : running.length ? "none needs attention" : isBlind ? "leases without a site are not counted" : "none is running";
+  const attention = troubled.length ? badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`) : isKnown && calm;
   return h(
     "div.figures",
-    figure("pages", "Pages a second", rate(rows.length ? total.pagesPerSecond : known(0)), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
+    figure("pages", "Pages a second", rate(isBlind ? null : rows.length ? total.pagesPerSecond : known(0)), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
     figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, share, "The share refused", FEW_REFUSALS), note("in the last minute")),
     figure("cost", "Cost today", money(known(total.costToday)), note(link("usage", "", "By day, site and pool"))),
-    figure("crawls", "Crawls that are all right", crawls, note(running.length ? attention : "none is known to run")),
+    figure("crawls", "Crawls that are all right", crawls, note(attention)),
   );
 }
 

@@ -46,7 +46,7 @@ export function sitesRequest(data) {
 export function sites(data, histories) {
   const [all, rows] = [allRows(data), matching(data)];
   const failed = notices(data, "proxyusages", "proxysites");
-  if (!all.length) return card("Sites", failed, empty("No crawler has used a proxy today", data.access.proxyusages ?? data.access.proxymetrics));
+  if (!all.length) return card("Sites", failed, empty("Crawlers have reported no requests today", data.access.proxyusages ?? data.access.proxymetrics));
   const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
   const shownColumns = columns(data, histories, open);
   const [shown, pager] = paged(sorted(shownColumns, rows), PAGE_SIZE);
@@ -90,12 +90,12 @@ function columns(data, histories, open) {
 }
 
 function details(row, samples, data) {
-  const poolRef = row.pool && { name: row.pool, namespace: row.poolNamespace };
-  const own = data.sites.find((other) => other.site === row.site)?.why;
-  const question = row.verdict ? { namespace: row.namespace, spec: { poolRef, target: row.site, schemes: ["http", "https"] } } : own;
+  const spec = { poolRef: row.pool && { name: row.pool, namespace: row.poolNamespace }, target: row.site, schemes: ["http", "https"] };
+  // Without activity, only the reports of the exits tell which pool the crawl uses.
+  const question = (!row.exits && data.sites.find((other) => other.site === row.site)?.why) || { namespace: row.namespace, spec };
   const leases = row.leases > 0 && h("p", `Crawlers have ${count(row.leases, "lease")} for this site.`);
   return [
-    h("div.charted", trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),
+    h("div.charted", samples.length > 0 && trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),
     exitGrid(data, row, poolOf(row)),
   ];
 }
