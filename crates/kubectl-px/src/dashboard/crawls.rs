@@ -7,7 +7,7 @@ use super::problems::{MAX_OF_ONE_KIND, Problem};
 use crate::doctor::{Level, Remedy, Scope};
 use crate::summary::{Severity, SiteSummary, State};
 
-/// `summaries` are sorted by their state. If many sites have the same one, they share a card.
+/// `summaries` are sorted by level and state. If many sites have the same ones, they share a card.
 pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Problem> {
     let mut problems = Vec::new();
     for same in summaries.chunk_by(|a, b| (a.state, a.level) == (b.state, b.level)) {
