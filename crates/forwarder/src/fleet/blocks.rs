@@ -14,20 +14,12 @@ const NOTICE_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Fleet {
     /// Warns once for each host and block, and again only if the block turns out to reach further.
-    pub(super) fn warn_of_block(
-        &self,
-        host: &str,
-        block: BlockName,
-        extent: Extent,
-        in_browser: bool,
-    ) {
+    pub(super) fn warn_of_block(&self, host: &str, block: BlockName, extent: Extent) {
         if !self.hosts.lock().is_news(host, block, extent) {
             return;
         }
         // A client may report a name that this version does not know.
         let (title, advice) = describe_block(block.as_str()).unwrap_or(("a block page", ""));
-        // The advice is for clients without a browser.
-        let advice = if in_browser { "" } else { advice };
         let title = format!("{title} ({block})");
         let text = match extent {
             Extent::SomeExits => format!(

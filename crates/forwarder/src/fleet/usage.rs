@@ -235,8 +235,7 @@ impl Usage {
     /// The client gets this block page. If it has come in a turn, the rule for failures decides about the warning.
     pub(crate) fn warn_of_block(&self, to: &Destination, block: BlockName) {
         if !self.is_reported() {
-            self.fleet
-                .warn_of_block(&to.host, block, Extent::Page, false);
+            self.fleet.warn_of_block(&to.host, block, Extent::Page);
         }
     }
 

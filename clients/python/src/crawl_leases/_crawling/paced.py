@@ -194,9 +194,6 @@ class PacedRule(Generic[R]):
         if decision.owner is Owner.HOST and decision.delay is None and not site.host.has_worked:
             page.crawl.count_dead_host(site)
         has_failed_often = site.host.is_open and site.host.streak.failures >= REPORTED_FAILURES
-        # A single page opens no circuit breaker. A broad crawl reports only its first dead hosts.
-        is_dead = decision.delay is None and not (site.host.has_worked or page.is_robots_txt)
-        has_failed_often |= is_dead and site.host.streak.failures > IN_A_ROW and page.crawl.dead_hosts <= IN_A_ROW
         fails = is_blocked if outcome.block else decision.owner is Owner.HOST and has_failed_often
         if fails and now >= site.reported_at + REPORT_SECONDS:
             is_reported, site.reported_at = True, now

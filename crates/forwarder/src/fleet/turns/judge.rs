@@ -73,7 +73,7 @@ impl Attempts {
         for (culprit, refusal) in blamed {
             if let Some(block) = refusal.report.response.block {
                 self.fleet
-                    .warn_of_block(&self.to.host, block, Extent::SomeExits, false);
+                    .warn_of_block(&self.to.host, block, Extent::SomeExits);
             }
             self.blame(culprit, refusal, true).await;
         }
@@ -161,7 +161,7 @@ impl Attempts {
         Some(decision)
     }
 
-    /// Tells the user why pages wait. Returns what the server should hear.
+    /// Logs a failing host or a block, and returns what the server should hear.
     fn tell(
         &mut self,
         last: &Reported,
@@ -191,21 +191,17 @@ impl Attempts {
         if host.rule.is_open() {
             self.fleet.log.warn("FailingHost", &text);
         }
-        let has_failed_often =
-            host.rule.is_open() && host.rule.streak.failures >= REPORTED_FAILURES;
-        // A single page opens no circuit breaker. A broad crawl reports only its first dead hosts.
-        let is_dead = decision.delay.is_none()
-            && !(host.rule.has_worked || self.retries.is_robots_txt)
-            && host.rule.streak.failures > IN_A_ROW
-            && last.attempt.dead_hosts < IN_A_ROW;
-        if !(has_failed_often || is_dead) || now < host.next_report {
+        if !host.rule.is_open()
+            || host.rule.streak.failures < REPORTED_FAILURES
+            || now < host.next_report
+        {
             return None;
         }
         host.next_report = now + REPORT_SECONDS;
         Some(Failure::new(FailureOwner::Host, name, answer))
     }
 
-    /// A block causes one warning, so the pages that wait because of it get no message.
+    /// Warns of a block that has lasted or has cost a page. The server hears of it only if every exit is blocked.
     fn tell_of_block(
         &self,
         host: &mut HostRecord,
@@ -219,16 +215,13 @@ impl Attempts {
         let seconds = streak.seconds().min(now - host.proxy_failed_at);
         let has_lasted = streak.failures >= IN_A_ROW && seconds >= BLOCKED_SECONDS;
         let was_retried = self.suspects.len() > 1;
-        let in_browser = last.report.response.is_of_browser;
         if last.attempt.returns_challenge() || !(has_lasted || (is_given_up && was_retried)) {
             if is_given_up {
-                self.fleet
-                    .warn_of_block(name, block, Extent::Page, in_browser);
+                self.fleet.warn_of_block(name, block, Extent::Page);
             }
             return None;
         }
-        self.fleet
-            .warn_of_block(name, block, Extent::EveryExit, in_browser);
+        self.fleet.warn_of_block(name, block, Extent::EveryExit);
         if decision.owner != Owner::Host || now < host.next_report {
             return None;
         }

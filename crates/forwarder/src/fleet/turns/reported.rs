@@ -89,14 +89,14 @@ impl Attempts {
         };
         let fallback = (visit.key.selection.pool != self.selection.pool).then_some(true);
         let pacer = exit.pacer.as_deref();
-        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
+        let may_change = pacer.map_or(visit.exit.ip.is_none(), |it| !it.can_pause());
         let limit = pacer.and_then(|pacer| {
             let (by, rate) = pacer.limit()?;
             Some(json!({"by": by, "requestsPerSecond": rate, "heldBack": pacer.has_held_back()}))
         });
         let answer = json!({
             "action": action, "user": user, "exit": name, "exitIP": visit.exit.ip, "fallback": fallback,
-            "proxy": visit.exit.proxy.name, "gateway": is_gateway.then_some(true), "limit": limit,
+            "proxy": visit.exit.proxy.name, "gateway": may_change.then_some(true), "limit": limit,
         });
         let report = self.client.exchange(answer).await;
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
@@ -112,6 +112,7 @@ impl Attempts {
         };
         let (at, grant) = (self.fleet.clock.elapsed(), exit.grant());
         let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
+        let is_gateway = !pacer.is_some_and(Pacer::can_pause);
         let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
         self.host.lock().rule.has_worked |= has_rate || (grant.host_has_worked && is_own_host);
         let random = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
