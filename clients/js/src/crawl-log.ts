@@ -12,11 +12,20 @@ const MAX_SITES = 1000;
 
 type Write = (line: string, isProblem: boolean) => void;
 let usersLog: Write | undefined;
+/** A program that has turned off the warnings of Node.js gets no other lines on stderr either. */
+const IS_QUIET =
+  process.env.NODE_NO_WARNINGS === "1" ||
+  [...process.execArgv, ...(process.env.NODE_OPTIONS ?? "").split(" ")].includes("--no-warnings");
 
 /** Gives the lines about the crawl to this function. By default they go to stderr, and problems are a `LeaseWarning`. */
 export function setLog(write: Write): void {
   check(typeof write === "function", "setLog needs a function, such as (line) => console.log(line)");
   usersLog = write;
+}
+
+export function warn(line: string): void {
+  if (usersLog) usersLog(line, true);
+  else process.emitWarning(line, "LeaseWarning");
 }
 
 export function seconds(): number {
@@ -33,7 +42,7 @@ export class CrawlLog {
   #timer?: NodeJS.Timeout;
   #isOver = false;
 
-  /** `exit` is missing at a gateway. Neither robots.txt nor a control request is a page. */
+  /** `exit` is missing at a gateway. Redirects, robots.txt and control requests are no pages. */
   succeed(host: string, started: number, exit: string | undefined, limit: Limit | undefined, isPage: boolean): void {
     const [site, minute] = this.#site(host, started);
     site.succeed(exit, seconds());
@@ -45,7 +54,7 @@ export class CrawlLog {
     const [site, minute] = this.#site(host, started);
     site.fail(exit, failure, seconds());
     for (const counts of [minute, site.total, this.#minute, this.#total]) counts.fail(failure);
-    if (site.lastingFailure(seconds())) this.#announce(site, minute);
+    if (site.lastingFailure()) this.#announce(site, minute);
     else if (failure.kind === "ProxyError" && !this.#hasNamedProxy) {
       this.#hasNamedProxy = true;
       this.#write(`requests for ${host} fail at a proxy, such as ${failure.proxy}: ${failure.answer}`, true);
@@ -55,8 +64,12 @@ export class CrawlLog {
   /** Requests get no proxy for this reason. Without one, they have not ended for a long time. */
   wait(host: string, reason?: string): void {
     const [site, minute] = this.#site(host, seconds());
-    [site.ended, site.waitsFor] = [seconds(), reason ?? site.waitsFor];
+    site.wait(reason, seconds());
     if (reason) this.#announce(site, minute);
+  }
+
+  keepsRefusing(host: string): boolean {
+    return Boolean(this.#sites.get(host)?.keepsRefusing);
   }
 
   endMinute(): void {
@@ -120,8 +133,8 @@ export class CrawlLog {
   /** A small program without a problem stays silent. Node.js shows no warning once the process is ending. */
   #write(line: string, isProblem: boolean): void {
     if (usersLog) usersLog(line, isProblem);
-    else if (isProblem && !this.#isOver) process.emitWarning(line, "LeaseWarning");
-    else if (isProblem || this.#total.requests >= FEW_REQUESTS) console.error("%s", line);
+    else if (isProblem && !this.#isOver) warn(line);
+    else if (!IS_QUIET && (isProblem || this.#total.requests >= FEW_REQUESTS)) console.error("%s", line);
   }
 }
 

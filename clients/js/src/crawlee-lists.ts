@@ -1,5 +1,6 @@
 import { lookup } from "node:dns/promises";
 import { BLOCK_HEADER } from "./blocks.js";
+import { warn } from "./crawl-log.js";
 import type { SiteResponse } from "./options.js";
 
 /** Crawlee takes the link to a spreadsheet for the link to its CSV file. */
@@ -27,7 +28,7 @@ export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteR
       if (answer) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${answer}`);
       const { extractUrls } = await import("@crawlee/utils");
       const urls = extractUrls({ string: text, urlRegExp: regex });
-      if (!urls.length) process.emitWarning(`the list ${requestsFromUrl} contains no URL.`, "LeaseWarning");
+      if (!urls.length) warn(`the list ${requestsFromUrl} contains no URL.`);
       for (const url of urls) yield { url, ...shared };
     }
   }

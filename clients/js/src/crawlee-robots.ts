@@ -1,6 +1,7 @@
 // Crawlee itself would fetch robots.txt without a proxy, and take a refusal for an empty file. This follows RFC 9309.
 import { setTimeout as sleep } from "node:timers/promises";
 import { BLOCK_HEADER } from "./blocks.js";
+import { warn } from "./crawl-log.js";
 import { LeaseError } from "./forwarder.js";
 import type { LeaseOptions, SiteResponse } from "./options.js";
 import { isRefusal } from "./turns.js";
@@ -107,7 +108,6 @@ export class RobotsFiles {
   }
 
   async #read(site: Site): Promise<void> {
-    const warn = (text: string) => process.emitWarning(text, "LeaseWarning");
     try {
       const { RobotsTxtFile } = await import("@crawlee/utils");
       // The file may be forbidden for everyone, or our exits may be banned. The home page shows which is the case.

@@ -3,6 +3,7 @@
 import { Recent } from "./recent.js";
 
 const FAILING_SECONDS = 10;
+const WAIT_SECONDS = 10;
 const MAX_PAUSE = 120;
 const IN_A_ROW = 3;
 export const FEW_REQUESTS = 10;
@@ -130,12 +131,13 @@ export class SiteLog {
   readonly total: Counts;
   /** It is missing if the site has not been busy in this minute. */
   minute?: Counts;
-  /** Why its requests get no proxy. */
+  /** Why its requests get no proxy, and when that was last so. */
   waitsFor?: string;
+  #waitedAt = 0;
   /** The problems that the log has named in this minute. */
   announced = new Set<string>();
   /** The failures in a row, by how far they have come. */
-  #streaks: ({ since: number; length: number; last: Failure } | undefined)[] = [];
+  #streaks: ({ since: number; until: number; length: number; last: Failure } | undefined)[] = [];
   /** The refusals in a row of each exit, up to BANNED, and the name of the last one. */
   readonly #exits = new Recent<string, number>(MAX_EXITS);
   #bannedWith?: string;
@@ -147,37 +149,56 @@ export class SiteLog {
     this.total = new Counts(ended);
   }
 
+  wait(reason: string | undefined, now: number): void {
+    this.ended = now;
+    if (reason) [this.waitsFor, this.#waitedAt] = [reason, now];
+  }
+
+  #endRequest(now: number): void {
+    this.ended = now;
+    if (now > this.#waitedAt + WAIT_SECONDS) this.waitsFor = undefined;
+  }
+
   succeed(exit: string | undefined, now: number): void {
-    [this.ended, this.waitsFor, this.#streaks] = [now, undefined, []];
+    this.#endRequest(now);
+    this.#streaks = [];
     if (exit) this.#exits.set(exit, 0);
   }
 
   /** A request that has come further ends an outage of the earlier steps, and its own streak then begins anew. */
   fail(exit: string | undefined, failure: Failure, now: number): void {
-    [this.ended, this.waitsFor] = [now, undefined];
+    this.#endRequest(now);
     const depth = DEPTH[failure.kind];
     const endsOutage = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= IN_A_ROW);
     const { since = now, length = 0 } = (!endsOutage && this.#streaks[depth]) || {};
-    this.#streaks[depth] = { since, length: length + 1, last: failure };
+    this.#streaks[depth] = { since, until: now, length: length + 1, last: failure };
     this.#streaks.fill(undefined, 0, depth);
     if (!exit || failure.kind !== "Forbidden") return;
     this.#bannedWith = failure.name;
     this.#exits.set(exit, Math.min(BANNED, (this.#exits.get(exit) ?? BANNED) + 1));
   }
 
+  /** Whether the site has refused every request for a while, even if that may be due to the rate. */
+  get keepsRefusing(): boolean {
+    const { since = 0, until = 0, length = 0 } = this.#streaks[RESPONSE] ?? {};
+    return length >= IN_A_ROW && until - since >= FAILING_SECONDS;
+  }
+
   /** Returns the last failure if the site gets no page any more. `isOver` says that the crawl has ended. */
-  lastingFailure(now: number, isOver = false): Failure | undefined {
+  lastingFailure(isOver = false): Failure | undefined {
     const { pages, lost, requests, limit } = this.total;
-    for (const { since, length, last } of this.#streaks.flatMap((streak) => streak ?? [])) {
+    for (const { since, until, length, last } of this.#streaks.flatMap((streak) => streak ?? [])) {
+      // Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
+      const seconds = (last.kind === "ProxyError" ? this.ended : until) - since;
       const isLimit = ["RateLimited", "Busy"].includes(last.kind) || last.block || (last.kind === "Forbidden" && limit);
-      if (length >= IN_A_ROW && now >= since + (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return last;
+      if (length >= IN_A_ROW && seconds >= (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return last;
     }
     return !pages && (isOver || (lost && requests >= IN_A_ROW)) ? this.#streaks.at(-1)?.last : undefined;
   }
 
   describe(counts: Counts, now: number): { state: State; line: string } {
     const isSummary = counts === this.total;
-    const failure = this.lastingFailure(now, isSummary);
+    const failure = this.lastingFailure(isSummary);
     const banned = [...this.#exits.values()].filter((refusals) => refusals === BANNED).length;
     const state = failure ? stateOf(failure) : this.#state(counts, banned);
     const figures = counts.figures(isSummary ? this.ended : now, isSummary, !failure);
@@ -189,7 +210,8 @@ export class SiteLog {
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
     };
     const verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
-    const wait = this.waitsFor && `Requests are waiting for a proxy: ${this.waitsFor}`;
+    const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
+    const wait = this.waitsFor && `Requests ${verb} for a proxy: ${this.waitsFor}`;
     const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
     return { state, line: [start, verdict, wait].filter(Boolean).join(" ") };
   }

@@ -1,7 +1,7 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Block } from "./block-table.js";
-import { adviceFor, BlockStreaks, warnOfBlock } from "./block-warnings.js";
+import { adviceFor, warnOfBlock } from "./block-warnings.js";
 import { BLOCK_HEADER, findBlock, type Head, isChallenge } from "./blocks.js";
 import { crawlLog, seconds } from "./crawl-log.js";
 import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
@@ -119,7 +119,7 @@ function proxyOf({ proxy, exitIP, exit }: Turn): string {
 }
 
 /** Describes a failed attempt for the log. If no response has come, the forwarder's next answer says why. */
-function describe({ reply, error, report, block }: Attempt<unknown>, answer: Turn, inBrowser?: boolean) {
+function describe({ reply, error, report, block }: Attempt<unknown>, answer: Partial<Turn>, inBrowser?: boolean) {
   if (!reply || answer.failure) {
     const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
     const detail = /^[A-Z_\d]{5,60}$/.exec(`${cause?.code ?? code}`) ? ` (${cause?.code ?? code})` : "";
@@ -146,7 +146,6 @@ export class Turns<R extends { url: string; method: string }> {
   /** Recent good requests for each host. */
   readonly #controls = new Recent<string, R[]>(MAX_HOSTS);
   readonly #unknownBlocks = new Recent<string, UnknownBlocks>(MAX_HOSTS);
-  readonly #streaks = new BlockStreaks();
   #waitingPages = 0;
 
   constructor(
@@ -192,7 +191,7 @@ export class Turns<R extends { url: string; method: string }> {
     let refused: (Attempt<T> & { chain: R[] }) | undefined;
     let blockPages = 0;
     // The forwarder's answer to the report, or to that of the control request, says whether the page has failed.
-    let countFailure: ((answer: Turn) => void) | undefined;
+    let countFailure: ((answer: Partial<Turn>) => void) | undefined;
     try {
       do {
         if (turn.action === "Fetch") start = next;
@@ -204,23 +203,28 @@ export class Turns<R extends { url: string; method: string }> {
         const attempt = await this.#attempt(control ?? request, turn, sender, behind?.block);
         const { reply, report, block } = attempt;
         const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
-        if (attempt.isGood) crawlLog.succeed(host, started, address, sent.limit, !control && !isRobotsTxt(request));
-        else if (!control) {
+        const countSuccess = (isPage: boolean) => crawlLog.succeed(host, started, address, sent.limit, isPage);
+        const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
+        const isForProgram = challenge && this.forwarder.hasSession;
+        if (control && attempt.isGood && reply?.status === 200) countSuccess(false);
+        if (!control && !attempt.isGood) {
           countFailure = (answer) => {
             if (answer.action === "Control") return;
-            const isLost = answer.action === "Stop" && !behind && !isRobotsTxt(request);
+            countFailure = undefined;
+            const isLost = answer.action === "Stop" && !(behind || isForProgram || isRobotsTxt(request));
             const failure = { ...describe(attempt, answer, browser), proxy: proxyOf(sent), isLost };
             // The refusal of a retry may be due to its page, so it marks no exit.
             crawlLog.fail(host, started, isRetry || isRobotsTxt(request) ? undefined : address, failure);
+            if (block && !isForProgram && crawlLog.keepsRefusing(host)) warnOfBlock(host, block, "everyExit", browser);
           };
         }
-        // While the proxies are failing, the exits that are not blocked cannot show it.
-        if (attempt.isGood || !reply) this.#streaks.end(host);
         if (!control && attempt.isGood && reply) {
           if (request.method === "GET" && reply.status === 200 && reply.body !== undefined && !turn.fallback)
             this.#remember(host, request);
           if (!turn.fallback) this.#compare(request, turn, reply, browser);
           const hop = await sender.follow?.(chain, reply);
+          // If a redirect stays on its host, only its end shows whether that host serves this exit.
+          if (!hop || hostOf(hop.url) !== host) countSuccess(!hop && !isRobotsTxt(request));
           if (!hop) {
             await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
             return marked(reply, chain);
@@ -237,11 +241,9 @@ export class Turns<R extends { url: string; method: string }> {
         await reply?.discard?.();
         if (!refused || !control) refused = { ...attempt, chain };
         if (block && !control) blockPages++;
-        const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
-        const isForProgram = challenge && this.forwarder.hasSession;
-        if (block && !isForProgram) this.#streaks.add(host, block, browser);
         if (isForProgram && !control && !this.forwarder.knowsNewFields) {
           // An older forwarder would retry the challenge and might move the session, so it gets the turn back unused.
+          countFailure?.({});
           await finish();
           break;
         }
@@ -257,7 +259,9 @@ export class Turns<R extends { url: string; method: string }> {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
           if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);
           else if (!mayBeOutage) restarts++;
-          if (!retry || restarts > MAX_RESTARTS) return { ...turn, action: "Stop" as const };
+          const givesUp = !retry || restarts > MAX_RESTARTS;
+          countFailure?.({ action: givesUp ? "Stop" : "Fetch" });
+          if (givesUp) return { ...turn, action: "Stop" as const };
           return this.#take(asking, error.reason === "UnknownTurn" ? undefined : error);
         });
       } while (turn.action !== "Stop");

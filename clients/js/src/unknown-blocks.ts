@@ -3,6 +3,7 @@
 import { createHash } from "node:crypto";
 import { MAX_BODY_BYTES } from "./block-table.js";
 import { type Head, smallBody } from "./blocks.js";
+import { warn } from "./crawl-log.js";
 import { Recent } from "./recent.js";
 
 /** So often in a row an exit must get the same answer, while other exits get as many pages. */
@@ -130,7 +131,7 @@ export class UnknownBlocks {
     this.#told.add(topic);
     const [what, rule] = describe(look, marker);
     const start = `${proxy} keeps getting ${what} from ${new URL(url).hostname}, but other exits do not.`;
-    process.emitWarning(`${start} If that is a ban, set this option:\nrule: ${rule} && "Banned"`, "LeaseWarning");
+    warn(`${start} If that is a ban, set this option:\nrule: ${rule} && "Banned"`);
   }
 
   #continueRun(exit: string, url: string, { key, status, target }: Look): Run {

@@ -211,6 +211,15 @@ def test_a_plain_lease_gives_aiohttp_the_login_apart(shop):
     assert not shows_password(failure.value)
 
 
+def test_each_move_of_a_plain_lease_with_a_session_causes_a_warning(shop, caplog):
+    with lease("six", target=shop.host, session=f"account-{shop.host}") as proxy:
+        for _ in range(2):
+            first = proxy.exit
+            proxy.banned()
+            wait_for("another exit", lambda first=first: proxy.exit != first)
+    assert caplog.text.count("SessionMoved") == 2
+
+
 def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait(shop):
     # The server calls a host closed after five seconds of refusals, and may hear of the first one late.
     with LeaseSession("one", wait=10) as session:

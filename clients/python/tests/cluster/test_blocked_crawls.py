@@ -19,6 +19,7 @@ from test_adapters import each_library
 from test_fallback import CHEAP, paid_paths, two_pools
 
 from crawl_leases import PageRefused
+from crawl_leases._crawling import crawl_log
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient
 from crawl_leases.curl_cffi import AsyncLeaseSession
@@ -219,8 +220,11 @@ def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, sho
         assert [fetch(url)[0] for url in pages(shop.https, 4)] == [name] * 4
         assert is_good(fetch(f"{shop.https}/answer", "POST")) and is_good(fetch(shop.https))
     assert (len(shop.visits), len(shop.addresses())) == (6, 1)
-    [warning] = warnings(caplog)
+    [warning] = [line for line in warnings(caplog) if " pages/s" not in line]
     assert name in warning and "keeps" in warning
+    caplog.set_level(logging.INFO)
+    crawl_log.end_all()
+    assert "2 pages in" in caplog.text and "pages failed" not in caplog.text
 
 
 @pytest.mark.parametrize("response", [block_page("amazon"), (403, {}, "")], ids=["amazon", "403"])

@@ -38,7 +38,8 @@ LOADERS = {
 WARNINGS = """
     const warnings = [];
     process.on("warning", ({ name, message }) => name === "LeaseWarning" && warnings.push(message));
-    const warned = () => new Promise(setImmediate).then(() => warnings);"""
+    // A slow crawl also gets the line of each minute, which begins with its speed.
+    const warned = () => new Promise(setImmediate).then(() => warnings.filter((it) => !it.includes(" pages/s")));"""
 each_library = pytest.mark.parametrize("loader", [WARNINGS + it for it in LOADERS.values()], ids=LOADERS)
 
 
@@ -94,7 +95,7 @@ def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop,
 
 
 @each_library
-def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader):
+def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader, capfd):
     shop.policy = lambda visit: block_page("cloudflare-challenge") if "page" in visit.path else None
     text = """
         assert.deepEqual(await load(urls, { session: "a" }), urls.map(() => "cloudflare-challenge"));
@@ -103,6 +104,19 @@ def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader):
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 8), site=shop.https)
     assert (len(shop.visits), len(shop.addresses()), cooldowns(shop)) == (9, 1, set())
+    assert "pages failed" not in capfd.readouterr().err
+
+
+def test_a_function_for_the_log_gets_the_warnings_too(shop):
+    shop.page = block_page("kasada")
+    text = """
+        const lines = [];
+        (await import("crawl-leases")).setLog((line) => lines.push(line));
+        await load([site], { session: "a" });
+        assert.deepEqual(await warned(), []);
+        assert.match(lines[0], /your program gets this page/);"""
+    with connect("six") as forwarder:
+        run(forwarder, WARNINGS + LOADERS["fetch"] + text, site=shop.https)
 
 
 def test_the_rule_and_the_settings_of_the_user_win(shop):
@@ -161,7 +175,7 @@ def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer):
     text = """
         await load(urls, { concurrency: 4 });
         assert.equal((await warned()).length, 1);
-        const rule = eval(warnings[0].split("\\nrule: ")[1]);
+        const rule = eval((await warned())[0].split("\\nrule: ")[1]);
         for (const text of await load(urls, { rule })) assert.match(text, /^Hello/);"""
     with connect("six", "--keep-exits") as forwarder:
         run(forwarder, WARNINGS + LOADERS["fetch"] + text, urls=pages(shop.https, 80))

@@ -69,6 +69,36 @@ def test_the_log_has_the_same_lines_as_in_python():
     run("", text, cases=json.loads((REPOSITORY / "testing/log-cases.json").read_text())["cases"])
 
 
+def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
+    text = """
+        const { LeaseError } = await import("crawl-leases");
+        const { Turns } = await import("../node_modules/crawl-leases/dist/turns.js");
+        const turns = new Turns({ forwarder: "http://127.0.0.1:1" });
+        turns.forwarder.turn = async ({ id }) => {
+            if (id) throw new LeaseError("NoForwarder", "the forwarder has gone");
+            return { action: "Fetch", id: "1", exit: "a" };
+        };
+        const send = async ({ url }) => ({ url, status: 500, headers: {} });
+        await turns.load({ url: "https://shop.example/", method: "POST" }, { send });"""
+    run("", text)
+    assert "1 page failed, 100% refused (500)" in capfd.readouterr().err
+
+
+def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
+    shop.ban_first()
+    with connect("six", "--no-pace") as forwarder:
+        run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, urls=pages(shop.https, 10))
+    assert " banned (403)" in capfd.readouterr().err
+
+
+def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capfd):
+    shop.policy = lambda visit: (302, {"Location": "/new"}, "") if "page" in visit.path else None
+    with connect("six") as forwarder:
+        for wrapper in ([], ["env", "NODE_NO_WARNINGS=1"], ["env", "NODE_OPTIONS=--no-warnings"]):
+            run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, wrapper=wrapper, urls=pages(shop.https, 10))
+            assert (f"Summary of {shop.host}: 10 pages" in capfd.readouterr().err) == (not wrapper)
+
+
 @pytest.mark.parametrize(
     ("pool", "scheme", "status"), [("six", "https", 502), ("six", "http", 402), ("rotating", "https", 429)]
 )

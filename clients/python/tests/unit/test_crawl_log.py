@@ -50,6 +50,24 @@ def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog
     assert len(crawl.lost) == 200 and len(warnings(caplog)) <= 2 and "whether it is up" in caplog.text
 
 
+def test_without_pacing_a_site_that_answers_only_500_is_not_healthy(simulate, caplog):  # noqa: F811
+    simulate(lambda *_: 500, pace=False).run(pages(20)).log.end()
+    assert 'No proxy gets a page ("status 500")' in caplog.text
+
+
+def test_a_redirect_is_no_page(simulate, caplog):  # noqa: F811
+    caplog.set_level(logging.INFO)
+    redirect = Outcome(Result.OK, 302, redirect="shop.example.com/page/0")
+    simulate(lambda _, __, path: "old" in path and redirect).run(pages(5, "old") + pages(5)).log.end()
+    assert "example.com: 5 pages in" in caplog.text
+
+
+def test_a_redirect_to_a_refusal_does_not_show_that_the_site_works(simulate, caplog):  # noqa: F811
+    redirect = Outcome(Result.OK, 302, redirect="shop.example.com/sorry")
+    simulate(lambda _, __, path: 403 if path == "/sorry" else redirect).run(["/sorry", *pages(5)], 1).log.end()
+    assert "100% refused (403). The site refuses every request" in caplog.messages[-1]
+
+
 @pytest.mark.parametrize(
     ("setup", "adapters", "count", "lines"),
     [
@@ -59,6 +77,8 @@ def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog
         ("CrawlLog.open_shared()", 2, 10, ["Summary of shop: 20 pages"]),
         ("logging.basicConfig(level='INFO')", 1, 1, ["INFO:crawl_leases:Summary of shop: 1 page"]),
         ("logging.getLogger('crawl_leases').setLevel('WARNING')", 1, 10, []),
+        ("logging.disable(logging.INFO)", 1, 10, []),
+        ("logging.getLogger('crawl_leases').addFilter(lambda _: False)", 1, 10, []),
     ],
 )
 def test_a_program_gets_one_summary_unless_it_is_small_or_wants_none(setup, adapters, count, lines):

@@ -37,8 +37,8 @@ REFUSED_PAGES = 10_000
 SAFE_METHODS = ("GET", "HEAD")
 #: These may be sent again although the site may have processed them (RFC 9110, section 9.2.2).
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
-#: A site that refuses every exit causes a warning after so many seconds, and a repeated warning waits so many.
-WARN_AFTER, WARN_AGAIN_AFTER = 3.0, 60.0
+#: A warning is repeated only after so many seconds.
+WARN_AGAIN_AFTER = 60.0
 
 
 @lru_cache(HOSTS)

@@ -66,7 +66,7 @@ class CrawlLog:
                 self.end()
 
     def succeed(self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool) -> None:
-        """`exit` is None at a gateway. Neither robots.txt nor a control request is a page."""
+        """`exit` is None at a gateway. Redirects, robots.txt and control requests are no pages."""
         with self._lock:
             site, minute = self._site(host, started)
             site.succeed(exit, monotonic())
@@ -80,7 +80,7 @@ class CrawlLog:
             site.fail(exit, failure, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
                 counts.fail(failure)
-            if site.lasting_failure(monotonic()):
+            if site.lasting_failure():
                 self._announce(site, minute)
             elif failure.kind is Kind.PROXY_ERROR and not self._has_named_proxy:
                 self._has_named_proxy = True
@@ -90,14 +90,13 @@ class CrawlLog:
         """Requests get no proxy for this reason. Without one, they have not ended for a long time."""
         with self._lock:
             site, minute = self._site(host, monotonic())
-            site.ended = monotonic()
+            site.wait(reason, monotonic())
             if reason:
-                site.waits_for = reason
                 self._announce(site, minute)
 
     def is_failing(self, host: str) -> bool:
         with self._lock:
-            return host in self._sites and self._sites[host].lasting_failure(monotonic()) is not None
+            return host in self._sites and self._sites[host].lasting_failure() is not None
 
     def end_minute(self) -> None:
         with self._lock:
@@ -169,11 +168,13 @@ class CrawlLog:
 
     def _write(self, line: str, *, is_problem: bool) -> None:
         """Python shows only warnings to a program that has not set up logging. A real crawl gets all lines there."""
-        is_set_up = log.hasHandlers() or log.level or not log.isEnabledFor(logging.WARNING)
+        is_set_up = log.hasHandlers() or log.level or log.manager.disable or not log.isEnabledFor(logging.WARNING)
         if is_problem or is_set_up or self._total.requests < FEW_REQUESTS:
             log.log(logging.WARNING if is_problem else logging.INFO, "%s", line)
         elif logging.lastResort:
-            logging.lastResort.handle(log.makeRecord(log.name, logging.INFO, __file__, 0, "%s", (line,), None))
+            record = log.makeRecord(log.name, logging.INFO, __file__, 0, "%s", (line,), None)
+            if log.filter(record):
+                logging.lastResort.handle(record)
 
 
 def _problem(site: SiteLog, state: State) -> tuple[State, str]:

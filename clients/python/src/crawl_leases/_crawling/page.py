@@ -24,7 +24,7 @@ from .fallback import Fallback
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict, is_ban_by_redirect
 from .paced import PacedRule, kind_of
 from .page_state import PageState
-from .rule.attempt import DEFAULT_RETRIES
+from .rule.attempt import DEFAULT_RETRIES, Kind
 from .rule.retry import Owner
 from .site_log import Failure
 from .site_record import Blackout
@@ -273,7 +273,9 @@ class Page(PageState[R]):
                 counted, is_cleared = "OK", self._succeed(use, evidence)
             else:
                 counted, tries_again = self._fail(use, evidence, control)
-            self._count(use, evidence.outcome, is_page=True, is_retry=is_retry, is_last=not tries_again)
+            # Only the end of such a redirect shows whether the site serves this exit.
+            if not (evidence.redirects_to_refusal and evidence.outcome.result == Result.OK):
+                self._count(use, evidence.outcome, is_page=True, is_retry=is_retry, is_last=not tries_again)
             if control is not None:
                 self._count(use, control, is_page=False)
             _update_history(use, evidence, control)
@@ -313,16 +315,19 @@ class Page(PageState[R]):
         if self.crawl.leases.is_closed:
             return None  # A request that ends after the summary must not begin another one.
         exit, is_page = use.exit.name if use.exit.is_fixed else None, is_page and not self.is_robots_txt
-        if outcome.result == Result.OK:
-            limit = use.pacer.turns.limit(use.host) if use.pacer else None
+        # Without pacing, a site's error page counts as OK, and the program may retry it.
+        is_ok = outcome.result == Result.OK
+        if is_ok and (use.pacer or outcome.is_served):
+            limit, is_page = use.pacer.turns.limit(use.host) if use.pacer else None, is_page and not outcome.redirect
             return self.crawl.log.succeed(self.hostname, use.started, exit, limit, is_page=is_page)
         name, block = outcome.block or str(outcome.status), ""
         if outcome.block:
             advice = advice_for(name, in_browser=self.in_browser)
             block = f"{BLOCKS[name].title} ({name}): {advice[0].lower()}{advice[1:]}"
-        # The redirect to a block page has counted as the failure of its page.
-        is_lost = is_page and is_last and not outcome.is_block_url
-        failure = Failure(kind_of(use, outcome), use.exit.label, outcome.answer, name, block, is_lost)
+        # The redirect to a block page has counted as the failure of its page, and the program may answer a challenge.
+        is_lost = is_page and is_last and not (is_ok or outcome.is_block_url or self.returns_challenge)
+        kind = Kind.SERVER_ERROR if is_ok else kind_of(use, outcome)
+        failure = Failure(kind, use.exit.label, outcome.answer, name, block, is_lost)
         return self.crawl.log.fail(
             self.hostname, use.started, None if is_retry or self.is_robots_txt else exit, failure
         )

@@ -14,6 +14,8 @@ from .rule.host import IN_A_ROW, MAX_EXITS
 
 #: A site fails when no request has worked for so many seconds. If that may be due to the rate, it gets MAX_PAUSE.
 FAILING_SECONDS = 10.0
+#: The log keeps the reason for a wait until requests have been ending for so many seconds without another wait.
+WAIT_SECONDS = 10.0
 #: Fewer requests than this say little.
 FEW_REQUESTS = 10
 #: These shares change the verdict: of pages that fail, of requests that fail, and of pages that wait for a limit.
@@ -131,6 +133,7 @@ class Streak(NamedTuple):
     """Failures in a row that have all come equally far."""
 
     since: float
+    until: float
     length: int
     last: Failure
 
@@ -142,8 +145,9 @@ class SiteLog:
         #: It is None if the site has not been busy in this minute.
         self.minute: Counts | None = None
         self.ended = started
-        #: Why its requests get no proxy.
+        #: Why its requests get no proxy, and when that was last so.
         self.waits_for: str | None = None
+        self._waited_at = started
         #: The problems that the log has named in this minute.
         self.announced: set[tuple[State, str]] = set()
         self._streaks: dict[int, Streak] = {}
@@ -151,20 +155,30 @@ class SiteLog:
         self._exits: dict[str, int] = {}
         self._banned_with = ""
 
+    def wait(self, reason: str | None, now: float) -> None:
+        self.ended = now
+        if reason:
+            self.waits_for, self._waited_at = reason, now
+
+    def _end_request(self, now: float) -> None:
+        self.ended = now
+        if now > self._waited_at + WAIT_SECONDS:
+            self.waits_for = None
+
     def succeed(self, exit: str | None, now: float) -> None:
-        self.ended, self.waits_for = now, None
+        self._end_request(now)
         self._streaks.clear()
         self._mark(exit, 0)
 
     def fail(self, exit: str | None, failure: Failure, now: float) -> None:
         """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
-        self.ended, self.waits_for = now, None
+        self._end_request(now)
         depth = DEPTH.get(failure.kind, RESPONSE)
         if any(key < depth and it.length >= IN_A_ROW for key, it in self._streaks.items()):
             self._streaks.pop(depth, None)
-        since, length, _ = self._streaks.get(depth, (now, 0, None))
+        since, _, length, _ = self._streaks.get(depth, (now, now, 0, None))
         self._streaks = {key: it for key, it in self._streaks.items() if key > depth}
-        self._streaks[depth] = Streak(since, length + 1, failure)
+        self._streaks[depth] = Streak(since, now, length + 1, failure)
         if exit and failure.kind is Kind.FORBIDDEN:
             self._banned_with = failure.name
             self._mark(exit, min(BANNED, self._exits.get(exit, BANNED) + 1))
@@ -175,12 +189,14 @@ class SiteLog:
             if len(self._exits) > MAX_EXITS:
                 del self._exits[next(iter(self._exits))]
 
-    def lasting_failure(self, now: float, *, is_over: bool = False) -> Failure | None:
+    def lasting_failure(self, *, is_over: bool = False) -> Failure | None:
         """Returns the last failure if the site gets no page any more. `is_over` says that the crawl has ended."""
-        for _, (since, length, last) in sorted(self._streaks.items()):
+        for _, (since, until, length, last) in sorted(self._streaks.items()):
+            # Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
+            seconds = (self.ended if last.kind is Kind.PROXY_ERROR else until) - since
             is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block)
             is_limit = is_limit or (last.kind is Kind.FORBIDDEN and self.total.limit is not None)
-            if length >= IN_A_ROW and now >= since + (MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS):
+            if length >= IN_A_ROW and seconds >= (MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS):
                 return last
         has_lost = self.total.lost and self.total.requests >= IN_A_ROW
         if self._streaks and not self.total.pages and (is_over or has_lost):
@@ -190,7 +206,7 @@ class SiteLog:
     def describe(self, counts: Counts, now: float, setting: str = "") -> tuple[State, str]:
         """Returns the state and the line. `setting` names a setting of the crawler that holds it back."""
         is_summary = counts is self.total
-        failure = self.lasting_failure(now, is_over=is_summary)
+        failure = self.lasting_failure(is_over=is_summary)
         banned = list(self._exits.values()).count(BANNED)
         state = _state_of(failure) if failure else self._state(counts, banned, has_setting=bool(setting))
         figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
@@ -203,7 +219,8 @@ class SiteLog:
         verdict = state.value.format(limit=limit, **cause._asdict() if cause else {})
         if state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
-        wait = f"Requests are waiting for a proxy: {self.waits_for}" if self.waits_for else ""
+        verb = "have waited" if self.ended > self._waited_at else "are waiting"
+        wait = f"Requests {verb} for a proxy: {self.waits_for}" if self.waits_for else ""
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
         return state, " ".join(filter(None, [start, verdict, wait]))
 

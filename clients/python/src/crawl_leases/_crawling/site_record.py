@@ -162,9 +162,6 @@ class SiteRecord:
         is_wave = self.successes - self._successes_at_witness <= BAN_WAVE and self.refusals_needed == MIN_REFUSALS
         return Blackout.OF_BANS if is_wave else Blackout.LASTING
 
-    def blackout_seconds(self, now: float) -> float:
-        return 0 if self._blackout_since is None else now - self._blackout_since
-
     @property
     def wants_fresh_exit(self) -> bool:
         """Whether the site may have banned only the exits that this crawler has used."""

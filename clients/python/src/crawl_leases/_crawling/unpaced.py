@@ -10,7 +10,7 @@ from typing import Generic
 
 from .._leases.holding import MAX_ERRORS
 from .._leases.lease_set import Use
-from .crawl import WARN_AFTER, FailedAttempt, R
+from .crawl import FailedAttempt, R
 from .outcome import REFUSALS, Evidence, Outcome, Result, Verdict
 from .page_state import PageState
 from .site_record import MIN_REFUSALS, Blackout
@@ -168,12 +168,6 @@ class UnpacedRule(Generic[R]):
             site.left = None
             if retry_after := failure.evidence.outcome.retry_after:
                 record.slow_down(min(retry_after, MAX_PAGE_PAUSE))
-            if record.blackout_seconds(now) > WARN_AFTER:
-                site.warn(
-                    "%s refuses every exit with status %s, also for pages that worked before. The cause is probably "
-                    "not the address, but an outage, a cookie or a login. The crawl slows down until a page works",
-                    *(self._page.wanted.target, failure.evidence.outcome.status),
-                )
         return blackout
 
     def _presume_ban(self, failure: FailedAttempt, blackout: Blackout) -> str | None:

@@ -516,14 +516,14 @@ class Holding:
         return bound
 
     def _tell_of_move(self, message: str) -> None:
-        """While a session searches for an exit that works, only its first move is worth a warning."""
+        """While the retries of a page search for an exit that works, only the first move is worth a warning."""
         cause = f". Its last request had failed: {self.last_failure}" if self.last_failure else ""
         text = f"SessionMoved: {message} ({self._wanted.target or 'no site'}){cause}"
         if self.warns_of_move:
             _warn_once(text, monotonic() // REPEAT_WARNING_SECONDS)
         else:
             log.debug("%s", text)
-        self.warns_of_move = False
+        self.warns_of_move = not self.last_failure
 
     # --- Bound ---------------------------------------------------------------------------------
 
