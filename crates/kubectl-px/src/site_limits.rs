@@ -95,21 +95,14 @@ impl SiteLimits {
                 .notes
                 .extend((!is_expected).then(|| format!("Today's usage cannot be read: {error}")));
         }
+        let closed = evidence.own.map_or(&[][..], |it| &it.closed_pools);
         let summary = judge(evidence, &host, review);
-        let own = sites
-            .iter()
-            .filter(|it| it.metadata.namespace.as_ref() == Some(&session.namespace));
-        let closed: Vec<_> = own
-            .filter_map(|it| it.status.as_ref())
-            .flat_map(|it| &it.closed_pools)
-            .collect();
         if summary.limited_by == Some(RateLimit::Ceiling) || !closed.is_empty() {
             let bound = ListParams::default().fields("status.phase=Bound");
             match session.list::<ProxyLease>(&bound).await {
                 Ok(leases) => {
-                    limits
-                        .notes
-                        .extend(describe_leases(leases.readable, domain, &closed, now))
+                    let notes = describe_leases(leases.readable, domain, closed, now);
+                    limits.notes.extend(notes);
                 },
                 Err(error) => limits
                     .notes
@@ -204,6 +197,7 @@ pub(crate) fn judge<'a>(
     review: &LeaseReviewStatus,
 ) -> SiteSummary {
     evidence.host = Some(host);
+    evidence.blocked_proxies = review.blocks.values().sum();
     let it = &mut evidence.activity;
     it.proxy_failure.clone_from(&review.proxy_failure);
     it.host_failure.clone_from(&review.host_failure);
@@ -221,6 +215,10 @@ pub(crate) fn judge<'a>(
         .iter()
         .any(|it| it.reason == Reason::AtTargetCapacity.name());
     let is_passing = has_target_leases || review.proxies.iter().any(|it| it.just_replaced);
+    if review.free > 0 {
+        // The leases that wait want another pool, or other proxies.
+        it.wait_reason = None;
+    }
     if review.free == 0 && it.leases == 0 && !is_passing {
         it.wait_reason = Some(main_reason.map_or("", |(reason, _)| reason).to_owned());
     } else if has_target_leases && it.leases == 0 && it.proxies == 0 {
@@ -266,7 +264,7 @@ fn unknown(namespace: &str, name: &str, error: &Error) -> String {
 fn describe_leases(
     mut leases: Vec<ProxyLease>,
     domain: &str,
-    closed: &[&ClosedPool],
+    closed: &[ClosedPool],
     now: Timestamp,
 ) -> Vec<String> {
     leases.retain(|it| it.status.as_ref().and_then(|it| it.target.as_deref()) == Some(domain));
@@ -314,8 +312,8 @@ mod tests {
             .unwrap()
         });
         let closed = json!({"namespace": "n", "name": "eu", "cause": "Banned", "nextTrialTime": "2030-01-01T00:10:00Z"});
-        let closed = from_value(closed).unwrap();
-        let notes = describe_leases(leases.to_vec(), "a.com", &[&closed], Timestamp::UNIX_EPOCH);
+        let closed = [from_value(closed).unwrap()];
+        let notes = describe_leases(leases.to_vec(), "a.com", &closed, Timestamp::UNIX_EPOCH);
         assert!(
             notes[0].starts_with("3 sessions are still in the closed pool eu"),
             "{notes:?}"
@@ -324,8 +322,6 @@ mod tests {
             notes[1].contains("lease dead has the largest share of the ceiling, 2 requests"),
             "{notes:?}"
         );
-        assert!(
-            describe_leases(leases[..1].to_vec(), "a.com", &[&closed], Timestamp::MAX).is_empty()
-        );
+        assert!(describe_leases(leases[..1].to_vec(), "a.com", &closed, Timestamp::MAX).is_empty());
     }
 }

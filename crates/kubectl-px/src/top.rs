@@ -185,7 +185,9 @@ impl Top {
                 Ok(crawls) => print(&crawls::render_running(crawls))?,
                 // Older roles may allow only the table of proxies.
                 Err(error) if error.is_forbidden() => {},
-                Err(error) => return Err(error),
+                Err(error) => {
+                    print_warning(&format!("the state of the crawls is unknown: {error}"))
+                },
             }
         }
         let metrics = self.read(&session, pool).await.map_err(|error| {

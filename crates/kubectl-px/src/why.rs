@@ -216,24 +216,14 @@ fn render_summary(it: &SiteSummary) -> String {
 fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
     let excluded: i32 = status.reasons.iter().map(|reason| reason.proxies).sum();
     let (free, total) = (status.free, status.free + excluded);
-    let mut reasons = status.reasons.iter();
-    let mut text = match reasons.find(|it| it.reason == Reason::AtTargetCapacity.name()) {
-        Some(used) => format!(
-            "Crawls of this site hold {} of {total} proxies, which leaves {free} free",
-            used.proxies
-        ),
-        None if limits.summary.as_ref().is_some_and(|it| it.leases > 0) => {
-            format!("Besides those that the crawl has, a lease can get {free} of {total} proxies")
-        },
-        None => format!("A lease can get {free} of {total} proxies"),
-    };
+    let mut text = format!("A lease can get {free} of {total} proxies");
     // Each namespace has its own share and cooldowns, so the answer says which one has asked.
     if asked
         .pool
         .as_ref()
         .is_some_and(|pool| pool.namespace != asked.namespace)
     {
-        text.extend([format!(" when namespace {} asks", asked.namespace)]);
+        text.extend([format!(" when namespace {} asks for it", asked.namespace)]);
     }
     text.push_str(".\n");
     if let Some(fallback) = status.fallback_pool.as_deref().map(single_line) {
@@ -360,7 +350,7 @@ mod tests {
              Proxies:  20 of 20 working in pool eu, 0 banned\n\
              Cost:     0.50 today\n\
              \n\
-             Crawls of this site hold 20 of 20 proxies, which leaves 0 free.\n\
+             A lease can get 0 of 20 proxies.\n\
              20 AtTargetCapacity: taken\n  \
              This is normal while a crawl runs, and further crawls share these proxies with it.\n"
         );
@@ -438,6 +428,16 @@ mod tests {
             );
             assert_eq!(text.contains("only a browser"), !has_worked, "{text}");
         }
+    }
+
+    #[test]
+    fn a_pool_with_free_proxies_does_not_get_the_verdict_of_another() {
+        let waiting = json!({"leases": 0, "waitReason": "Unhealthy"});
+        let text = answer(&json!({"free": 2}), &waiting, &Value::Null);
+        assert!(
+            !text.contains("ProxiesFail") && text.contains("\nA lease can get 2 of 2 proxies.\n"),
+            "{text}"
+        );
     }
 
     #[test]

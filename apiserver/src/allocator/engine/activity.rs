@@ -13,7 +13,7 @@ use crate::allocator::index::denied_leases::DeniedLease;
 use crate::allocator::limits::bad_exits::{BadResult, SiteExits};
 use crate::allocator::limits::ban_history::BanKind;
 use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, Parties};
-use crate::allocator::limits::host_records::LastFailure;
+use crate::allocator::limits::host_records::{LAST_COUNTS_SECONDS, LastFailure};
 use crate::allocator::limits::recent_requests::{Batch, Requests, SiteRequests};
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::denial::NO_CANDIDATES;
@@ -103,9 +103,9 @@ impl State {
         let now = self.now.as_secs_f64();
         self.recent_requests.forget_old(now);
         let mut sites = BTreeMap::<_, Found>::new();
+        let is_wanted = |of: &str| namespace.is_empty() || of == namespace;
         let key = |of: &Arc<str>, site: Option<&Arc<str>>| {
-            let is_wanted = namespace.is_empty() || **of == *namespace;
-            let site = site.filter(|site| is_wanted && &***site != ALL_TARGETS)?;
+            let site = site.filter(|site| is_wanted(of) && &***site != ALL_TARGETS)?;
             Some((Arc::clone(of), Arc::clone(site)))
         };
         for (of, site, record) in self.recent_requests.iter() {
@@ -134,11 +134,17 @@ impl State {
                 sites.entry(key).or_default().wanted = Some(Arc::clone(request));
             }
         }
-        for of in self.host_records.namespaces() {
+        for of in self.host_records.namespaces().filter(|of| is_wanted(of)) {
             for (index, owner) in [(0, FailureOwner::Proxy), (1, FailureOwner::Host)] {
                 for last in self.host_records.failures(of, owner, now) {
-                    let site = target::domain_of(&last.failure.host).into();
-                    if let Some(found) = sites.get_mut(&(Arc::clone(of), site))
+                    let site = target::domain_of(&last.failure.host);
+                    // A page of another host does not end the failure, but shows that the crawl has gone on.
+                    let last_page = self
+                        .recent_requests
+                        .get(of, site)
+                        .and_then(|it| it.last_page);
+                    if last_page.is_none_or(|at| at < last.at + LAST_COUNTS_SECONDS)
+                        && let Some(found) = sites.get_mut(&(Arc::clone(of), site.into()))
                         && (found.failures[index].as_ref()).is_none_or(|it| it.at < last.at)
                     {
                         found.failures[index] = Some(last.clone());
@@ -263,7 +269,7 @@ pub(crate) fn list(
             let age = |at: f64| std::time::Duration::try_from_secs_f64(now - at).ok();
             let age = record.last_page.and_then(age);
             shown.seconds_since_page = age.and_then(|it| it.as_secs().try_into().ok());
-            shown.refused_with = record.answers();
+            shown.refused_with = record.answers(now);
         }
         all.push((namespace, shown, found.failures));
     }

@@ -142,11 +142,6 @@ impl State {
             self.forget_old_results(&namespace);
         }
         let mut states: HashMap<_, _> = self.sites.states(self.now).into_iter().collect();
-        for (site, state) in states.iter_mut().filter(|it| it.1.unpaced_leases > 0) {
-            // The last report of a pace often covers no new tunnel, although the crawl goes on.
-            let tunnels = (self.recent_requests).tunnels_per_second(site, self.now.as_secs_f64());
-            state.present_rate = state.present_rate.max(tunnels);
-        }
         for (site, closures) in self.closed_pools.closures(self.times()) {
             let state = states
                 .entry(site)

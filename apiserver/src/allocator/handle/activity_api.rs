@@ -1,5 +1,8 @@
 //! Functions for what the crawlers are doing now.
 
+use crawl_api::lease::denial::IN_COOLDOWN;
+use crawl_api::lease_review::ReviewedProxy;
+
 use super::Allocator;
 use crate::allocator::engine::activity::{self, Activity};
 use crate::allocator::limits::recent_requests::{Batch, Requests};
@@ -23,16 +26,16 @@ impl Allocator {
         pool: Candidates,
         requests: Requests,
     ) {
-        self.0.update(|state| {
-            let (record, now) = state.recent_requests(lease, site, pool);
-            if requests != Requests::default() {
+        if requests != Requests::default() {
+            self.0.update(|state| {
+                let (record, now) = state.recent_requests(lease, site, pool);
                 record.add(Batch {
                     requests,
                     start: now,
                     end: now,
                 });
-            }
-        });
+            });
+        }
     }
 
     /// `answer` is the status code of a refusal, or the name of a block page.
@@ -49,8 +52,18 @@ impl Allocator {
         });
     }
 
-    pub(crate) fn is_just_replaced(&self, uid: &str, namespace: &str, site: Option<&str>) -> bool {
-        self.0.read().is_just_replaced(uid, namespace, site)
+    /// Marks the proxies that are in cooldown only because a lease has just asked for another exit.
+    pub(crate) fn mark_just_replaced(
+        &self,
+        proxies: &mut [ReviewedProxy],
+        namespace: &str,
+        site: Option<&str>,
+    ) {
+        let state = self.0.read();
+        for it in proxies {
+            it.just_replaced = it.reason.as_deref() == Some(IN_COOLDOWN)
+                && state.is_just_replaced(&it.proxy.uid, namespace, site);
+        }
     }
 
     /// The sites of a namespace, or of all if it is empty.

@@ -12,7 +12,7 @@ use super::sites::SiteKey;
 /// A success or a failure is remembered for so many seconds.
 pub(crate) const MEMORY_SECONDS: f64 = 600.0;
 /// Counts that arrive within so many seconds of a failure may be the last ones of a crawl that has ended with it.
-const LAST_COUNTS_SECONDS: f64 = 30.0;
+pub(crate) const LAST_COUNTS_SECONDS: f64 = 30.0;
 /// If a namespace has so many records, the older half is forgotten.
 const MAX_RECORDS: usize = 5000;
 

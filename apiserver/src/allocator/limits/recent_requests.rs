@@ -10,7 +10,6 @@ use std::sync::Arc;
 use crawl_api::proxy_metrics::RequestTotals;
 
 use super::host_records::MEMORY_SECONDS;
-use super::sites::SiteKey;
 use crate::allocator::model::constraints::Candidates;
 
 /// A speed is the mean of so many seconds, which are counted in slices.
@@ -113,8 +112,9 @@ impl SiteRequests {
         }
     }
 
-    pub(crate) fn answers(&self) -> Vec<String> {
-        self.answers.keys().cloned().collect()
+    pub(crate) fn answers(&self, now: f64) -> Vec<String> {
+        let recent = self.answers.iter().filter(|(_, at)| now < **at + WINDOW);
+        recent.map(|(answer, _)| answer.clone()).collect()
     }
 
     /// The requests a second. `last_batches` are those of the leases that still have a proxy.
@@ -172,16 +172,6 @@ impl RecentRequests {
 
     pub(crate) fn get(&self, namespace: &str, site: &str) -> Option<&SiteRequests> {
         self.sites.get(namespace)?.get(site)
-    }
-
-    /// The tunnels that the leases of a namespace, and those of its proxies, have opened to a site.
-    pub(crate) fn tunnels_per_second(&self, site: &SiteKey, now: f64) -> f64 {
-        let records = self.sites.iter().filter_map(|(namespace, sites)| {
-            let record = sites.get(&site.domain)?;
-            (*namespace == site.namespace || record.pool.namespace() == &*site.namespace)
-                .then_some(record)
-        });
-        records.map(|it| it.per_second(&[], now).0[1]).sum()
     }
 
     /// Each record with its namespace and its site.

@@ -50,11 +50,7 @@ impl LeaseStrategy {
     ) {
         let spec = &report.spec;
         let in_traffic = report.event == Event::Response || spec.in_traffic == Some(true);
-        let mut request = totals_of_report(counted_result(spec), in_traffic);
-        if !report.names_rate && (report.is_unexplained() || spec.http_status == Some(403)) {
-            // The exit pauses as after a rate limit, but the site has not said that it is one.
-            request.rate_limited = 0;
-        }
+        let request = totals_of_report(counted_result(spec), in_traffic);
         let (recent, pool) = (Requests::new(request, 0), binding.candidates());
         self.allocator
             .count_request(&binding.lease, target, pool, recent);

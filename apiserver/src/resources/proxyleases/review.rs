@@ -87,10 +87,8 @@ impl LeaseStrategy {
     /// Adds what the crawlers of the asking namespace have reported about the host and the reviewed proxies.
     fn add_reports(&self, ctx: &RequestCtx, host: Option<&str>, status: &mut LeaseReviewStatus) {
         let site = host.map(target::domain_of);
-        for it in &mut status.proxies {
-            it.just_replaced = it.reason.as_deref() == Some(denial::IN_COOLDOWN)
-                && (self.allocator).is_just_replaced(&it.proxy.uid, &ctx.namespace, site);
-        }
+        self.allocator
+            .mark_just_replaced(&mut status.proxies, &ctx.namespace, site);
         let reviewed: HashSet<_> = status.proxies.iter().map(|it| &*it.proxy.uid).collect();
         let failures = self.allocator.proxy_failures(&ctx.namespace, host);
         let failures = failures

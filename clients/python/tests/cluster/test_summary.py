@@ -32,5 +32,5 @@ def test_a_healthy_crawl_gets_no_advice_and_its_bans_are_no_rate_limit(shop: Sit
         verdict = str(wait_for_state(shop, "MostlyBanned")["verdict"])
         assert "has banned 4 of 6 proxies (403)" in verdict
         wait_for("the sentence in top", lambda: verdict in px("top", f"--site={shop.host}"))
-    (row,) = json.loads(px("top", "--by=site", f"--site={shop.host}", "-o", "json"))
-    assert row["refusals"] > 0 and row["rateLimited"] == 0
+    table = px("top", "--by=site", f"--site={shop.host}")
+    assert "403" in table.split() and "RATE" not in table

@@ -83,6 +83,10 @@ pub(crate) struct Evidence<'a> {
     pub(crate) has_speed: bool,
     /// The `ProxySite` of the namespace, and that of the namespace of its pool.
     objects: Vec<&'a ProxySite>,
+    /// The status of the one in the namespace itself.
+    pub(crate) own: Option<&'a ProxySiteStatus>,
+    /// How many proxies have got a block page, if a review has told that.
+    pub(crate) blocked_proxies: i32,
     /// If the question is about one host, the other hosts of the site do not count.
     pub(crate) host: Option<&'a str>,
     cost: Option<Money>,
@@ -99,6 +103,8 @@ pub(crate) struct Sources<'a> {
     activity: BTreeMap<(&'a str, String), &'a SiteActivity>,
     objects: BTreeMap<(&'a str, String), &'a ProxySite>,
     costs: BTreeMap<(&'a str, String), Money>,
+    /// The objects of pool owners count the requests of their tenants again, so these get no summary of their own.
+    counted: BTreeSet<(&'a str, String)>,
     total_cost: Money,
     /// The namespaces whose activity is known.
     measured: BTreeSet<&'a str>,
@@ -120,6 +126,7 @@ impl<'a> Sources<'a> {
             activity: BTreeMap::new(),
             objects: objects.collect(),
             costs: BTreeMap::new(),
+            counted: BTreeSet::new(),
             total_cost: Money::default(),
             measured: BTreeSet::new(),
             now,
@@ -128,8 +135,12 @@ impl<'a> Sources<'a> {
             let activity = usage.status.as_ref().and_then(|it| it.activity.as_ref());
             if let Some((namespace, all)) = usage.metadata.namespace.as_deref().zip(activity) {
                 sources.measured.insert(namespace);
-                let all = all.iter().map(|it| ((namespace, it.site.clone()), it));
-                sources.activity.extend(all);
+                for it in all {
+                    sources.activity.insert((namespace, it.site.clone()), it);
+                    sources
+                        .counted
+                        .insert((&it.pool_namespace, it.site.clone()));
+                }
             }
         }
         for (_, row) in rows_since(leased, owned, day_of(now)) {
@@ -150,10 +161,9 @@ impl<'a> Sources<'a> {
         owner: Option<&'a str>,
     ) -> Evidence<'a> {
         let key = (namespace, site.to_owned());
-        let (measured, own) = (
-            self.activity.get(&key).copied(),
-            self.objects.get(&key).copied(),
-        );
+        let measured = self.activity.get(&key).copied();
+        let own = self.objects.get(&key).copied();
+        let own = own.filter(|_| measured.is_some() || !self.counted.contains(&key));
         let owner = owner.or_else(|| measured.map(|it| it.pool_namespace.as_str()));
         let of_owner = owner.filter(|owner| *owner != namespace);
         let of_owner =
@@ -177,6 +187,8 @@ impl<'a> Sources<'a> {
             activity,
             has_speed,
             objects: own.into_iter().chain(of_owner).collect(),
+            own: status,
+            blocked_proxies: 0,
             host: None,
             cost,
             now: self.now,
@@ -204,16 +216,15 @@ pub(crate) fn summarize(
     now: Timestamp,
 ) -> Summaries {
     let sources = Sources::new(leased, owned, sites, now);
-    let mut keys: BTreeSet<_> = sources.objects.keys().collect();
-    // The object of a pool's owner counts the same requests as the activity of its tenants.
-    for activity in sources.activity.values() {
-        keys.remove(&(activity.pool_namespace.as_str(), activity.site.clone()));
-    }
+    let objects = sources.objects.keys();
+    let mut keys: BTreeSet<_> = objects
+        .filter(|it| !sources.counted.contains(*it))
+        .collect();
     keys.extend(sources.activity.keys().chain(sources.costs.keys()));
     let sites = keys.into_iter();
     let sites = sites.map(|(namespace, site)| sources.evidence(namespace, site, None).summary());
     let mut sites: Vec<_> = sites.collect();
-    sites.sort_by_cached_key(|it| (it.state, it.site.clone()));
+    sites.sort_by_cached_key(|it| (it.level, it.state, it.site.clone()));
     let sum =
         |rate: fn(&SiteSummary) -> Option<f64>| sites.iter().filter_map(rate).reduce(|a, b| a + b);
     let rates = [
@@ -258,7 +269,7 @@ impl Evidence<'_> {
             pool: activity.pool.clone(),
             state,
             title: state.title(),
-            level: state.severity(),
+            level: self.severity(state),
             verdict: self.verdict(state),
             command: self.command(state),
             pages_per_second: speed(activity.pages_per_second),

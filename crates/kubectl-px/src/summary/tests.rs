@@ -52,7 +52,9 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
     let refusing =
         json!({"hosts": [{"name": "example.com", "refusesAllExitsSince": "1970-01-01T00:00:00Z"}]});
     let waits = |reason| json!({"leases": 0, "waitReason": reason});
-    let none = &Value::Null;
+    let ended_on = |answer| json!({"hostFailure": {"host": "example.com", "answer": answer}, "secondsSincePage": 300, "pagesPerSecond": 0});
+    let blocked = |banned: i32, leases: i32| json!({"refusedWith": ["aws-waf"], "pagesPerSecond": 0, "refusalsPerSecond": 0.1, "secondsSincePage": null, "bannedProxies": banned, "leases": leases});
+    let (none, ceiling) = (&Value::Null, json!({"limitedBy": "Ceiling"}));
     #[rustfmt::skip]
     let cases = [
         (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
@@ -64,6 +66,13 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (failure("hostFailure", Some("new"), 60), none, State::BlockPages, "a block page (new): this plugin does not know"),
         (failure("hostFailure", None, 60), none, State::HostDown, r#"from www.example.com ("no\u{1b}")"#),
         (failure("proxyFailure", None, 60), none, State::ProxiesFail, "check your balance"),
+        (ended_on("status 403"), none, State::RefusesAll, "status 403"),
+        (ended_on("the site answers 429"), none, State::RefusesAll, "answers 429"),
+        (ended_on("status 503"), none, State::HostDown, "status 503"),
+        (ended_on("the proxy answered 403"), none, State::HostDown, "answered 403"),
+        (blocked(1, 1), none, State::Starting, "no page yet"),
+        (blocked(3, 1), none, State::BlockPages, "only a browser"),
+        (blocked(1, 0), none, State::BlockPages, "only a browser"),
         // Other hosts or other proxies still serve pages.
         (failure("hostFailure", None, 1), none, State::Healthy, "healthy"),
         (failure("proxyFailure", None, 1), none, State::Healthy, "healthy"),
@@ -78,6 +87,10 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (json!({}), &closed("1970-01-01T00:00:00Z"), State::OnFallback, "testing again"),
         (json!({"errorsPerSecond": 6.5}), none, State::ManyErrors, "50% of the requests"),
         (json!({"refusalsPerSecond": 6.5, "refusedWith": ["403"]}), none, State::ManyRefusals, "50% of the requests (403)"),
+        (json!({"refusalsPerSecond": 6.5}), &ceiling, State::ManyRefusals, "50% of the requests"),
+        (json!({"refusalsPerSecond": 1, "errorsPerSecond": 2}), none, State::Healthy, "healthy"),
+        (json!({"pagesPerSecond": 0.05, "errorsPerSecond": 0.05}), none, State::Healthy, "healthy"),
+        (json!({"pagesPerSecond": 0, "errorsPerSecond": 0.05}), none, State::ManyErrors, "100% of the requests"),
         (json!({"tunnelsPerSecond": 6.5}), none, State::OnlyTunnels, "nobody sees"),
     ];
     for (activity, status, state, words) in cases {
@@ -119,6 +132,30 @@ fn the_ceiling_of_the_owner_applies_and_its_requests_count_once() {
         json!(all.total),
         json!({"pagesPerSecond": 6.5, "refusedPercent": 7.14, "costToday": 1.0})
     );
+}
+
+#[test]
+fn an_owner_that_has_crawled_earlier_today_does_not_count_its_tenants_again() {
+    let mut earlier = usage(&Value::Null);
+    earlier.metadata.namespace = Some("fleet".to_owned());
+    let status = earlier.status.as_mut().unwrap();
+    (status.activity, status.rows[0].namespace) = (Some(Vec::new()), "fleet".to_owned());
+    let status = json!({"limitedBy": "SiteTotal", "leases": 20, "requestsPerSecond": 7});
+    let sites = [site("fleet", &json!({}), &status)];
+    let all = summarize(&[usage(&json!({})), earlier], &[], &sites, NOW);
+    let states: Vec<_> = all.sites.iter().map(|it| it.state).collect();
+    assert_eq!(states, [State::AtSiteLimit, State::Idle]);
+    assert_eq!(all.total.pages_per_second, Some(6.5));
+}
+
+#[test]
+fn a_blocked_site_is_a_warning_only_while_a_lease_wants_it() {
+    let sites = [site("n", &json!({"blocked": true}), &json!({}))];
+    let waiting = [usage(&json!({"leases": 0, "waitReason": "SiteBlocked"}))];
+    for (leased, level) in [(&waiting[..], Severity::Warn), (&[], Severity::Idle)] {
+        let found = summarize(leased, &[], &sites, NOW).sites.remove(0);
+        assert_eq!((found.state, found.level), (State::SiteBlocked, level));
+    }
 }
 
 #[test]

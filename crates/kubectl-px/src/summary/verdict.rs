@@ -2,7 +2,7 @@
 
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_report::ReportedFailure;
-use crawl_api::pace::{OTHER_HOSTS, RateLimit};
+use crawl_api::pace::{OTHER_HOSTS, Rate, RateLimit};
 use crawl_api::site::{ClosedPool, HostStatus};
 use crawl_api::target;
 use crawl_api::text::single_line;
@@ -13,9 +13,11 @@ use super::facts::is_on_trial;
 use super::{Evidence, in_brackets, short};
 use crate::doctor::Scope;
 
-/// From these shares on, refusals and requests without a response slow a crawl down.
-const MANY_REFUSALS_PERCENT: f64 = 5.0;
-const MANY_ERRORS_PERCENT: f64 = 20.0;
+/// Failed requests are many above this share, if there are so many of them in a minute. The crawlers' log has the same rule.
+const MANY_FAILED_PERCENT: f64 = 25.0;
+const MANY_FAILED_PER_MINUTE: f64 = 10.0;
+/// While a crawl runs, a block page must have come through so many proxies before it is expected through all.
+const BLOCKED_PROXIES: i32 = 3;
 /// A failure decides the state only if no page has come for so long. Until then, it may be that of one proxy or one host.
 const QUIET_SECONDS: u32 = 15;
 
@@ -75,7 +77,7 @@ impl State {
         }
     }
 
-    pub(crate) fn severity(self) -> Severity {
+    fn severity(self) -> Severity {
         if self <= Self::MostlyBanned {
             Severity::Fail
         } else if self <= Self::ManyRefusals {
@@ -122,6 +124,14 @@ impl Evidence<'_> {
         }
     }
 
+    /// To block a site is a wish of the user, so it deserves a warning only while a lease wants the site.
+    pub(super) fn severity(&self, state: State) -> Severity {
+        if state == State::SiteBlocked && self.activity.wait_reason.is_none() {
+            return Severity::Idle;
+        }
+        state.severity()
+    }
+
     /// The state of a crawl whose requests all fail.
     fn failing_state(&self) -> Option<State> {
         let it = &self.activity;
@@ -134,18 +144,18 @@ impl Evidence<'_> {
             return Some(State::ProxiesFail);
         }
         if let Some(failure) = of_host {
-            let is_refused = it.refusals_per_second > it.errors_per_second;
             return Some(match failure.block {
                 Some(_) => State::BlockPages,
-                None if is_refused => State::RefusesAll,
+                None if is_refusal(failure) => State::RefusesAll,
                 None => State::HostDown,
             });
         }
         let is_closed = self.refuses_every_exit();
         let has_only_refusals = it.pages_per_second.0 <= 0.0 && it.refusals_per_second.0 > 0.0;
-        if self.block().is_some()
-            && (is_closed || has_only_refusals || it.seconds_since_page.is_none())
-        {
+        let has_no_page = has_only_refusals || it.seconds_since_page.is_none();
+        let has_tried_enough = it.leases == 0
+            || self.blocked_proxies.max(it.banned_proxies) >= it.proxies.clamp(1, BLOCKED_PROXIES);
+        if self.block().is_some() && (is_closed || (has_no_page && has_tried_enough)) {
             return Some(State::BlockPages);
         }
         is_closed.then_some(State::RefusesAll)
@@ -153,27 +163,32 @@ impl Evidence<'_> {
 
     fn running_state(&self) -> State {
         let (it, limit) = (&self.activity, self.limited_by());
-        let refused = self.percent(it.refusals_per_second);
-        let has_many_refusals = refused >= Some(MANY_REFUSALS_PERCENT);
+        let is_starting = it.leases > 0 && it.seconds_since_page.is_none();
+        let has_stalled = it.pages_per_second.0 <= 0.0 && !is_starting;
+        let are_many = |failed: Rate| {
+            self.percent(failed) > Some(MANY_FAILED_PERCENT)
+                && (failed.0 * 60.0 >= MANY_FAILED_PER_MINUTE || has_stalled)
+        };
         // More proxies are advised only for a host that has served a page.
         let reached =
             limit.filter(|limit| it.seconds_since_page.is_some() || !limit.yields_to_more_exits());
-        if self.percent(it.errors_per_second) >= Some(MANY_ERRORS_PERCENT) {
-            State::ManyErrors
-        } else if matches!(
+        let is_at_ceiling = matches!(
             reached,
             Some(RateLimit::Ceiling | RateLimit::CeilingPerExit)
-        ) {
-            State::AtCeiling
-        } else if reached.is_some() {
+        );
+        if are_many(it.errors_per_second) {
+            State::ManyErrors
+        } else if reached.is_some() && !is_at_ceiling {
             State::AtSiteLimit
+        } else if self.has_speed && are_many(it.refusals_per_second) {
+            State::ManyRefusals
+        } else if is_at_ceiling {
+            State::AtCeiling
         } else if !self.has_speed {
             State::Unknown
-        } else if has_many_refusals {
-            State::ManyRefusals
-        } else if it.leases > 0 && it.seconds_since_page.is_none() {
+        } else if is_starting {
             State::Starting
-        } else if refused.is_none() {
+        } else if self.percent(it.pages_per_second).is_none() {
             State::Idle
         } else if it.tunnels_per_second.0 > it.pages_per_second.0 / 2.0 {
             State::OnlyTunnels
@@ -190,12 +205,8 @@ impl Evidence<'_> {
                     .host
                     .is_none_or(|host| target::may_concern(&it.name, host))
         };
-        let own = self
-            .objects
-            .iter()
-            .filter(|it| it.metadata.namespace.as_deref() == Some(self.namespace));
-        let mut busiest = own.filter_map(|it| it.status.as_ref()?.hosts.iter().find(is_asked));
-        busiest.any(|host| host.refuses_all_exits_since.is_some())
+        let busiest = self.own.and_then(|it| it.hosts.iter().find(is_asked));
+        busiest.is_some_and(|host| host.refuses_all_exits_since.is_some())
     }
 
     /// The name of the block page that the crawl gets.
@@ -211,13 +222,7 @@ impl Evidence<'_> {
 
     /// After a crawl has ended, no lease comes for the trial, and the pool stays in the list at no cost.
     fn closed_pool(&self) -> Option<&ClosedPool> {
-        let own = self
-            .objects
-            .iter()
-            .filter(|it| it.metadata.namespace.as_deref() == Some(self.namespace));
-        let mut pools = own
-            .filter_map(|it| it.status.as_ref())
-            .flat_map(|it| &it.closed_pools);
+        let mut pools = self.own?.closed_pools.iter();
         pools.find(|pool| self.activity.leases > 0 || !is_on_trial(pool, self.now))
     }
 
@@ -294,7 +299,7 @@ impl Evidence<'_> {
                 count(it.proxies, "proxy")
             ),
             State::ManyRefusals => format!(
-                "{site} refuses {}% of the requests{answers}, so its exits pause; wait two minutes to learn whether that is a rate limit or a ban.",
+                "{site} refuses {}% of the requests{answers}, so wait two minutes to learn whether that is a rate limit or a ban.",
                 share(it.refusals_per_second)
             ),
             State::AtSiteLimit | State::AtCeiling => self.explain_limit(state),
@@ -418,6 +423,14 @@ impl Evidence<'_> {
             rate.unwrap_or_default()
         )
     }
+}
+
+/// Whether the answer is a status of the site that is no server error. Python and the forwarder each put their own words first.
+fn is_refusal(failure: &ReportedFailure) -> bool {
+    let answer = failure.answer.trim_start_matches("status ");
+    let status = answer.trim_start_matches("the site answers ").get(..3);
+    let status = status.and_then(|it| it.parse::<u16>().ok());
+    status.is_some_and(|it| (200..500).contains(&it))
 }
 
 fn quote(failure: &ReportedFailure) -> String {

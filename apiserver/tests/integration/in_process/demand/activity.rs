@@ -46,26 +46,22 @@ async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
 }
 
 #[tokio::test]
-async fn tunnels_count_in_the_present_rate_although_the_last_report_has_none() {
-    let server = pool_of(1).await;
-    let ceiling = json!({"maxRequestsPerSecond": 20});
-    assert_eq!(server.create_site("crawlers", SITE, &ceiling).await.0, 201);
-    create(&server, &of_crawl("a", SITE)).await;
-    for tunnels in [20, 0] {
-        server.clock.advance(Duration::from_secs(5));
-        let (pace, traffic) = (
-            json!({"tunnels": tunnels}),
-            json!({"ok": tunnels, "tunnels": tunnels}),
-        );
-        server
-            .report_status(
-                "a",
-                &json!({"result": "OK", "pace": pace, "traffic": traffic}),
-            )
-            .await;
+async fn a_dead_host_is_not_the_failure_of_a_crawl_that_goes_on_at_another() {
+    let server = pool_of(2).await;
+    for name in ["dead", "www"] {
+        create(&server, &of_crawl(name, &format!("{name}.{SITE}"))).await;
     }
-    let states = server.context.allocator.site_states();
-    assert_eq!(json!(states[0].1.present_rate), json!(2.0));
+    let failure = json!({"owner": "Host", "host": format!("dead.{SITE}"), "answer": "status 502"});
+    let report = json!({"result": "OK", "inTraffic": true, "failure": failure});
+    server.report_status("dead", &report).await;
+    for has_failure in [true, false] {
+        server.clock.advance(Duration::from_secs(20));
+        server.report_status("www", &json!({"result": "OK"})).await;
+        assert_eq!(
+            activity(&server).await["hostFailure"].is_object(),
+            has_failure
+        );
+    }
 }
 
 #[tokio::test]
@@ -99,7 +95,7 @@ async fn a_site_without_a_page_or_a_proxy_is_shown_only_to_its_own_namespace() {
 }
 
 #[tokio::test]
-async fn a_403_is_no_rate_limit_and_a_replacement_is_no_ban() {
+async fn a_refusal_has_its_status_and_a_replacement_is_no_ban() {
     let server = pool_of(3).await;
     for name in ["a", "b", "c"] {
         create(&server, &of_crawl(name, SITE)).await;
@@ -115,7 +111,7 @@ async fn a_403_is_no_rate_limit_and_a_replacement_is_no_ban() {
         &site["requests"]["refusals"],
         &site["refusalStatus"],
     ];
-    assert_eq!(counted, [0, 1, 403]);
+    assert_eq!(counted, [1, 1, 403]);
 
     server
         .report_status("b", &json!({"result": "Banned", "then": "Release"}))
@@ -134,4 +130,7 @@ async fn a_403_is_no_rate_limit_and_a_replacement_is_no_ban() {
     let mut replaced: Vec<_> = resting.map(|it| it["justReplaced"] == true).collect();
     replaced.sort_unstable();
     assert_eq!(replaced, [false, true]);
+
+    server.clock.advance(Duration::from_secs(61));
+    assert_eq!(activity(&server).await["refusedWith"], Value::Null);
 }
