@@ -320,7 +320,10 @@ class LeaseSet:
 
     def take_at_once(self, host: str | None) -> Use | None:
         """Serves a first attempt in the crawler's thread, if the lease that is next needs no timer and no attention."""
-        free = self._with_room(self._suitable(None, host, self.ready))
+        suitable = self._suitable(None, host, self.ready)
+        # An idle lease would win anyway, and it is expensive to find out whether a busy one has room.
+        idle = [member for member in suitable if not member.requests] if self._spreads else []
+        free = self._with_room(idle) or self._with_room(suitable)
         return self._start_request(free, host, monotonic()) if free and self._best(free).is_plain else None
 
     def _rotate(self, ready: list[Member]) -> None:
