@@ -240,6 +240,8 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
         problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
         expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
         expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
+        uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
+        assert requests.get(f"{url}api/rates?{uid}").json()[uid][-1]["successes"] > 0
         page.get_by_label("Filter", exact=True).fill("blocked")
         expect(site_row(page, "closed.example")).to_be_visible()
 

@@ -16,7 +16,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use crawl_api::proxy_metrics::ProxyMetrics;
-use crawl_api::site::ProxySite;
+use crawl_api::site::{self, ProxySite};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
 use runtime_kit::{Clock, SystemClock};
@@ -26,10 +26,10 @@ use url::form_urlencoded;
 use super::dry_runs::{DryRuns, Results};
 use super::history::History;
 use super::leases::{self, Question};
-use super::overview;
 use super::source::{Access, Cached, Part, Reader, Source};
 use super::trend::Trend;
 use super::usage::{Days, Usage};
+use super::{key, overview};
 use crate::doctor::{
     Finding, Remedy, Scope, denial_remedy, lease_groups, read_api_service, read_leader,
 };
@@ -179,11 +179,18 @@ impl Cluster {
         self.usage.read(&self.reader, days).await
     }
 
-    /// The traffic over time of the sites that the query names, each as `NAMESPACE/SITE`.
-    pub(super) fn rates(&self, query: &str) -> Value {
+    /// The traffic over time of the sites that the query names, each as `NAMESPACE/SITE` or by the UID of its `ProxySite`.
+    pub(super) async fn rates(&self, query: &str) -> Value {
+        let sites = self.sites.get(&self.reader).await;
         let trend = self.trend.borrow();
         let samples = form_urlencoded::parse(query.as_bytes()).map(|(asked, _)| {
-            let samples: Vec<_> = trend.sites.get(&*asked).into_iter().flatten().collect();
+            let mut sites = sites.objects.iter();
+            let object = sites.find(|site| site.metadata.uid.as_deref() == Some(&*asked));
+            let name = object.map(key).map_or_else(
+                || asked.to_string(),
+                |(namespace, name)| format!("{namespace}/{}", site::domain_of(&name)),
+            );
+            let samples: Vec<_> = trend.sites.get(&name).into_iter().flatten().collect();
             (asked, samples)
         });
         json!(samples.collect::<BTreeMap<_, _>>())

@@ -1,31 +1,62 @@
 //! A row for each `ProxySite`, and the problem that leases escape its ceiling.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
+
+use crawl_api::pace::RateLimit;
 use crawl_api::site::{self, ProxySite};
+use kube::ResourceExt;
 use serde::Serialize;
 
 use super::problems::{Problem, first_few};
 use super::{count, key};
 use crate::doctor::Level;
-use crate::summary::escaped_ceiling;
+use crate::summary::{SiteSummary, escaped_ceiling};
 
-/// What the filter of the table of sites needs to know about a `ProxySite`.
+/// The page needs only some of the fields. The others are released.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct RateRow {
     namespace: String,
     name: String,
+    uid: String,
     site: String,
+    blocked: bool,
+    limited_by: Option<RateLimit>,
     escapes_ceiling: bool,
+    has_leases: bool,
+    verdict: String,
+    facts: Vec<String>,
 }
 
-pub(super) fn row(site: &ProxySite) -> RateRow {
-    let (namespace, name) = key(site);
-    RateRow {
-        site: site::domain_of(&name),
-        namespace,
-        name,
-        escapes_ceiling: escaped_ceiling(site).is_some(),
-    }
+/// The sites that are crawled now come first. The order does not depend on numbers, so rows keep their place.
+pub(super) fn rows(sites: &[ProxySite], summaries: &[SiteSummary]) -> Vec<RateRow> {
+    // The object of a pool's owner has no summary of its own while only tenants crawl the site.
+    let of_owner = summaries
+        .iter()
+        .filter_map(|it| Some(((it.pool_namespace.as_ref()?, &it.site), it)));
+    let own = summaries.iter().map(|it| ((&it.namespace, &it.site), it));
+    let summaries: HashMap<_, _> = of_owner.chain(own).collect();
+    let rows = sites.iter().map(|site| {
+        let (namespace, name) = key(site);
+        let domain = site::domain_of(&name);
+        let summary = summaries.get(&(&namespace, &domain)).copied();
+        RateRow {
+            site: domain.clone(),
+            namespace: namespace.clone(),
+            name,
+            uid: site.uid().unwrap_or_default(),
+            blocked: site.spec.blocked == Some(true),
+            limited_by: site.status.as_ref().and_then(|status| status.limited_by),
+            escapes_ceiling: escaped_ceiling(site).is_some(),
+            has_leases: site.status.as_ref().is_some_and(|status| status.leases > 0),
+            verdict: summary.map(|it| it.verdict.clone()).unwrap_or_default(),
+            facts: summary.map(|it| it.facts.clone()).unwrap_or_default(),
+        }
+    });
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by_key(|row| Reverse((row.has_leases, row.blocked)));
+    rows
 }
 
 /// The ceilings that some leases escape.

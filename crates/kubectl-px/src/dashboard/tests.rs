@@ -317,7 +317,7 @@ fn a_steady_crawl_gives_a_steady_line_that_survives_an_empty_list() {
     }
     let line = |successes: f64| {
         json!([0, 6, 21].map(|second| {
-            json!({"time": time(second), "successes": successes, "refusals": 1.0})
+            json!({"time": time(second), "rate": successes + 1.0, "successes": successes, "refusals": 1.0})
         }))
     };
     trend.record(&fleet().summarize(), time(30));

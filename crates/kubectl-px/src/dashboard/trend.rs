@@ -17,6 +17,8 @@ const MEMORY: SignedDuration = SignedDuration::from_mins(10);
 #[derive(Debug, Serialize)]
 pub(super) struct Sample {
     time: Timestamp,
+    /// The successes and the refusals together.
+    rate: f64,
     successes: f64,
     refusals: f64,
 }
@@ -59,6 +61,7 @@ fn add(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64
     }
     samples.push_back(Sample {
         time,
+        rate: rounded(pages + refusals),
         successes: rounded(pages),
         refusals: rounded(refusals),
     });

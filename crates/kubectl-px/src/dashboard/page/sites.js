@@ -80,7 +80,7 @@ function columns(data, histories, open) {
     { title: "Site", kind: "name", cell: name, sort: (row) => row.site },
     { title: "State", kind: "state", cell: (row) => badge(tone(row), row.title) },
     { title: "Pages a second", kind: "speed", cell: speed, sort: by("pagesPerSecond") },
-    { title: "Refused", kind: "figure", cell: refused, sort: by("refusedPercent") },
+    { title: "Refused now", kind: "figure", cell: refused, sort: by("refusedPercent") },
     { title: "Limit", kind: "figure", cell: (row) => row.limit ?? none() },
     { title: "Working proxies", kind: "figure", cell: exits, sort: (row) => row.exits?.working },
     { title: "Cost today", kind: "figure", cell: (row) => money(row.costToday), sort: by("costToday") },
