@@ -186,7 +186,7 @@ impl Top {
                 // Older roles may allow only the table of proxies.
                 Err(error) if error.is_forbidden() => {},
                 Err(error) => {
-                    print_warning(&format!("the state of the crawls is unknown: {error}"))
+                    print_warning(&format!("the state of the crawls is unknown: {error}"));
                 },
             }
         }

@@ -89,7 +89,7 @@ impl Attempts {
         };
         let fallback = (visit.key.selection.pool != self.selection.pool).then_some(true);
         let pacer = exit.pacer.as_deref();
-        let may_change = pacer.map_or(visit.exit.ip.is_none(), |it| !it.can_pause());
+        let may_change = pacer.map_or_else(|| visit.exit.ip.is_none(), |it| !it.can_pause());
         let limit = pacer.and_then(|pacer| {
             let (by, rate) = pacer.limit()?;
             Some(json!({"by": by, "requestsPerSecond": rate, "heldBack": pacer.has_held_back()}))
