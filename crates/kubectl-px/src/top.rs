@@ -207,7 +207,7 @@ impl Top {
             ));
         } else if self.output == Format::Table {
             print_to_stderr(
-                "These are the sums of the last hour. --since 1d shows those of today, with their cost.",
+                "These are the sums of the last hour, or since lease-apiserver's start. --since 1d shows those of today, with their cost.",
             );
         }
         Ok((sheet(&self.by, &metrics), session))
