@@ -222,7 +222,7 @@ pub(crate) fn judge<'a>(
     if review.free == 0 && it.leases == 0 && !is_passing {
         it.wait_reason = Some(main_reason.map_or("", |(reason, _)| reason).to_owned());
     } else if has_target_leases && it.leases == 0 && it.proxies == 0 {
-        // Somebody crawls the site, but the server has not told of it.
+        // There are leases for the site, but we have no figures for them, so its speed is unknown and not zero.
         evidence.has_speed = false;
     }
     evidence.summary()

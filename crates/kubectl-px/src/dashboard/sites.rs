@@ -1,4 +1,4 @@
-//! How each site treats each pool: the sums of its exits, and the problem that most of them are in cooldown.
+//! Adds up the requests to each site through each pool, and warns if most exits of the pool are in cooldown there.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

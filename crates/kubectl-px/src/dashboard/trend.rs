@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::history::MAX_SAMPLES;
 use crate::summary::{Summaries, rounded};
 
-/// An open page causes a list every few seconds, which would fill the history too soon.
+/// The shortest time between two samples. An open dashboard polls more often, which would fill the history too soon.
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 /// A site is forgotten when its speed has been unknown for so long. One list without it, as at midnight, is not enough.
 const MEMORY: SignedDuration = SignedDuration::from_mins(10);

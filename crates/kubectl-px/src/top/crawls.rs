@@ -88,7 +88,7 @@ impl Top {
     }
 }
 
-/// The worst of the crawls that run now, to stand above another table.
+/// Renders the table of running crawls, worst first, that plain `top` prints above its table of proxies.
 pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
     crawls.retain(|it| it.level != Severity::Idle);
     let more = crawls.split_off(MAX_SHOWN.min(crawls.len())).len();
