@@ -2,7 +2,8 @@
 // It is a port of `crawl_log.py` of the Python client.
 import { check } from "./options.js";
 import { Recent } from "./recent.js";
-import { Counts, type Failure, FEW_REQUESTS, isProblem, type Limit, SiteLog, STATES, type State } from "./site-log.js";
+import type { Failure, Limit, State } from "./site-log.js";
+import { Counts, FEW_REQUESTS, isProblem, SiteLog, STATES, stateOf } from "./site-log.js";
 
 const LINE_MS = 60_000;
 /** With more busy sites, the log has their total and so many of the worst. It also limits the announcements of a minute. */
@@ -102,12 +103,12 @@ export class CrawlLog {
 
   /** A new problem does not wait for the end of the minute. A block has a warning of its own. */
   #announce(site: SiteLog, minute: Counts): void {
-    if (this.#announcements >= FEW_LINES) return;
-    const { state, line } = site.describe(minute, seconds());
-    if (state === "blockPages" || site.announced.has(problemOf(site, state))) return;
+    const failure = site.lastingFailure();
+    const state = failure ? stateOf(failure) : "noProxy";
+    if (this.#announcements >= FEW_LINES || state === "blockPages" || site.announced.has(problemOf(site, state))) return;
     site.announced.add(problemOf(site, state));
     this.#announcements++;
-    this.#write(line, true);
+    this.#write(site.describe(minute, seconds()).line, true);
   }
 
   #writeSites(sites: SiteLog[], total: Counts): { site: SiteLog; state: State }[] {

@@ -227,7 +227,7 @@ export class SiteLog {
   }
 }
 
-function stateOf({ kind, block }: Failure): State {
+export function stateOf({ kind, block }: Failure): State {
   if (kind === "ProxyError") return "proxiesFail";
   return block ? "blockPages" : kind === "Forbidden" || kind === "RateLimited" ? "refusesAll" : "hostDown";
 }

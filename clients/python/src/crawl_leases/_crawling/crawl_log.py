@@ -15,7 +15,7 @@ from time import monotonic
 from .. import _background
 from .._leases.pace import Limit
 from .rule.attempt import Kind
-from .site_log import FEW_REQUESTS, Counts, Failure, SiteLog, State
+from .site_log import FEW_REQUESTS, Counts, Failure, SiteLog, State, state_of
 
 log = logging.getLogger("crawl_leases")
 
@@ -141,12 +141,12 @@ class CrawlLog:
 
     def _announce(self, site: SiteLog, minute: Counts) -> None:
         """A new problem does not wait for the end of the minute. A block has a warning of its own."""
-        if self._announcements < FEW_LINES:
-            state, line = site.describe(minute, monotonic())
-            if state is not State.BLOCK_PAGES and (problem := _problem(site, state)) not in site.announced:
-                site.announced.add(problem)
-                self._announcements += 1
-                self._write(line, is_problem=True)
+        state = state_of(failure) if (failure := site.lasting_failure()) else State.NO_PROXY
+        problem = _problem(site, state)
+        if self._announcements < FEW_LINES and state is not State.BLOCK_PAGES and problem not in site.announced:
+            site.announced.add(problem)
+            self._announcements += 1
+            self._write(site.describe(minute, monotonic())[1], is_problem=True)
 
     def _write_sites(self, sites: dict[SiteLog, Counts], total: Counts) -> dict[SiteLog, State]:
         now, is_summary, setting = monotonic(), total is self._total, self.settings.get(None, "")

@@ -208,7 +208,7 @@ class SiteLog:
         is_summary = counts is self.total
         failure = self.lasting_failure(is_over=is_summary)
         banned = list(self._exits.values()).count(BANNED)
-        state = _state_of(failure) if failure else self._state(counts, banned, has_setting=bool(setting))
+        state = state_of(failure) if failure else self._state(counts, banned, has_setting=bool(setting))
         figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
         if counts.limit and counts.limit.by.endswith("PerExit"):
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
@@ -238,7 +238,7 @@ class SiteLog:
         return next((state for state, holds in conditions.items() if holds), State.HEALTHY)
 
 
-def _state_of(failure: Failure) -> State:
+def state_of(failure: Failure) -> State:
     if failure.kind is Kind.PROXY_ERROR:
         return State.PROXIES_FAIL
     if failure.block:
