@@ -105,8 +105,9 @@ export class CrawlLog {
   #announce(site: SiteLog, minute: Counts): void {
     const failure = site.lastingFailure();
     const state = failure ? stateOf(failure) : "noProxy";
-    if (this.#announcements >= FEW_LINES || state === "blockPages" || site.announced.has(problemOf(site, state))) return;
-    site.announced.add(problemOf(site, state));
+    const problem = problemOf(site, state);
+    if (this.#announcements >= FEW_LINES || state === "blockPages" || site.announced.has(problem)) return;
+    site.announced.add(problem);
     this.#announcements++;
     this.#write(site.describe(minute, seconds()).line, true);
   }
