@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager
@@ -21,6 +22,7 @@ from crawling.usage import usage
 from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 
 from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
+from crawl_leases._crawling import crawl_log
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 from crawl_leases.curl_cffi import AsyncLeaseSession
@@ -125,6 +127,24 @@ def test_a_refused_exit_does_not_use_up_the_last_attempt_of_a_page(shop):
     shop.policy = lambda visit: (403 if 2 <= len(shop.visits) <= 4 else 200, {}, "page")
     with LeaseSession("one", retries=1) as session:
         assert [session.get(url).status_code for url in pages(shop.http, 2)] == [200, 200]
+
+
+def test_a_request_that_outlives_its_session_causes_no_second_summary(shop, caplog):
+    def redirect_late(visit):
+        return (302, {"Location": "/page/0"}, "") if visit.path == "/late" and is_closed.wait(60) else None
+
+    caplog.set_level(logging.INFO)
+    is_closed, shop.policy = threading.Event(), redirect_late
+    with ThreadPoolExecutor() as threads:
+        with LeaseSession("six") as session:
+            assert all(session.get(url).ok for url in pages(shop.http, 10))
+            late = threads.submit(session.get, f"{shop.http}/late")
+            wait_for("the last request", lambda: len(shop.visits) > 10)
+        is_closed.set()
+        assert late.result().ok
+    session.close()
+    crawl_log.end_all()
+    assert caplog.text.count("Summary of") == 1
 
 
 @each_library

@@ -195,6 +195,7 @@ class Adapter(Generic[Request, Response, Transport]):
         self._lock = _background.lock()
         #: By process ID: leases and connections do not survive a fork.
         self._crawls: dict[int, Crawl[Request]] = {}
+        self._closed_in_process: int | None = None
         self._routes: OrderedDict[str, Route[Response, Transport]] = OrderedDict()
 
     async def fetch(
@@ -294,7 +295,9 @@ class Adapter(Generic[Request, Response, Transport]):
 
     async def close(self) -> None:
         """Releases all leases. The next request starts anew."""
-        crawl = self._crawls.pop(os.getpid(), None)
+        with self._lock:
+            if crawl := self._crawls.pop(os.getpid(), None):
+                self._closed_in_process = os.getpid()
         releasing = _background.submit(crawl.leases.close()) if crawl else None
         if crawl:
             crawl.log.close_shared()
@@ -321,7 +324,7 @@ class Adapter(Generic[Request, Response, Transport]):
         with self._lock:
             if os.getpid() not in self._crawls:
                 self._routes.clear()
-                api, log = self._client.api(), CrawlLog.open_shared()
+                api, log = self._client.api(), CrawlLog.open_shared(was_closed=self._closed_in_process == os.getpid())
                 self._crawls[os.getpid()] = Crawl(
                     LeaseManager(api, *self._limits, rotation=self._rotation, on_wait=log.wait),
                     log,

@@ -36,6 +36,7 @@ class CrawlLog:
         self._lock = _background.lock()
         #: The open adapters, and the number of requests before the first of them.
         self._users = self._earlier_requests = 0
+        self._needs_summary = True
         #: The setting of Scrapy that holds back each host. None stands for all other hosts.
         self.settings: dict[str | None, str] = {}
         self._reset()
@@ -49,13 +50,17 @@ class CrawlLog:
         self._due = math.inf
 
     @classmethod
-    def open_shared(cls) -> "CrawlLog":
-        """All adapters of a process share one log, because a program may have one for each account or page."""
+    def open_shared(cls, *, was_closed: bool = False) -> "CrawlLog":
+        """All adapters of a process share one log, because a program may have one for each account or page.
+
+        A late request, such as a redirect, opens a closed adapter again. That alone causes no second summary.
+        """
         shared = _shared.setdefault(os.getpid(), cls())
         with shared._lock:
             if not shared._users:
                 shared._earlier_requests = shared._total.requests
             shared._users += 1
+            shared._needs_summary |= not was_closed
         return shared
 
     def close_shared(self) -> None:
@@ -63,6 +68,7 @@ class CrawlLog:
         with self._lock:
             self._users -= 1
             if not self._users and self._total.requests >= self._earlier_requests + FEW_REQUESTS:
+                self._needs_summary = True
                 self.end()
 
     def succeed(self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool) -> None:
@@ -114,7 +120,9 @@ class CrawlLog:
     def end(self) -> None:
         """Writes the summary. Later requests belong to a new crawl."""
         with self._lock:
-            self._write_sites({site: site.total for site in self._sites.values()}, self._total)
+            if self._needs_summary:
+                self._write_sites({site: site.total for site in self._sites.values()}, self._total)
+            self._needs_summary = False
             self._reset()
             _unfinished.pop(self, None)
 
