@@ -412,7 +412,7 @@ class Holding:
 
     def lose(self, used: Exit) -> None:
         if self._bound_to(used):
-            log.info("lease %s gets another proxy", self._name)
+            log.debug("the server has taken %s from lease %s", used.label, self._name)
             self._change(lambda: self._follow_lease(used))
 
     # --- Changing and Lost ---------------------------------------------------------------------
