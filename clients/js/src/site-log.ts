@@ -33,7 +33,8 @@ const AT_LIMIT: Record<string, string> = {
 
 /** The verdict of each state. The worst comes first. */
 const VERDICTS = {
-  proxiesFail: 'The proxies fail, such as {proxy} ("{answer}"), so check your balance and your password at the vendor.',
+  proxiesFail:
+    'The proxies are failing, so check your balance and your password at the vendor. The last one to fail was {proxy} ("{answer}").',
   noProxy: "",
   hostDown: `No proxy gets a page ("{answer}"), so check the host's name and whether it is up; more proxies would not help.`,
   blockPages: "The site answers every request with {block}",

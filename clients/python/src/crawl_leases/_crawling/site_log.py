@@ -38,7 +38,8 @@ class State(Enum):
     """The worst comes first. Each value is the verdict."""
 
     PROXIES_FAIL = (
-        'The proxies fail, such as {proxy} ("{answer}"), so check your balance and your password at the vendor.'
+        "The proxies are failing, so check your balance and your password at the vendor. The last one to fail was "
+        '{proxy} ("{answer}").'
     )
     NO_PROXY = ""
     HOST_DOWN = (
