@@ -53,7 +53,7 @@ class Download:
     control: Outcome | None = None
     #: The handler of scrapy-playwright, if it has the request.
     browser: Any = None
-    #: The connection through which the response has come, if Scrapy's default handler has the request.
+    #: The connection of the response, if Scrapy's default handler has sent the request through a gateway.
     connection: Any = None
     #: The spider's values of the keys in `meta` that are changed for the moment.
     saved: dict[str, Any] = field(default_factory=dict)
@@ -100,8 +100,8 @@ class Downloads:
         )
         #: Proxies whose connections may lead to a banned exit, and cannot be closed.
         self._without_keep_alive: set[str] = set()
+        self._signals, self._notes_connections = crawler.signals, False
         crawler.signals.connect(self._add_login, signal=signals.request_reached_downloader)
-        crawler.signals.connect(self._note_connection, signal=signals.headers_received)
         crawler.signals.connect(self._count_chunk, signal=signals.bytes_received)
         crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
@@ -110,6 +110,10 @@ class Downloads:
         download = self.active[request] = Download(use, page, place)
         self.slots.assign(request, place, use)
         self.handlers.watch_tunnels(request)
+        if use.exit.exit_ip is None and not self._notes_connections:
+            # A handler for this signal slows down every response, and only a gateway's connections have to be closed.
+            self._signals.connect(self._note_connection, signal=signals.headers_received)
+            self._notes_connections = True
         if not use.history.has_worked:
             self.handlers.limit_idle_connections(request)
         request.meta.update({"proxy": use.exit.server, EXIT_IP: use.exit.exit_ip})
