@@ -77,8 +77,9 @@ impl<K: UsageKind> ReadStrategy<K> for UsageStrategy {
                 status.activity = Some(Vec::new());
             }
             for (namespace, mut site, failures) in self.0.allocator.activity(&ctx.namespace) {
-                [site.proxy_failure, site.host_failure] =
-                    failures.map(|it| it.map(|it| reported_failure(&it, &*ctx.clock)));
+                let reported = |last| reported_failure(&last, &*ctx.clock);
+                site.proxy_failure = failures.of_proxy.map(reported);
+                site.host_failure = failures.of_host.map(reported);
                 let status = days.entry((namespace.to_string(), today)).or_default();
                 status.activity.get_or_insert_default().push(site);
             }

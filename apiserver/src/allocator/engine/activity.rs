@@ -24,8 +24,14 @@ use crate::allocator::rules::{ProxyFacts, Reason};
 /// The batches of ended leases are forgotten when there are about so many more batches than twice the leases.
 const SPARE_BATCHES: usize = 1000;
 
-/// A namespace, one of its sites, and the last failures of a proxy and of a host there.
-pub(crate) type Activity = (Arc<str>, SiteActivity, [Option<LastFailure>; 2]);
+/// A namespace, one of its sites, and the last failures there.
+pub(crate) type Activity = (Arc<str>, SiteActivity, LastFailures);
+
+#[derive(Default)]
+pub(crate) struct LastFailures {
+    pub(crate) of_proxy: Option<LastFailure>,
+    pub(crate) of_host: Option<LastFailure>,
+}
 
 /// What is known of one site of one namespace.
 #[derive(Default)]
@@ -35,7 +41,7 @@ struct Found {
     last_batches: Vec<Batch>,
     /// A lease that waits or was denied.
     wanted: Option<Arc<LeaseRequest>>,
-    failures: [Option<LastFailure>; 2],
+    failures: LastFailures,
 }
 
 /// The proxies of a pool, as the leases of one namespace see them.
@@ -60,33 +66,44 @@ impl State {
         (recent.site(&lease.namespace, site, pool, now), now)
     }
 
-    /// The first batch of a lease has the requests since its grant or its last renewal.
+    /// The first batch of a lease has the requests since its grant or its last renewal. After a restart, it catches up on an
+    /// unknown time, so it only tells when the next batch begins.
     pub(crate) fn count_batch(
         &mut self,
         lease: &LeaseKey,
         site: &str,
         pool: Candidates,
-        requests: Requests,
+        mut requests: Requests,
     ) {
         let tracked = self.leases.get(&lease.uid).filter(|it| it.proxy.is_some());
         let renewed = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
         let last = self.recent_requests.last_batches.get(&lease.uid);
-        let start = last.map(|it| it.end).or(renewed);
+        let mut start = last.map(|it| it.end).or(renewed);
+        if self.recent_requests.restored.remove(&lease.uid) {
+            (requests, start) = (Requests::default(), None);
+        }
         let (record, end) = self.recent_requests(lease, site, pool);
         let batch = record.add(Batch {
             requests,
             start: start.unwrap_or(end),
             end,
         });
-        let batches = &mut self.recent_requests.last_batches;
-        if batches.len() > 2 * self.leases.iter().len() + SPARE_BATCHES {
+        let recent = &mut self.recent_requests;
+        let (batches, restored) = (&mut recent.last_batches, &mut recent.restored);
+        if batches.len() + restored.len() > 2 * self.leases.iter().len() + SPARE_BATCHES {
             batches.retain(|uid, _| self.leases.get(uid).is_some());
+            restored.retain(|uid| self.leases.get(uid).is_some());
         }
         batches.insert(Arc::clone(&lease.uid), batch);
     }
 
-    /// Whether a proxy is in cooldown for a site only because a lease has just asked for another exit.
-    pub(crate) fn is_just_replaced(&self, uid: &str, namespace: &str, site: Option<&str>) -> bool {
+    /// Whether a proxy has no cooldown for a site, apart from the seconds after a lease has asked for another exit.
+    pub(crate) fn has_no_lasting_cooldown(
+        &self,
+        uid: &str,
+        namespace: &str,
+        site: Option<&str>,
+    ) -> bool {
         let proxy = self.proxies.id(uid).and_then(|id| self.proxies.facts(id));
         proxy.is_some_and(|proxy| {
             let mut lasting = lasting_cooldowns(&proxy, namespace);
@@ -135,7 +152,7 @@ impl State {
             }
         }
         for of in self.host_records.namespaces().filter(|of| is_wanted(of)) {
-            for (index, owner) in [(0, FailureOwner::Proxy), (1, FailureOwner::Host)] {
+            for owner in [FailureOwner::Proxy, FailureOwner::Host] {
                 for last in self.host_records.failures(of, owner, now) {
                     let site = target::domain_of(&last.failure.host);
                     // A page of another host does not end the failure, but shows that the crawl has gone on.
@@ -145,9 +162,15 @@ impl State {
                         .and_then(|it| it.last_page);
                     if last_page.is_none_or(|at| at < last.at + LAST_COUNTS_SECONDS)
                         && let Some(found) = sites.get_mut(&(Arc::clone(of), site.into()))
-                        && (found.failures[index].as_ref()).is_none_or(|it| it.at < last.at)
                     {
-                        found.failures[index] = Some(last.clone());
+                        let newest = if owner == FailureOwner::Proxy {
+                            &mut found.failures.of_proxy
+                        } else {
+                            &mut found.failures.of_host
+                        };
+                        if newest.as_ref().is_none_or(|it| it.at < last.at) {
+                            *newest = Some(last.clone());
+                        }
                     }
                 }
             }
@@ -162,7 +185,8 @@ impl State {
         for id in candidates {
             let reason = self.proxies.check(&lease, id).err()?;
             let (uid, site) = (self.proxies.get(id)?.uid(), request.target.as_deref());
-            if reason == Reason::InCooldown && self.is_just_replaced(uid, &request.namespace, site)
+            if reason == Reason::InCooldown
+                && self.has_no_lasting_cooldown(uid, &request.namespace, site)
             {
                 return None;
             }
@@ -208,9 +232,9 @@ impl Exits {
         exits
     }
 
-    /// The numbers of all proxies, of those that work for a site, and of those that it has banned.
-    fn count(&self, site: &str, bad_exits: Option<&SiteExits>) -> [usize; 3] {
-        let cooldowns = [site, ALL_TARGETS].map(|it| self.cooldowns.get(it));
+    /// Enters the numbers of all proxies, of those that work for the site, and of those that it has banned.
+    fn count(&self, shown: &mut SiteActivity, bad_exits: Option<&SiteExits>) {
+        let cooldowns = [&shown.site, ALL_TARGETS].map(|it| self.cooldowns.get(it));
         let cooldowns = cooldowns.into_iter().flatten().flatten();
         let bad = (bad_exits.into_iter().flat_map(SiteExits::results))
             .filter(|(_, result)| matches!(result, BadResult::Banned | BadResult::Failed))
@@ -225,8 +249,14 @@ impl Exits {
             working -= proxies;
             banned += if is_ban { proxies } else { 0 };
         }
-        [self.proxies, working, banned]
+        shown.proxies = number(self.proxies);
+        shown.working_proxies = number(working);
+        shown.banned_proxies = number(banned);
     }
+}
+
+fn number(count: usize) -> i32 {
+    i32::try_from(count).unwrap_or(i32::MAX)
 }
 
 /// The sites of a namespace, or of all if it is empty. Each pool is read once, however many sites use it.
@@ -235,7 +265,6 @@ pub(crate) fn list(
     namespace: &str,
     denied: &[DeniedLease],
 ) -> Vec<Activity> {
-    let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let (mut pools, mut all) = (HashMap::new(), Vec::new());
     for ((namespace, site), found) in state.find_sites(namespace, denied) {
         state.pause();
@@ -255,17 +284,16 @@ pub(crate) fn list(
         }
         let exits = (pools.entry((Arc::clone(&namespace), pool)))
             .or_insert_with_key(|(namespace, pool)| Exits::read(state, namespace, pool));
-        let counts = exits.count(&site, state.proxies.bad_exits().of_site(&namespace, &site));
-        [shown.proxies, shown.working_proxies, shown.banned_proxies] = counts.map(number);
+        let bad_exits = state.proxies.bad_exits().of_site(&namespace, &site);
+        exits.count(&mut shown, bad_exits);
         if let Some(record) = state.recent_requests.get(&namespace, &site) {
             let now = state.now.as_secs_f64();
-            let rates = record.per_second(&found.last_batches, now).0;
-            [
-                shown.pages_per_second,
-                shown.tunnels_per_second,
-                shown.refusals_per_second,
-                shown.errors_per_second,
-            ] = rates.map(|rate| Rate((rate * 1000.0).round() / 1000.0));
+            let rates = record.per_second(&found.last_batches, now);
+            let rounded = |rate: f64| Rate((rate * 1000.0).round() / 1000.0);
+            shown.pages_per_second = rounded(rates.pages);
+            shown.tunnels_per_second = rounded(rates.tunnels);
+            shown.refusals_per_second = rounded(rates.refusals);
+            shown.errors_per_second = rounded(rates.errors);
             let age = |at: f64| std::time::Duration::try_from_secs_f64(now - at).ok();
             let age = record.last_page.and_then(age);
             shown.seconds_since_page = age.and_then(|it| it.as_secs().try_into().ok());

@@ -231,6 +231,7 @@ impl State {
                     self.forget_lease(&uid);
                     let (target, namespace) = (lease.target.as_ref(), &lease.key.namespace);
                     self.proxies.add_lease(proxy, target, namespace);
+                    self.recent_requests.restored.insert(Arc::clone(&uid));
                 }
                 self.leases.insert(lease);
                 self.join_site(&uid, Held::restored(share_of_ceiling));

@@ -62,7 +62,7 @@ impl Allocator {
         let state = self.0.read();
         for it in proxies {
             it.just_replaced = it.reason.as_deref() == Some(IN_COOLDOWN)
-                && state.is_just_replaced(&it.proxy.uid, namespace, site);
+                && state.has_no_lasting_cooldown(&it.proxy.uid, namespace, site);
         }
     }
 

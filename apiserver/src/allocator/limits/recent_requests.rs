@@ -4,7 +4,7 @@
 //! figure, each batch is spread over the time since the previous one, and the lease is assumed to go on at that speed until
 //! its next batch is due.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use crawl_api::proxy_metrics::RequestTotals;
@@ -20,20 +20,31 @@ const MAX_SITES: usize = 5000;
 /// A site remembers so many different answers of refusals.
 const MAX_ANSWERS: usize = 3;
 
-/// Numbers of pages, tunnels, refusals and errors, in this order. The tunnels are among the pages.
+/// Numbers of requests by their result. The tunnels are among the pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Requests(pub(crate) [f64; 4]);
+pub(crate) struct Requests {
+    pub(crate) pages: f64,
+    pub(crate) tunnels: f64,
+    pub(crate) refusals: f64,
+    pub(crate) errors: f64,
+}
 
 impl Requests {
     pub(crate) fn new(totals: RequestTotals, tunnels: u32) -> Self {
-        let counts = [totals.ok, tunnels.into(), totals.refusals, totals.errors];
-        Self(counts.map(|it| u32::try_from(it).unwrap_or(u32::MAX).into()))
+        let number = |count| u32::try_from(count).unwrap_or(u32::MAX).into();
+        Self {
+            pages: number(totals.ok),
+            tunnels: tunnels.into(),
+            refusals: number(totals.refusals),
+            errors: number(totals.errors),
+        }
     }
 
     fn add(&mut self, more: Self, factor: f64) {
-        for (sum, number) in self.0.iter_mut().zip(more.0) {
-            *sum += number * factor;
-        }
+        self.pages += more.pages * factor;
+        self.tunnels += more.tunnels * factor;
+        self.refusals += more.refusals * factor;
+        self.errors += more.errors * factor;
     }
 }
 
@@ -89,7 +100,7 @@ impl SiteRequests {
         let running = self.crawl.filter(|(_, end)| batch.start < end + WINDOW);
         let since = running.map_or(batch.start, |(since, _)| since.min(batch.start));
         self.crawl = Some((since, batch.end));
-        if batch.requests.0[0] > 0.0 {
+        if batch.requests.pages > 0.0 {
             self.last_page = Some(batch.end);
         }
         let oldest = window_start(batch.end);
@@ -138,6 +149,8 @@ pub(crate) struct RecentRequests {
     sites: HashMap<Arc<str>, HashMap<Arc<str>, SiteRequests>>,
     /// By the uid of the lease.
     pub(crate) last_batches: HashMap<Arc<str>, Batch>,
+    /// The leases that were read from the store and have sent no batch since.
+    pub(crate) restored: HashSet<Arc<str>>,
 }
 
 impl RecentRequests {

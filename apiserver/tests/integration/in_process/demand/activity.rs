@@ -46,6 +46,21 @@ async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
 }
 
 #[tokio::test]
+async fn what_a_crawl_catches_up_on_after_a_restart_does_not_raise_its_speed() {
+    let server = crawled_pool()
+        .await
+        .restarted(Duration::from_secs(30))
+        .await;
+    for pages in [4 * 31, 4] {
+        server.clock.advance(Duration::from_secs(1));
+        let counts = json!({"spec": {"ok": pages}});
+        assert_eq!(server.renew_with(&CRAWLER, "a", &counts).await.0, 201);
+    }
+    let speed = activity(&server).await["pagesPerSecond"].as_f64().unwrap();
+    assert!(speed > 0.0 && speed <= 4.0, "{speed}");
+}
+
+#[tokio::test]
 async fn a_dead_host_is_not_the_failure_of_a_crawl_that_goes_on_at_another() {
     let server = pool_of(2).await;
     for name in ["dead", "www"] {
