@@ -82,6 +82,18 @@ impl Error {
         self
     }
 
+    /// Whether kube-apiserver cannot reach lease-apiserver.
+    pub(crate) fn is_outage(&self) -> bool {
+        matches!(self, Self::Request(kube::Error::Api(status)) if status.code == 503 && status.reason == NOT_A_STATUS)
+    }
+
+    /// Says what to do during an outage. People run `why` and `top` when something is wrong already.
+    pub(crate) fn explain_outage(self) -> Self {
+        let hint = "lease-apiserver does not answer, so try again in a minute, or run kubectl px doctor to find out why.";
+        let hint = self.is_outage().then(|| hint.to_owned());
+        self.with_hint(hint)
+    }
+
     fn has_code(&self, code: u16) -> bool {
         matches!(self, Self::Request(kube::Error::Api(status)) if status.code == code)
     }
@@ -231,6 +243,16 @@ mod tests {
     fn a_plain_text_503_of_the_aggregator_is_shown_as_service_unavailable() {
         let text = render(json!({"code": 503, "reason": NOT_A_STATUS, "message": "no endpoints"}));
         assert_eq!(text, "Error from server (ServiceUnavailable): no endpoints");
+    }
+
+    #[test]
+    fn only_an_outage_gets_the_advice_to_run_the_doctor() {
+        for (code, reason) in [(503, NOT_A_STATUS), (403, "Forbidden")] {
+            let status = json!({"code": code, "reason": reason, "message": "no"});
+            let status: Status = serde_json::from_value(status).expect("a status");
+            let error = Error::Request(kube::Error::Api(status.boxed())).explain_outage();
+            assert_eq!(error.to_string().contains("px doctor"), code == 503);
+        }
     }
 
     #[test]

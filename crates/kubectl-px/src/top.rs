@@ -103,7 +103,7 @@ enum Key {
 
 impl Top {
     pub(crate) async fn run(self) -> ExitCode {
-        exit_code(self.show().await)
+        exit_code(self.show().await.map_err(Error::explain_outage))
     }
 
     async fn show(&self) -> Result<(), Error> {
@@ -183,8 +183,8 @@ impl Top {
             let own = self.kube.session().await?;
             match Box::pin(self.crawls(&own, pool)).await {
                 Ok(crawls) => print(&crawls::render_running(crawls))?,
-                // Older roles may allow only the table of proxies.
-                Err(error) if error.is_forbidden() => {},
+                // Older roles may allow only the table of proxies, whose request also reports an outage.
+                Err(error) if error.is_forbidden() || error.is_outage() => {},
                 Err(error) => {
                     print_warning(&format!("the state of the crawls is unknown: {error}"));
                 },

@@ -64,7 +64,7 @@ pub(crate) struct Why {
 
 impl Why {
     pub(crate) async fn run(self) -> ExitCode {
-        exit_code(self.review().await)
+        exit_code(self.review().await.map_err(Error::explain_outage))
     }
 
     async fn review(&self) -> Result<(), Error> {

@@ -340,7 +340,7 @@ fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
         json!({"bannedProxies": 3}),
         json!({"site": "healthy.example"}),
     ];
-    for (sites, title) in [(1, "0.example: Host down"), (500, "500 sites: Host down")] {
+    for (sites, title) in [(1, "0.example: Host fails"), (500, "500 sites: Host fails")] {
         snapshot.today = crawls((0..sites).map(dead).chain(others.clone()));
         let found = problems(&snapshot);
         assert!(found.len() == 2 && found[0].starts_with(title), "{found:?}");

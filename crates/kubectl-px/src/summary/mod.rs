@@ -279,7 +279,8 @@ impl Evidence<'_> {
             refused_with: activity.refused_with.clone(),
             limited_by: self.limited_by(),
             limit,
-            exits: (activity.proxies > 0).then(|| Exits {
+            // A dead host tells nothing about the proxies.
+            exits: (activity.proxies > 0 && state != State::HostDown).then(|| Exits {
                 total: activity.proxies,
                 working: if state.gets_no_page() {
                     0

@@ -58,6 +58,7 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
     #[rustfmt::skip]
     let cases = [
         (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
+        (json!({"leases": 0}), none, State::Healthy, "may have ended"),
         (json!({}), &per_exit, State::AtSiteLimit, "each proxy to 0.33 requests a second, so only more proxies"),
         (json!({"leases": 2, "pagesPerSecond": 0.6}), &per_exit, State::AtSiteLimit, "leaves proxies unused"),
         (json!({"secondsSincePage": null}), &per_exit, State::Starting, "no page yet"),
@@ -100,7 +101,8 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
             "{activity}: {found:?}"
         );
         assert!(!found.verdict.contains(". "), "{}", found.verdict);
-        assert_eq!(found.exits.unwrap().working == 0, state.gets_no_page());
+        let expected = (state != State::HostDown).then(|| state.gets_no_page());
+        assert_eq!(found.exits.map(|it| it.working == 0), expected);
         let says_closed = found.facts.concat().contains("is closed");
         assert_eq!(says_closed, words == "uses a fallback pool", "{found:?}");
     }

@@ -59,7 +59,7 @@ impl State {
             Self::ProxiesFail => "Proxies fail",
             Self::BudgetSpent => "Budget spent",
             Self::NoProxy => "No proxy",
-            Self::HostDown => "Host down",
+            Self::HostDown => "Host fails",
             Self::BlockPages => "Block pages",
             Self::RefusesAll => "Refuses every proxy",
             Self::MostlyBanned => "Mostly banned",
@@ -67,7 +67,7 @@ impl State {
             Self::OnFallback => "On a fallback pool",
             Self::ManyErrors => "Many errors",
             Self::ManyRefusals => "Many refusals",
-            Self::AtSiteLimit => "At the site's limit",
+            Self::AtSiteLimit => "Rate limited",
             Self::AtCeiling => "At your ceiling",
             Self::OnlyTunnels => "Only tunnels",
             Self::Starting => "Starting",
@@ -308,6 +308,9 @@ impl Evidence<'_> {
             ),
             State::Starting => format!(
                 "The crawl of {site} has proxies but has reported no page yet, so read its log if that lasts."
+            ),
+            State::Healthy if it.leases == 0 => format!(
+                "The crawl of {site} went well in the last minute but holds no lease now, so it may have ended."
             ),
             State::Healthy => format!("The crawl of {site} is healthy, so there is nothing to do."),
             State::Unknown => format!(

@@ -68,7 +68,7 @@ function problem(found) {
     h("h2", badge(toneOf(found), found.level === "fail" ? "Failure" : "Warning"), found.title),
     h("p", found.cause),
     next && h("p.remedy", next),
-    found.effects.length > 0 && h("details", h("summary", `This causes ${count(found.effects.length, "other problem")}`), `${found.effects.join(". ")}.`),
+    found.effects.length > 0 && h("details", h("summary", `Show its ${count(found.effects.length, "effect")}`), `${found.effects.join(". ")}.`),
     h("div.actions", view && h("a.button", { href: href(view, { q }) }, DETAILS[view]), found.why && !found.state && whyLink(found.why)),
   );
 }

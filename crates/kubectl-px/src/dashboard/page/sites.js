@@ -82,7 +82,7 @@ function columns(data, histories, open) {
     { title: "Pages a second", kind: "speed", cell: speed, sort: by("pagesPerSecond") },
     { title: "Refused now", kind: "figure", cell: refused, sort: by("refusedPercent") },
     { title: "Limit", kind: "figure", cell: (row) => row.limit ?? none() },
-    { title: "Working proxies", kind: "figure", cell: exits, sort: (row) => row.exits?.working },
+    { title: "Proxies that work there", kind: "figure", cell: exits, sort: (row) => row.exits?.working },
     { title: "Cost today", kind: "figure", cell: (row) => money(row.costToday), sort: by("costToday") },
     { title: "Verdict", kind: "verdict", cell: (row) => row.verdict },
     { title: "Details", kind: "details", cell: (row) => isOpen(row) && details(row, samples(row), data) },
