@@ -68,7 +68,6 @@ class CrawlLog:
         with self._lock:
             self._users -= 1
             if not self._users and self._total.requests >= self._earlier_requests + FEW_REQUESTS:
-                self._needs_summary = True
                 self.end()
 
     def succeed(self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool) -> None:
@@ -120,7 +119,7 @@ class CrawlLog:
     def end(self) -> None:
         """Writes the summary. Later requests belong to a new crawl."""
         with self._lock:
-            if self._needs_summary:
+            if self._needs_summary or self._total.requests >= FEW_REQUESTS:
                 self._write_sites({site: site.total for site in self._sites.values()}, self._total)
             self._needs_summary = False
             self._reset()
