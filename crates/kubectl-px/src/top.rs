@@ -183,8 +183,9 @@ impl Top {
             let own = self.kube.session().await?;
             match Box::pin(self.crawls(&own, pool)).await {
                 Ok(crawls) => print(&crawls::render_running(crawls))?,
-                // Older roles may allow only the table of proxies, whose request also reports an outage.
-                Err(error) if error.is_forbidden() || error.is_outage() => {},
+                // Older roles may allow only the table of proxies.
+                Err(error) if error.is_forbidden() => {},
+                Err(error) if error.is_outage() => return Err(error),
                 Err(error) => {
                     print_warning(&format!("the state of the crawls is unknown: {error}"));
                 },

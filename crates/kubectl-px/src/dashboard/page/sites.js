@@ -92,7 +92,7 @@ function columns(data, histories, open) {
 function details(row, samples, data) {
   const spec = { poolRef: row.pool && { name: row.pool, namespace: row.poolNamespace }, target: row.site, schemes: ["http", "https"] };
   // Without activity, only the reports of the exits tell which pool the crawl uses.
-  const question = (!row.exits && data.sites.find((other) => other.site === row.site)?.why) || { namespace: row.namespace, spec };
+  const question = (!row.exits && row.state !== "HostDown" && data.sites.find((other) => other.site === row.site)?.why) || { namespace: row.namespace, spec };
   const leases = row.leases > 0 && h("p", `Crawlers have ${count(row.leases, "lease")} for this site.`);
   return [
     h("div.charted", samples.length > 0 && trafficChart(samples, Date.parse(data.now)), h("div.facts", row.facts.map((fact) => h("p", fact)), leases, whyLink(question))),
