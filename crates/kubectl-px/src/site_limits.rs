@@ -21,8 +21,8 @@ use serde::Serialize;
 use crate::error::Error;
 use crate::session::Session;
 use crate::summary::{
-    Evidence, SiteSummary, Sources, State, describe_failing_proxies, is_on_trial, rounded,
-    today_selector,
+    Evidence, SiteSummary, Sources, State, UNKNOWN_SECONDS, describe_failing_proxies, is_on_trial,
+    rounded, today_selector,
 };
 
 /// The remedy for proxies whose only cooldown is that after a `Replace`.
@@ -206,8 +206,8 @@ pub(crate) fn judge<'a>(
     }
     if review.host_failure.is_some() || review.host_has_worked == Some(false) {
         it.seconds_since_page = None;
-    } else if review.host_has_worked == Some(true) {
-        it.seconds_since_page.get_or_insert(u32::MAX);
+    } else if review.host_has_worked == Some(true) && it.leases == 0 {
+        it.seconds_since_page.get_or_insert(UNKNOWN_SECONDS);
     }
     let main_reason = lasting_reasons(review).max_by_key(|(_, proxies)| *proxies);
     let has_target_leases = review

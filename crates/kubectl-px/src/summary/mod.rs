@@ -19,6 +19,9 @@ pub(crate) use self::facts::{describe_failing_proxies, escaped_ceiling, is_on_tr
 pub(crate) use self::verdict::{Severity, State};
 use crate::top::daily::rows_since;
 
+/// Stands for the age of the last page if a page has come, but nobody knows when.
+pub(crate) const UNKNOWN_SECONDS: u32 = u32::MAX;
+
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Summaries {
     pub(crate) total: Total,
@@ -202,7 +205,7 @@ fn estimate(status: &ProxySiteStatus) -> SiteActivity {
     let mut activity = SiteActivity::default();
     (activity.pages_per_second, activity.refusals_per_second) =
         (Rate(rate * (1.0 - share)), Rate(rate * share));
-    activity.seconds_since_page = (status.successes > 0).then_some(u32::MAX);
+    activity.seconds_since_page = (status.successes > 0).then_some(UNKNOWN_SECONDS);
     activity.host_failure = status.failing_hosts.first().cloned();
     activity.leases = status.leases;
     activity

@@ -58,7 +58,7 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
     #[rustfmt::skip]
     let cases = [
         (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
-        (json!({"leases": 0}), none, State::Healthy, "may have ended"),
+        (json!({"secondsSincePage": 25}), none, State::Healthy, "no page for 25 seconds"),
         (json!({}), &per_exit, State::AtSiteLimit, "each proxy to 0.33 requests a second, so only more proxies"),
         (json!({"leases": 2, "pagesPerSecond": 0.6}), &per_exit, State::AtSiteLimit, "leaves proxies unused"),
         (json!({"secondsSincePage": null}), &per_exit, State::Starting, "no page yet"),
@@ -100,6 +100,9 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
             found.state == state && found.verdict.contains(words),
             "{activity}: {found:?}"
         );
+        if state == State::ProxiesFail {
+            assert_eq!(found.command.is_some(), activity["waitReason"].is_string());
+        }
         assert!(!found.verdict.contains(". "), "{}", found.verdict);
         let expected = (state != State::HostDown).then(|| state.gets_no_page());
         assert_eq!(found.exits.map(|it| it.working == 0), expected);

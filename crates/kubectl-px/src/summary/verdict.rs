@@ -10,7 +10,7 @@ use runtime_kit::plural::count;
 use serde::Serialize;
 
 use super::facts::is_on_trial;
-use super::{Evidence, in_brackets, short};
+use super::{Evidence, UNKNOWN_SECONDS, in_brackets, short};
 use crate::doctor::Scope;
 
 /// Failed requests are many above this share, if there are so many of them in a minute. The crawlers' log has the same rule.
@@ -289,7 +289,7 @@ impl Evidence<'_> {
             ),
             State::OnFallback => self.explain_fallback(),
             State::ManyErrors => format!(
-                "{}% of the requests to {site} get no response, so read in the crawler's log whether the proxies or the host fail.",
+                "{}% of the requests to {site} end in an error, such as a timeout or status 500, so read in the crawler's log whether the proxies or the host fail.",
                 share(it.errors_per_second)
             ),
             State::ManyRefusals if it.banned_proxies > 0 => format!(
@@ -307,12 +307,14 @@ impl Evidence<'_> {
                 "The crawl of {site} uses HTTPS tunnels whose responses nobody sees, so let its client report them if you want bans to be noticed."
             ),
             State::Starting => format!(
-                "The crawl of {site} has proxies but has reported no page yet, so read its log if that lasts."
+                "The crawl of {site} holds leases but has reported no page yet, so if that lasts, check that its crawler runs and read its log."
             ),
-            State::Healthy if it.leases == 0 => format!(
-                "The crawl of {site} went well in the last minute but holds no lease now, so it may have ended."
-            ),
-            State::Healthy => format!("The crawl of {site} is healthy, so there is nothing to do."),
+            State::Healthy => match it.seconds_since_page {
+                Some(seconds @ QUIET_SECONDS..) if seconds != UNKNOWN_SECONDS => format!(
+                    "The crawl of {site} went well but has reported no page for {seconds} seconds, so check that its crawler still runs."
+                ),
+                _ => format!("The crawl of {site} is healthy, so there is nothing to do."),
+            },
             State::Unknown => format!(
                 "The speed of the crawl of {site} is unknown, because that needs lease-apiserver 0.5.0 and the permission to list proxyusages in the crawler's namespace."
             ),
@@ -337,7 +339,8 @@ impl Evidence<'_> {
         } else if it.pool_namespace.is_empty() {
             None
         } else if matches!(state, State::ProxiesFail | State::NoProxy) {
-            Some(pool.doctor_command())
+            // The doctor finds nothing until the health checks have noticed a failure too.
+            it.wait_reason.as_ref().map(|_| pool.doctor_command())
         } else {
             let top = pool.command("top").filter(|_| {
                 matches!(
