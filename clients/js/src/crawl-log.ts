@@ -62,6 +62,12 @@ export class CrawlLog {
     }
   }
 
+  /** A response that counts as good may be an unknown block. The line of this minute and the summary say so. */
+  suspect(host: string, started: number): void {
+    const [site, minute] = this.#site(host, started);
+    minute.isSuspect = site.total.isSuspect = true;
+  }
+
   /** Requests get no proxy for this reason. Without one, they have not ended for a long time. */
   wait(host: string, reason?: string): void {
     const [site, minute] = this.#site(host, seconds());

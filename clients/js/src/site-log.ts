@@ -41,10 +41,12 @@ const VERDICTS = {
   refusesAll:
     "The site refuses every request, so check your headers, cookies and login. If those are right, crawl it more gently or use other proxies.",
   stalled: "No request has ended lately. The site is slow, or requests wait for their turn; see kubectl px why.",
-  mostlyBanned: "The site has banned most proxies, so crawl it more gently or use other proxies.",
+  mostlyBanned: "The site has banned most proxies{advice}",
   manyLost: 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.',
   manyErrors: "Many requests have got no response, so check the proxies with kubectl px why.",
-  manyRefusals: "The site has refused many requests, so crawl it more gently or use other proxies.",
+  manyRefusals: "The site has refused many requests{advice}",
+  suspect:
+    'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same answer.',
   atLimit: "{limit}",
   healthy: "The crawl is healthy, so there is nothing to do.",
 };
@@ -84,6 +86,11 @@ export class Counts {
   refused = 0;
   errors = 0;
   lost = 0;
+  /** How many of the refusals were known blocks, and the `block` of the last one. */
+  blocked = 0;
+  block?: string;
+  /** Whether a response has looked like one about which `UnknownBlocks` has warned. */
+  isSuspect = false;
   readonly refusedWith = new Set<string | undefined>();
   limit?: Limit;
   lastError?: Failure;
@@ -105,6 +112,7 @@ export class Counts {
       this.lastError = failure;
     } else {
       this.refused++;
+      if (failure.block) [this.blocked, this.block] = [this.blocked + 1, failure.block];
       if (this.refusedWith.size < MAX_NAMES) this.refusedWith.add(failure.name);
     }
     if (failure.isLost) [this.lost, this.lastLost] = [this.lost + 1, failure];
@@ -139,9 +147,9 @@ export class SiteLog {
   announced = new Set<string>();
   /** The failures in a row, by how far they have come. */
   #streaks: ({ since: number; until: number; length: number; last: Failure } | undefined)[] = [];
-  /** The refusals in a row of each exit, up to BANNED, and the name of the last one. */
+  /** The refusals in a row of each exit, up to BANNED, and the last one. */
   readonly #exits = new Recent<string, number>(MAX_EXITS);
-  #bannedWith?: string;
+  #lastBan?: Failure;
 
   constructor(
     readonly host: string,
@@ -175,7 +183,7 @@ export class SiteLog {
     this.#streaks[depth] = { since, until: now, length: length + 1, last: failure };
     this.#streaks.fill(undefined, 0, depth);
     if (!exit || failure.kind !== "Forbidden") return;
-    this.#bannedWith = failure.name;
+    this.#lastBan = failure;
     this.#exits.set(exit, Math.min(BANNED, (this.#exits.get(exit) ?? BANNED) + 1));
   }
 
@@ -205,16 +213,20 @@ export class SiteLog {
     const figures = counts.figures(isSummary ? this.ended : now, isSummary, !failure);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
-    if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${this.#bannedWith})`);
+    if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${this.#lastBan?.name})`);
+    const usualBlock = 2 * counts.blocked > counts.refused && counts.block;
+    const block = state === "mostlyBanned" ? this.#lastBan?.block : usualBlock;
     const facts: Record<string, unknown> = {
       ...(failure ?? counts.lastLost),
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
+      advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
     const verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
+    const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;
     const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
     const wait = this.waitsFor && `Requests ${verb} for a proxy: ${this.waitsFor}`;
     const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
-    return { state, line: [start, verdict, wait].filter(Boolean).join(" ") };
+    return { state, line: [start, verdict, suspicion, wait].filter(Boolean).join(" ") };
   }
 
   #state(counts: Counts, banned: number): State {
@@ -224,7 +236,8 @@ export class SiteLog {
     if (banned >= IN_A_ROW && 2 * banned > this.#exits.size) return "mostlyBanned";
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
-    return isAtLimit ? "atLimit" : counts.isMany(counts.refused) ? "manyRefusals" : "healthy";
+    if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
+    return counts.isSuspect ? "suspect" : isAtLimit ? "atLimit" : "healthy";
   }
 }
 

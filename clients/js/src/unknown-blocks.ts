@@ -3,7 +3,7 @@
 import { createHash } from "node:crypto";
 import { MAX_BODY_BYTES } from "./block-table.js";
 import { type Head, smallBody } from "./blocks.js";
-import { warn } from "./crawl-log.js";
+import { crawlLog, seconds, warn } from "./crawl-log.js";
 import { Recent } from "./recent.js";
 
 /** So often in a row an exit must get the same answer, while other exits get as many pages. */
@@ -14,6 +14,8 @@ const [MAX_EXITS, MAX_KINDS, MAX_TARGETS, MAX_SAMPLES] = [1000, 64, 64, 4];
 const COMPARED_LENGTH = 2048;
 const MAX_LOCATION_LENGTH = 200;
 const [MIN_MARKER_LENGTH, MAX_MARKER_LENGTH] = [4, 60];
+const LOGIN_ADVICE =
+  ' If your crawl logs in, the site may tie the login to one proxy, so set the option session: "NAME" to keep that proxy.';
 
 /** What a response looks like, as far as we compare it with others. Those with the same key look the same. */
 interface Look {
@@ -97,7 +99,8 @@ export class UnknownBlocks {
   readonly #targets = new Recent<string, number>(MAX_TARGETS);
   /** The latest bodies of different kinds. We keep none until an exit gets a body twice. */
   readonly #samples = new Recent<string, Buffer>(MAX_SAMPLES);
-  readonly #told = new Set<string>();
+  /** The key of the answer about which we have warned, for each topic. */
+  readonly #told = new Map<string, string>();
   #pages = 0;
 
   /** Takes a response that counts as good. Warns once for each status, once for a redirect and once for a body. */
@@ -120,6 +123,7 @@ export class UnknownBlocks {
     const earlier = this.#samples.get(key);
     if (body && (this.#samples.size || length > 1)) this.#samples.set(key, body);
     const topic = body ? "body" : target ? "redirect" : `${status}`;
+    if (this.#told.get(topic) === key) crawlLog.suspect(new URL(url).hostname, seconds());
     if (!status || this.#told.has(topic) || length < IN_A_ROW * (1 + kind.ended)) return;
     if (this.#pages - kind.pages - otherPages < IN_A_ROW || (body && this.#isUsual(kind))) return;
     const marker = body?.length ? this.#findMarker(body, key, earlier) : "";
@@ -128,10 +132,12 @@ export class UnknownBlocks {
       kind.ended++;
       return;
     }
-    this.#told.add(topic);
+    this.#told.set(topic, key);
+    crawlLog.suspect(new URL(url).hostname, seconds());
     const [what, rule] = describe(look, marker);
     const start = `${proxy} keeps getting ${what} from ${new URL(url).hostname}, but other exits do not.`;
-    warn(`${start} If that is a ban, set this option:\nrule: ${rule} && "Banned"`);
+    const login = body || target || status === 401 ? LOGIN_ADVICE : "";
+    warn(`${start}${login} If that answer is a ban, set this option:\nrule: ${rule} && "Banned"`);
   }
 
   #continueRun(exit: string, url: string, { key, status, target }: Look): Run {

@@ -137,5 +137,6 @@ def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
     shop.policy = lambda visit: (451, {}, "No") if visit.address == EXITS[0] else None
     shop.delay = 0.05
     run = crawl(tmp_path, pages(shop.https, 100))
-    (warning,) = [line for line in run.log.splitlines() if "keeps getting" in line]
+    (warning,) = [line for line in run.log.splitlines() if "keeps getting status" in line]
     assert "WARNING: six-" in warning and "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning
+    assert "may be block pages" in run.log and "is healthy" not in run.log

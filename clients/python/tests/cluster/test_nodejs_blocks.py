@@ -164,7 +164,7 @@ def test_a_block_page_is_not_taken_for_an_empty_robots_txt(shop):
     [(302, {"Location": "/wall?from=1"}, ""), (200, {}, "<title>Go away</title>"), (418, {}, "")],
     ids=["redirect", "body", "status"],
 )
-def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer):
+def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer, capfd):
     def policy(visit):
         if visit.path.startswith("/wall"):
             return 200, {}, "The wall"
@@ -179,3 +179,5 @@ def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer):
         for (const text of await load(urls, { rule })) assert.match(text, /^Hello/);"""
     with connect("six", "--keep-exits") as forwarder:
         run(forwarder, WARNINGS + LOADERS["fetch"] + text, urls=pages(shop.https, 80))
+    errors = capfd.readouterr().err
+    assert "may be block pages" in errors and ("If your crawl logs in" in errors) == (answer[0] != 418)

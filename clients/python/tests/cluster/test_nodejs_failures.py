@@ -54,11 +54,12 @@ def test_the_log_has_the_same_lines_as_in_python():
             let now = 0;
             performance.now = () => 1000 * now;
             setLog((line, isProblem) => written.push(isProblem ? `! ${line}` : line));
-            for (const { call, count = 0, every, host = "", exits = [], failure, limit, wait } of steps) {
+            for (const { call, count = 0, every, host = "", exits = [], failure, limit, wait, suspect } of steps) {
                 if (call) log[call]();
                 for (let n = 0; n < count; n++) {
                     const request = [host.replace("{n}", n), now, exits[n % exits.length]];
                     now += every;
+                    if (suspect) log.suspect(host, request[1]);
                     if (wait !== undefined) log.wait(host, wait);
                     else if (failure) log.fail(...request, failure);
                     else if (host) log.succeed(...request, limit, true);

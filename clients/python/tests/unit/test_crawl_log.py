@@ -11,6 +11,7 @@ from test_blocked_exits import warnings
 from test_verdicts import pages, simulate  # noqa: F401
 
 from crawl_leases._crawling import crawl_log
+from crawl_leases._crawling.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
 from crawl_leases._crawling.crawl_log import CrawlLog
 from crawl_leases._crawling.outcome import Outcome, Result
 from crawl_leases._crawling.rule.attempt import Kind
@@ -39,6 +40,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                 kind, is_lost = Kind(fields.pop("kind")), fields.pop("isLost", False)
                 log.fail(host, started, exit, Failure(kind, is_lost=is_lost, **fields))
             elif host:
+                if "suspect" in step:
+                    log.suspect(host, started)
                 limit = Limit(*step["limit"].values()) if "limit" in step else None
                 log.succeed(host, started, exit, limit, is_page=True)
     assert [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records] == case["lines"]
@@ -53,6 +56,18 @@ def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog
 def test_without_pacing_a_site_that_answers_only_500_is_not_healthy(simulate, caplog):  # noqa: F811
     simulate(lambda *_: 500, pace=False).run(pages(20)).log.end()
     assert 'No proxy gets a page ("status 500")' in caplog.text
+
+
+@pytest.mark.parametrize(("status", "names_login"), [(401, True), (451, False)])
+def test_a_crawl_with_an_unknown_block_is_not_healthy(simulate, caplog, status, names_login):  # noqa: F811
+    simulate(lambda _, exit, __: status if exit == 4 else 200).run(pages(500)).log.end()
+    warning, summary = warnings(caplog)
+    assert ("session=" in warning) == names_login and "may be block pages" in summary
+
+
+def test_the_warning_about_a_block_after_good_pages_says_when_its_advice_holds(caplog):
+    BlockNews().warn("shop", "cloudflare-challenge", EVERY_EXIT_AFTER_PAGES, None, in_browser=False)
+    assert "If the block stays, only a browser can help" in caplog.text
 
 
 def test_a_redirect_is_no_page(simulate, caplog):  # noqa: F811

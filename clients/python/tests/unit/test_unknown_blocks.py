@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from crawl_leases._crawling.unknown_blocks import UnknownBlocks, look_of
+from crawl_leases._crawling.unknown_blocks import Suspicion, UnknownBlocks, look_of
 
 WORDS = ["green", "tiny", "iron", "royal", "plain", "sturdy", "round", "smooth", "shiny", "lively"]
 BLOCKED = {0, 3, 6}
@@ -75,6 +75,13 @@ def test_good_pages_are_not_taken_for_the_block_if_that_cannot_be_read():
         return (200, {"content-type": "application/json"}, None) if exit in BLOCKED else html("Teapot")
 
     assert crawl(site, seed=1)[0] == []
+
+
+@pytest.mark.parametrize(("dialect", "remedy"), [("scrapy", 'meta["lease_account"]'), ("httpx", "session=")])
+def test_the_warning_about_a_redirect_first_names_a_login(dialect, remedy):
+    look = look_of("https://shop.example/page", 302, {"location": "/signin"}, None)
+    warning = Suspicion(look).warning("a", "shop.example", "banned_status", dialect)
+    assert warning.index(remedy) < warning.index("is a ban")
 
 
 def test_a_page_that_is_polled_is_no_block():

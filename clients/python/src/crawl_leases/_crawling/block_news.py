@@ -17,7 +17,8 @@ BLOCKED_SECONDS = 10.0
 #: What the warning can be about.
 EVERY_EXIT = "through every exit that was tried"
 EVERY_EXIT_AFTER_PAGES = (
-    f"{EVERY_EXIT}. It has served pages before, so a slower crawl may avoid that. Pages wait for up to five minutes"
+    f"{EVERY_EXIT}. It has served pages before, so the crawl may have been too fast, and pages wait for up to five "
+    "minutes"
 )
 SOME_PAGES = f"for some pages, {EVERY_EXIT}"
 KEPT_EXIT = "through the exit that this crawl keeps. It stays there, because a pass is bound to the address"
@@ -58,6 +59,8 @@ class BlockNews:
             return
         self._warnings.add((name, situation))
         title, advice = BLOCKS[name].title, advice_for(name, in_browser=in_browser)
+        if situation == EVERY_EXIT_AFTER_PAGES:
+            advice = f"If the block stays, {advice[0].lower()}{advice[1:]}"
         hint = f" To get PageRefused instead of the block page, set {raise_option}." if raise_option else ""
         log.warning("%s answers with %s (%s) %s. %s%s", host, title, name, situation, advice, hint)
 

@@ -91,6 +91,12 @@ class CrawlLog:
                 self._has_named_proxy = True
                 log.warning("requests for %s fail at a proxy, such as %s: %s", site.host, failure.proxy, failure.answer)
 
+    def suspect(self, host: str, started: float) -> None:
+        """A response that counts as good may be an unknown block. The line of this minute and the summary say so."""
+        with self._lock:
+            site, minute = self._site(host, started)
+            minute.is_suspect = site.total.is_suspect = True
+
     def wait(self, host: str, reason: str | None) -> None:
         """Requests get no proxy for this reason. Without one, they have not ended for a long time."""
         with self._lock:

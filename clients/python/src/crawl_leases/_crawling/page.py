@@ -376,6 +376,8 @@ class Page(PageState[R]):
         if suspicion := self.site.unknown_blocks.add(exit, self.url, outcome.look):
             target = self.wanted.target or ""
             log.warning("%s", suspicion.warning(use.exit.label, target, crawl.banned_status_option, crawl.dialect))
+        if self.site.unknown_blocks.is_suspect(outcome.look) and not crawl.leases.is_closed:
+            crawl.log.suspect(self.hostname, use.started)
         if evidence.redirects_to_refusal and use.pacer is not None:
             return False  # Only the end of the redirect shows whether the host works.
         if outcome.is_served:

@@ -32,6 +32,10 @@ AT_LIMIT = {
     "CeilingPerExit": "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
     "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
 }
+SUSPICION = (
+    'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same '
+    "answer."
+)
 
 
 class State(Enum):
@@ -52,10 +56,11 @@ class State(Enum):
         "gently or use other proxies."
     )
     STALLED = "No request has ended lately. The site is slow, or requests wait for their turn; see kubectl px why."
-    MOSTLY_BANNED = "The site has banned most proxies, so crawl it more gently or use other proxies."
+    MOSTLY_BANNED = "The site has banned most proxies{advice}"
     MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.'
     MANY_ERRORS = "Many requests have got no response, so check the proxies with kubectl px why."
-    MANY_REFUSALS = "The site has refused many requests, so crawl it more gently or use other proxies."
+    MANY_REFUSALS = "The site has refused many requests{advice}"
+    SUSPECT = SUSPICION
     AT_LIMIT = "{limit}"
     HEALTHY = "The crawl is healthy, so there is nothing to do."
 
@@ -90,6 +95,11 @@ class Counts:
     refused: int = 0
     errors: int = 0
     lost: int = 0
+    #: How many of the refusals were known blocks, and the `block` of the last one.
+    blocked: int = 0
+    block: str = ""
+    #: Whether a response has looked like one about which `UnknownBlocks` has warned.
+    is_suspect: bool = False
     refused_with: list[str] = field(default_factory=list)
     limit: Limit | None = None
     last_error: Failure | None = None
@@ -108,6 +118,8 @@ class Counts:
             self.errors, self.last_error = self.errors + 1, failure
         else:
             self.refused += 1
+            if failure.block:
+                self.blocked, self.block = self.blocked + 1, failure.block
             if failure.name not in self.refused_with and len(self.refused_with) < MAX_NAMES:
                 self.refused_with.append(failure.name)
         if failure.is_lost:
@@ -152,9 +164,9 @@ class SiteLog:
         #: The problems that the log has named in this minute.
         self.announced: set[tuple[State, str]] = set()
         self._streaks: dict[int, Streak] = {}
-        #: The refusals in a row of each exit, up to BANNED, and the name of the last one.
+        #: The refusals in a row of each exit, up to BANNED, and the name and the block of the last one.
         self._exits: dict[str, int] = {}
-        self._banned_with = ""
+        self._banned_with = self._ban_block = ""
 
     def wait(self, reason: str | None, now: float) -> None:
         self.ended = now
@@ -181,7 +193,7 @@ class SiteLog:
         self._streaks = {key: it for key, it in self._streaks.items() if key > depth}
         self._streaks[depth] = Streak(since, now, length + 1, failure)
         if exit and failure.kind is Kind.FORBIDDEN:
-            self._banned_with = failure.name
+            self._banned_with, self._ban_block = failure.name, failure.block
             self._mark(exit, min(BANNED, self._exits.get(exit, BANNED) + 1))
 
     def _mark(self, exit: str | None, refusals: int) -> None:
@@ -217,13 +229,17 @@ class SiteLog:
             figures.append(f"{banned} of {len(self._exits)} banned ({self._banned_with})")
         cause = failure or counts.last_lost
         limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
-        verdict = state.value.format(limit=limit, **cause._asdict() if cause else {})
+        usual_block = counts.block if 2 * counts.blocked > counts.refused else ""
+        block = self._ban_block if state is State.MOSTLY_BANNED else usual_block
+        advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
+        verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
+        suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
         if state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
         verb = "have waited" if self.ended > self._waited_at else "are waiting"
         wait = f"Requests {verb} for a proxy: {self.waits_for}" if self.waits_for else ""
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
-        return state, " ".join(filter(None, [start, verdict, wait]))
+        return state, " ".join(filter(None, [start, verdict, suspicion, wait]))
 
     def _state(self, counts: Counts, banned: int, *, has_setting: bool) -> State:
         is_at_limit = counts.held_back > MANY_HELD_BACK * counts.pages and not has_setting
@@ -234,6 +250,7 @@ class SiteLog:
             State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
             State.MANY_ERRORS: counts.is_many(counts.errors),
             State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
+            State.SUSPECT: counts.is_suspect,
             State.AT_LIMIT: is_at_limit,
         }
         return next((state for state, holds in conditions.items() if holds), State.HEALTHY)

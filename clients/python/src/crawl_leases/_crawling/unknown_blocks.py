@@ -95,11 +95,14 @@ class Suspicion(NamedTuple):
         look = self.look
         what = f"a redirect to {look.location!a}" if look.location else "the same body"
         what = f"status {look.status}" if look.is_only_status else f"{what} for different URLs"
-        start = f"{exit} keeps getting {what} from {site}, but other exits do not. If that is a ban,"
+        start = f"{exit} keeps getting {what} from {site}, but other exits do not."
+        if not look.is_only_status or look.status == 401:
+            fix = 'set meta["lease_account"] in every request' if dialect == "scrapy" else 'pass session="NAME"'
+            start += f" If your crawl logs in, the site may tie the login to one proxy, so {fix} to keep that proxy."
         if look.is_only_status:
-            return f"{start} add {look.status} to {banned_status_option}"
+            return f"{start} If that answer is a ban, add {look.status} to {banned_status_option}"
         how = "set CRAWL_LEASES_RULE to the import path of" if dialect == "scrapy" else "pass rule=is_ban with"
-        return f"{start} {how} this function:\n{self._rule(dialect)}"
+        return f"{start} If that answer is a ban, {how} this function:\n{self._rule(dialect)}"
 
     def _rule(self, dialect: str) -> str:
         look, (status, body) = self.look, DIALECTS[dialect]
@@ -149,7 +152,11 @@ class UnknownBlocks:
         #: The latest bodies of different kinds. We keep none until an exit gets a body twice.
         self._samples: dict[object, bytes] = {}
         self._pages = 0
-        self._told: set[int | str] = set()
+        #: The key of the answer about which we have warned, for each topic.
+        self._told: dict[int | str, object] = {}
+
+    def is_suspect(self, look: Look | None) -> bool:
+        return look is not None and look is not UNREAD and look.key in self._told.values()
 
     def add(self, exit: str, url: str, look: Look | None) -> Suspicion | None:
         """Returns a suspicion once for each status, once for a redirect and once for a body."""
@@ -179,7 +186,7 @@ class UnknownBlocks:
             # No rule could tell this body from the others, so a much longer run must come before we search again.
             run.kind.ended += 1
             return None
-        self._told.add(topic)
+        self._told[topic] = look.key
         return Suspicion(look, marker)
 
     def _continue_run(self, exit: str, url: str, look: Look | None) -> _Run:
