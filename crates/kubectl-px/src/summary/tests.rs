@@ -84,6 +84,7 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (waits("Cordoned"), none, State::NoProxy, "(cordoned): run kubectl px uncordon"),
         (json!({"refusedWith": ["403"]}), &refusing, State::RefusesAll, "refuses every exit (403)"),
         (json!({"bannedProxies": 13, "refusedWith": ["403"]}), &per_exit, State::MostlyBanned, "13 of 20 proxies (403)"),
+        (json!({"bannedProxies": 13, "refusedWith": ["aws-waf"]}), none, State::MostlyBanned, "(aws-waf): only a browser"),
         (json!({}), &closed("1970-01-01T00:10:00Z"), State::OnFallback, "uses a fallback pool"),
         (json!({}), &closed("1970-01-01T00:00:00Z"), State::OnFallback, "testing again"),
         (json!({"errorsPerSecond": 6.5}), none, State::ManyErrors, "50% of the requests"),

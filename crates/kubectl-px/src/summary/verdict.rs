@@ -254,35 +254,22 @@ impl Evidence<'_> {
                 it.host_failure.as_ref().map(quote).unwrap_or_default()
             ),
             State::BlockPages => {
-                let name = self.block().map_or("", String::as_str);
-                let unknown = (
-                    "a block page",
-                    "this plugin does not know whether other exits or a browser can help.",
-                );
-                let (title, advice) = forwarder::describe_block(name).unwrap_or(unknown);
-                format!(
-                    "{host} answers every proxy with {title} ({name}): {}",
-                    lower_first(advice)
-                )
+                let block = explain_block(self.block().map_or("", String::as_str));
+                format!("{host} answers every proxy with {block}")
             },
             State::RefusesAll => format!(
                 "{host} refuses every exit{}, so check whether it is down, needs a login or has closed itself to this kind of proxy.",
                 it.host_failure.as_ref().map_or(answers, quote)
             ),
             State::MostlyBanned => {
-                let bans: Vec<_> = it
-                    .refused_with
-                    .iter()
-                    .filter(|it| *it != "429")
-                    .cloned()
-                    .collect();
-                let share = format!(
-                    "{} of {}{}",
-                    it.banned_proxies,
-                    count(it.proxies, "proxy"),
-                    in_brackets(&bans)
-                );
-                format!("{site} has banned {share}, so crawl it more gently or use other proxies.")
+                let proxies = count(it.proxies, "proxy");
+                let start = format!("{site} has banned {} of {proxies}", it.banned_proxies);
+                let bans = it.refused_with.iter().filter(|it| *it != "429");
+                let bans = in_brackets(&bans.cloned().collect::<Vec<_>>());
+                match self.block() {
+                    Some(name) => format!("{start} with {}", explain_block(name)),
+                    None => format!("{start}{bans}, so crawl it more gently or use other proxies."),
+                }
             },
             State::SiteBlocked => format!(
                 "A ProxySite blocks {site}, so no lease is granted until its spec.blocked is removed."
@@ -437,6 +424,16 @@ fn is_refusal(failure: &ReportedFailure) -> bool {
     let status = answer.trim_start_matches("the site answers ").get(..3);
     let status = status.and_then(|it| it.parse::<u16>().ok());
     status.is_some_and(|it| (200..500).contains(&it))
+}
+
+/// The title and the name of a block page, and what helps against it.
+fn explain_block(name: &str) -> String {
+    let unknown = (
+        "a block page",
+        "this plugin does not know whether other exits or a browser can help.",
+    );
+    let (title, advice) = forwarder::describe_block(name).unwrap_or(unknown);
+    format!("{title} ({name}): {}", lower_first(advice))
 }
 
 fn quote(failure: &ReportedFailure) -> String {
