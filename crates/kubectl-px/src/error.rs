@@ -84,10 +84,10 @@ impl Error {
 
     /// Whether kube-apiserver cannot reach lease-apiserver.
     pub(crate) fn is_outage(&self) -> bool {
-        matches!(self, Self::Request(kube::Error::Api(status)) if status.code == 503 && status.reason == NOT_A_STATUS)
+        matches!(self, Self::Request(kube::Error::Api(status)) if is_plain_503(status))
     }
 
-    /// Says what to do during an outage. People run `why` and `top` when something is wrong already.
+    /// Adds advice to the error if lease-apiserver is down.
     pub(crate) fn explain_outage(self) -> Self {
         let hint = "lease-apiserver does not answer, so try again in a minute, or run kubectl px doctor to find out why.";
         let hint = self.is_outage().then(|| hint.to_owned());
@@ -110,7 +110,7 @@ impl Error {
         let kube::Error::Api(mut status) = error else {
             return Self::Request(error);
         };
-        if status.code == 503 && status.reason == NOT_A_STATUS {
+        if is_plain_503(&status) {
             let details = match status.message.trim() {
                 "" | "service unavailable" => String::new(),
                 message => format!(": {message}"),
@@ -138,6 +138,11 @@ fn describe_request_error(error: &kube::Error) -> String {
 
 /// The reason that kube sets if the answer is not a `Status`, for example one of the aggregator.
 const NOT_A_STATUS: &str = "Failed to parse error data";
+
+/// kube-apiserver answers 503 in plain text when it cannot reach an aggregated API server.
+fn is_plain_503(status: &Status) -> bool {
+    status.code == 503 && status.reason == NOT_A_STATUS
+}
 
 fn describe_status(status: &Status) -> String {
     if status.code == 404 && !is_object_missing(status) {

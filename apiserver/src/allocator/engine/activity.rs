@@ -66,8 +66,8 @@ impl State {
         (recent.site(&lease.namespace, site, pool, now), now)
     }
 
-    /// The first batch of a lease has the requests since its grant or its last renewal. After a restart, it catches up on an
-    /// unknown time, so it only tells when the next batch begins.
+    /// Adds a batch to the speed of its site. A lease's first batch covers the time since its grant or its last renewal.
+    /// After a restart of the server, that time is unknown, so the requests of the first batch are left out.
     pub(crate) fn count_batch(
         &mut self,
         lease: &LeaseKey,
@@ -232,7 +232,7 @@ impl Exits {
         exits
     }
 
-    /// Enters the numbers of all proxies, of those that work for the site, and of those that it has banned.
+    /// Writes into `shown` how many proxies there are, how many work for its site, and how many the site has banned.
     fn count(&self, shown: &mut SiteActivity, bad_exits: Option<&SiteExits>) {
         let cooldowns = [&shown.site, ALL_TARGETS].map(|it| self.cooldowns.get(it));
         let cooldowns = cooldowns.into_iter().flatten().flatten();

@@ -326,7 +326,7 @@ impl Evidence<'_> {
         } else if it.pool_namespace.is_empty() {
             None
         } else if matches!(state, State::ProxiesFail | State::NoProxy) {
-            // The doctor finds nothing until the health checks have noticed a failure too.
+            // `px doctor` sees failing proxies only after their health checks fail, and then leases wait for a proxy.
             it.wait_reason.as_ref().map(|_| pool.doctor_command())
         } else {
             let top = pool.command("top").filter(|_| {
