@@ -359,6 +359,21 @@ def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_
         assert (retry.exit == paused.exit) == waits
 
 
+def test_a_broken_proxy_does_not_make_a_retry_wait_for_a_long_pause():
+    with crawler_of(Server(proxies=4), max_leases=4) as crawler:
+        broken, paused, *working = [crawler.ask().result(20) for _ in range(4)]
+        crawler.leases.pause_soon(paused, Refusal(paused.started, monotonic(), 429, 100))
+        for _ in range(3):
+            broken.member.backoff.fail(monotonic())
+        for use in (broken, paused, *working):
+            use.history.has_worked = use is not broken
+            crawler.leases.put_back_soon(use)
+        wait_for("the pause", lambda: paused.member.has_paused)
+        tried = _lease_set.Tried({use.exit.name for use in working}, (), monotonic(), 0)
+        retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False).result(20)
+        assert retry.exit in [use.exit for use in working]
+
+
 def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplog):
     monkeypatch.setattr("crawl_leases._leases.pacer.NO_SHARE_SECONDS", 0.1)
     with crawler_of(Server(pace(0, "Ceiling") | {"heldBy": "crawler-dead"})) as crawler:

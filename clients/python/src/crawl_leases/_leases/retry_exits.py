@@ -35,9 +35,9 @@ class Tried:
 def best_for_retry(allowed: list[Member], tried: Tried, host: str | None, ready: list[Member]) -> list[Member]:
     """Narrows the allowed exits down, one preference after the other."""
     longest = max(tried.at + LONGEST_WAIT, monotonic())
-    if allowed and all(member.paused_until(host) > longest for member in allowed):
-        allowed = _working_refusers(tried, ready) or allowed
     members = _prefer(allowed, lambda it: not it.backoff.is_failing)
+    if members and all(member.paused_until(host) > longest for member in members):
+        members = _working_refusers(tried, ready) or members
     members = _prefer(members, lambda it: it.paused_until(host) <= monotonic())
     if not tried.with_error and all(it.pacer and not it.exit.is_fixed for it in members):
         # A new address of a gateway is as likely to work as one that has had its requests.
@@ -59,5 +59,5 @@ def _prefer(members: list[Member], is_better: Callable[[Member], bool]) -> list[
 def _working_refusers(tried: Tried, ready: list[Member]) -> list[Member]:
     """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
     refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
-    working = [it for it in refusing if it.history.has_worked and not it.has_paused]
+    working = [it for it in refusing if it.history.has_worked and not (it.has_paused or it.backoff.is_failing)]
     return working if len(working) > 1 and monotonic() >= tried.not_before else []
