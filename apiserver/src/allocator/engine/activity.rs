@@ -73,28 +73,26 @@ impl State {
         lease: &LeaseKey,
         site: &str,
         pool: Candidates,
-        mut requests: Requests,
+        requests: Requests,
     ) {
         let tracked = self.leases.get(&lease.uid).filter(|it| it.proxy.is_some());
         let renewed = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
-        let last = self.recent_requests.last_batches.get(&lease.uid);
-        let mut start = last.map(|it| it.end).or(renewed);
-        if self.recent_requests.restored.remove(&lease.uid) {
-            (requests, start) = (Requests::default(), None);
-        }
+        let (requests, start) = match self.recent_requests.last_batches.get(&lease.uid) {
+            Some(Some(last)) => (requests, Some(last.end)),
+            Some(None) => (Requests::default(), None),
+            None => (requests, renewed),
+        };
         let (record, end) = self.recent_requests(lease, site, pool);
         let batch = record.add(Batch {
             requests,
             start: start.unwrap_or(end),
             end,
         });
-        let recent = &mut self.recent_requests;
-        let (batches, restored) = (&mut recent.last_batches, &mut recent.restored);
-        if batches.len() + restored.len() > 2 * self.leases.iter().len() + SPARE_BATCHES {
+        let batches = &mut self.recent_requests.last_batches;
+        if batches.len() > 2 * self.leases.iter().len() + SPARE_BATCHES {
             batches.retain(|uid, _| self.leases.get(uid).is_some());
-            restored.retain(|uid| self.leases.get(uid).is_some());
         }
-        batches.insert(Arc::clone(&lease.uid), batch);
+        batches.insert(Arc::clone(&lease.uid), Some(batch));
     }
 
     /// Whether a proxy has no cooldown for a site, apart from the seconds after a lease has asked for another exit.
@@ -141,7 +139,7 @@ impl State {
                 let found = sites.entry(key).or_default();
                 *found.leases.entry(pool).or_default() += 1;
                 let last = self.recent_requests.last_batches.get(&lease.key.uid);
-                found.last_batches.extend(last);
+                found.last_batches.extend(last.copied().flatten());
             } else if let Some(waiter) = self.waiting.get(&lease.key.uid) {
                 sites.entry(key).or_default().wanted = Some(Arc::clone(&waiter.request));
             }

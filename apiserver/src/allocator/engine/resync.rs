@@ -231,7 +231,8 @@ impl State {
                     self.forget_lease(&uid);
                     let (target, namespace) = (lease.target.as_ref(), &lease.key.namespace);
                     self.proxies.add_lease(proxy, target, namespace);
-                    self.recent_requests.restored.insert(Arc::clone(&uid));
+                    let batches = &mut self.recent_requests.last_batches;
+                    batches.entry(Arc::clone(&uid)).or_default();
                 }
                 self.leases.insert(lease);
                 self.join_site(&uid, Held::restored(share_of_ceiling));

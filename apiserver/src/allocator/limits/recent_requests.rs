@@ -4,7 +4,7 @@
 //! figure, each batch is spread over the time since the previous one, and the lease is assumed to go on at that speed until
 //! its next batch is due.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use crawl_api::proxy_metrics::RequestTotals;
@@ -147,10 +147,8 @@ impl SiteRequests {
 pub(crate) struct RecentRequests {
     /// By namespace and registrable domain.
     sites: HashMap<Arc<str>, HashMap<Arc<str>, SiteRequests>>,
-    /// By the uid of the lease.
-    pub(crate) last_batches: HashMap<Arc<str>, Batch>,
-    /// The leases that were read from the store and have sent no batch since.
-    pub(crate) restored: HashSet<Arc<str>>,
+    /// By the uid of the lease. `None` means that it was read from the store and has sent no batch since.
+    pub(crate) last_batches: HashMap<Arc<str>, Option<Batch>>,
 }
 
 impl RecentRequests {
