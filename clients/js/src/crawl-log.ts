@@ -46,14 +46,13 @@ export class CrawlLog {
   /** `exit` is missing at a gateway. Redirects, robots.txt and control requests are no pages. */
   succeed(host: string, started: number, exit: string | undefined, limit: Limit | undefined, isPage: boolean): void {
     const [site, minute] = this.#site(host, started);
-    site.succeed(exit, seconds());
+    site.succeed(exit, started, seconds());
     for (const counts of [minute, site.total, this.#minute, this.#total]) counts.succeed(limit, isPage);
   }
 
-  /** `exit` is missing if the failure says nothing about an address. */
   fail(host: string, started: number, exit: string | undefined, failure: Failure): void {
     const [site, minute] = this.#site(host, started);
-    site.fail(exit, failure, seconds());
+    site.fail(exit, failure, started, seconds());
     for (const counts of [minute, site.total, this.#minute, this.#total]) counts.fail(failure);
     if (site.lastingFailure()) this.#announce(site, minute);
     else if (failure.kind === "ProxyError" && !this.#hasNamedProxy) {

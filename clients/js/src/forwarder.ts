@@ -56,7 +56,7 @@ export interface Turn {
   gateway?: boolean;
   limit?: Limit;
   /** Why the request that was just reported has got no response. */
-  failure?: { answer: string; ofProxy: boolean };
+  failure?: { answer: string; kind: "ProxyError" | "NoTunnel" | "NoResponse" };
   /** The exit is one of a fallback pool, so its page is no good for control requests. */
   fallback?: boolean;
   /** How long to wait. With 0, the wait is over. */

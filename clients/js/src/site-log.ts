@@ -17,6 +17,7 @@ const MAX_EXITS = 256;
 const RESPONSE = 2;
 const DEPTH = {
   ProxyError: 0,
+  NoTunnel: 1,
   NoResponse: 1,
   ServerError: RESPONSE,
   Forbidden: RESPONSE,
@@ -76,6 +77,9 @@ export interface Failure {
   block?: string;
   /** Whether its page gets no further attempt. */
   isLost?: boolean;
+  /** Whether its page has failed before or is robots.txt, and whether the site has no page for a control request. */
+  isRetry?: boolean;
+  lacksControl?: boolean;
 }
 
 /** The requests of a minute, or of a whole crawl. */
@@ -150,6 +154,9 @@ export class SiteLog {
   /** The refusals in a row of each exit, up to BANNED, and the last one. */
   readonly #exits = new Recent<string, number>(MAX_EXITS);
   #lastBan?: Failure;
+  /** When the latest successful request began, and when the first of each exit's failures in a row ended. */
+  #workedFrom = -Infinity;
+  readonly #failedAt = new Recent<string, number>(MAX_EXITS);
 
   constructor(
     readonly host: string,
@@ -168,21 +175,33 @@ export class SiteLog {
     if (now > this.#waitedAt + WAIT_SECONDS) this.waitsFor = undefined;
   }
 
-  succeed(exit: string | undefined, now: number): void {
+  succeed(exit: string | undefined, started: number, now: number): void {
     this.#endRequest(now);
     this.#streaks = [];
-    if (exit) this.#exits.set(exit, 0);
+    this.#workedFrom = Math.max(this.#workedFrom, started);
+    if (!exit) return;
+    this.#exits.set(exit, 0);
+    this.#failedAt.delete(exit);
   }
 
   /** A request that has come further ends an outage of the earlier steps, and its own streak then begins anew. */
-  fail(exit: string | undefined, failure: Failure, now: number): void {
+  fail(exit: string | undefined, failure: Failure, started: number, now: number): void {
     this.#endRequest(now);
     const depth = DEPTH[failure.kind];
     const endsOutage = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= IN_A_ROW);
-    const { since = now, length = 0 } = (!endsOutage && this.#streaks[depth]) || {};
-    this.#streaks[depth] = { since, until: now, length: length + 1, last: failure };
-    this.#streaks.fill(undefined, 0, depth);
-    if (!exit || failure.kind !== "Forbidden") return;
+    this.#streaks.fill(undefined, 0, endsOutage ? depth + 1 : depth);
+    const { kind, isRetry, lacksControl } = failure;
+    const mayBePage = isRetry && !(lacksControl || kind === "ProxyError" || kind === "NoTunnel");
+    const failedAt = this.#failedAt.get(exit ?? "") ?? now;
+    // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
+    const concernsSite = kind === "ProxyError" || (Math.min(started, failedAt) >= this.#workedFrom && !mayBePage);
+    if (!this.total.pages || concernsSite) {
+      const { since = now, length = 0 } = this.#streaks[depth] ?? {};
+      this.#streaks[depth] = { since, until: now, length: length + 1, last: failure };
+    }
+    if (!exit || mayBePage) return;
+    this.#failedAt.set(exit, failedAt);
+    if (kind !== "Forbidden" || isRetry) return;
     this.#lastBan = failure;
     this.#exits.set(exit, Math.min(BANNED, (this.#exits.get(exit) ?? BANNED) + 1));
   }

@@ -124,7 +124,7 @@ function describe({ reply, error, report, block }: Attempt<unknown>, answer: Par
     const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
     const detail = /^[A-Z_\d]{5,60}$/.exec(`${cause?.code ?? code}`) ? ` (${cause?.code ?? code})` : "";
     const text = answer.failure?.answer ?? (error instanceof LeaseError ? error.message : "no response");
-    return { kind: answer.failure?.ofProxy ? "ProxyError" : "NoResponse", answer: text + detail } as const;
+    return { kind: answer.failure?.kind ?? "NoResponse", answer: text + detail } as const;
   }
   const kinds = { Banned: "Forbidden", RateLimited: "RateLimited", Error: "ServerError", OK: "ServerError" } as const;
   const advice = block && adviceFor(block, inBrowser).replace(/^./, (first) => first.toLowerCase());
@@ -190,6 +190,7 @@ export class Turns<R extends { url: string; method: string }> {
     let next = start;
     let refused: (Attempt<T> & { chain: R[] }) | undefined;
     let blockPages = 0;
+    let hasControlFailed = false;
     // The forwarder's answer to the report, or to that of the control request, says whether the page has failed.
     let countFailure: ((answer: Partial<Turn>) => void) | undefined;
     try {
@@ -199,7 +200,7 @@ export class Turns<R extends { url: string; method: string }> {
         const request = chain.at(-1) as R;
         const host = hostOf(request.url);
         const control = turn.action === "Control" ? this.#nextControl(host) : undefined;
-        const [sent, started, isRetry] = [turn, seconds(), Boolean(refused)];
+        const [sent, started, hasFailed] = [turn, seconds(), Boolean(refused)];
         const attempt = await this.#attempt(control ?? request, turn, sender, behind?.block);
         const { reply, report, block } = attempt;
         const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
@@ -207,14 +208,15 @@ export class Turns<R extends { url: string; method: string }> {
         const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
         const isForProgram = challenge && this.forwarder.hasSession;
         if (control && attempt.isGood && reply?.status === 200) countSuccess(false);
+        hasControlFailed = Boolean(control) && !attempt.isGood;
         if (!control && !attempt.isGood) {
           countFailure = (answer) => {
             if (answer.action === "Control") return;
             countFailure = undefined;
             const isLost = answer.action === "Stop" && !(behind || isForProgram || isRobotsTxt(request));
-            const failure = { ...describe(attempt, answer, browser), proxy: proxyOf(sent), isLost };
-            // The refusal of a retry may be due to its page, so it marks no exit.
-            crawlLog.fail(host, started, isRetry || isRobotsTxt(request) ? undefined : address, failure);
+            const isRetry = (hasFailed && !hasControlFailed) || isRobotsTxt(request);
+            const failure = { ...describe(attempt, answer, browser), proxy: proxyOf(sent), isLost, isRetry };
+            crawlLog.fail(host, started, address, { ...failure, lacksControl: !this.#controls.has(host) });
             if (block && !isForProgram && crawlLog.keepsRefusing(host)) warnOfBlock(host, block, "everyExit", browser);
           };
         }

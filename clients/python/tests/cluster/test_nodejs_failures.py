@@ -54,10 +54,11 @@ def test_the_log_has_the_same_lines_as_in_python():
             let now = 0;
             performance.now = () => 1000 * now;
             setLog((line, isProblem) => written.push(isProblem ? `! ${line}` : line));
-            for (const { call, count = 0, every, host = "", exits = [], failure, limit, wait, suspect } of steps) {
+            for (const { call, count = 0, every, earlier = 0, host = "", exits = [], ...step } of steps) {
+                const { failure, limit, wait, suspect } = step;
                 if (call) log[call]();
                 for (let n = 0; n < count; n++) {
-                    const request = [host.replace("{n}", n), now, exits[n % exits.length]];
+                    const request = [host.replace("{n}", n), now - earlier, exits[n % exits.length]];
                     now += every;
                     if (suspect) log.suspect(host, request[1]);
                     if (wait !== undefined) log.wait(host, wait);
@@ -90,6 +91,18 @@ def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
     with connect("six", "--no-pace") as forwarder:
         run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, urls=pages(shop.https, 10))
     assert " banned (403)" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("is_dead", "verdict"), [(True, "No proxy gets a page"), (False, "refuses every request")])
+def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead, verdict):
+    def fail_with(answer):
+        return lambda _: answer if len(shop.visits) >= 20 and verdict not in "".join(log) else None
+
+    log, shop.page = [], (200, {"Connection": "close"}, "Hello")
+    shop.policy, shop.proxy_error = fail_with((403, {}, "Forbidden")), fail_with(503 if is_dead else None)
+    text = LOADERS["fetch"] + "for (const url of urls) assert.deepEqual(await load([url]), [200]);"
+    with connect("six") as forwarder, started(forwarder, text, urls=pages(shop.https, 21)):
+        wait_for("the verdict", lambda: log.append(capfd.readouterr().err) or verdict in "".join(log))
 
 
 def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capfd):

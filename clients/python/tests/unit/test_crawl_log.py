@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -14,11 +15,13 @@ from crawl_leases._crawling import crawl_log
 from crawl_leases._crawling.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
 from crawl_leases._crawling.crawl_log import CrawlLog
 from crawl_leases._crawling.outcome import Outcome, Result
+from crawl_leases._crawling.page import Page
 from crawl_leases._crawling.rule.attempt import Kind
 from crawl_leases._crawling.site_log import Failure
 from crawl_leases._leases.pace import Limit
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/log-cases.json").read_text())["cases"]
+CAPTCHA = Outcome(Result.BANNED, 202, block="aws-waf")
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
@@ -31,14 +34,14 @@ def test_the_shared_cases(case, monkeypatch, caplog):
         if "call" in step:
             log.end() if step["call"] == "end" else log.end_minute()
         for number in range(step.get("count", 0)):
-            started, now = now, now + step["every"]
+            started, now = now - step.get("earlier", 0), now + step["every"]
             host, exits = step.get("host", "").format(n=number), step.get("exits", [None])
             exit = exits[number % len(exits)]
             if "wait" in step:
                 log.wait(host, step["wait"])
-            elif fields := dict(step.get("failure", {})):
-                kind, is_lost = Kind(fields.pop("kind")), fields.pop("isLost", False)
-                log.fail(host, started, exit, Failure(kind, is_lost=is_lost, **fields))
+            elif fields := step.get("failure"):
+                fields = {re.sub("[A-Z]", r"_\g<0>", name).lower(): value for name, value in fields.items()}
+                log.fail(host, started, exit, Failure(Kind(fields.pop("kind")), **fields))
             elif host:
                 if "suspect" in step:
                     log.suspect(host, started)
@@ -51,6 +54,40 @@ def test_the_shared_cases(case, monkeypatch, caplog):
 def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog, pace):  # noqa: F811
     crawl = simulate(lambda *_: Outcome(Result.ERROR, no_tunnel=pace), pace=pace).run(pages(200))
     assert len(crawl.lost) == 200 and len(warnings(caplog)) <= 2 and "whether it is up" in caplog.text
+
+
+@pytest.mark.parametrize("failure", [403, 500, 429, Outcome(Result.ERROR), CAPTCHA], ids=str)
+@pytest.mark.parametrize("exits", [1, 6, 100])
+@pytest.mark.parametrize("workers", [1, 16])
+def test_bad_pages_at_the_end_of_a_crawl_are_no_failing_site(simulate, caplog, monkeypatch, failure, exits, workers):  # noqa: F811
+    monkeypatch.setattr("test_verdicts.LATENCY", 6)
+    crawl = simulate(lambda _, __, path: "bad" in path and failure, exits).run(pages(200) + pages(3, "bad"), workers)
+    assert len(crawl.lost) == 3
+    assert not re.search("every request|No proxy gets a page|too fast", caplog.text)
+
+
+@pytest.mark.parametrize(
+    ("failure", "verdict"),
+    [
+        (403, "refuses every request"),
+        (429, "refuses every request"),
+        (500, "No proxy gets a page"),
+        (Outcome(Result.ERROR), "No proxy gets a page"),
+        (Outcome(Result.ERROR, no_tunnel=True), "No proxy gets a page"),
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("exits", [1, 6, 100])
+@pytest.mark.parametrize(("workers", "left"), [(1, 1), (16, 100)])
+def test_a_site_that_fails_during_a_crawl_is_named(simulate, caplog, failure, verdict, exits, workers, left):  # noqa: F811
+    simulate(lambda it, *_: it.requests.total() >= 200 and failure, exits).run(pages(200 + left), workers)
+    assert verdict in caplog.text
+
+
+def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(simulate, caplog, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(Page, "remember", lambda *_: None)
+    simulate(lambda it, *_: it.requests.total() >= 200 and it.now < 60 and 403).run(pages(216))
+    assert "refuses every request" in caplog.text
 
 
 def test_without_pacing_a_site_that_answers_only_500_is_not_healthy(simulate, caplog):  # noqa: F811

@@ -74,15 +74,14 @@ class CrawlLog:
         """`exit` is None at a gateway. Redirects, robots.txt and control requests are no pages."""
         with self._lock:
             site, minute = self._site(host, started)
-            site.succeed(exit, monotonic())
+            site.succeed(exit, started, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
                 counts.succeed(limit, is_page)
 
     def fail(self, host: str, started: float, exit: str | None, failure: Failure) -> None:
-        """`exit` is None if the failure says nothing about an address."""
         with self._lock:
             site, minute = self._site(host, started)
-            site.fail(exit, failure, monotonic())
+            site.fail(exit, failure, started, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
                 counts.fail(failure)
             if site.lasting_failure():

@@ -211,7 +211,7 @@ class PacedRule(Generic[R]):
         """Returns whether every exit is blocked."""
         page, host = self._page, self._page.site.host
         is_lost = decision.owner is Owner.HOST and decision.delay is None
-        has_lasted = page.site.blocks.extend_row(host.worked_from)
+        has_lasted = decision.owner in (Owner.HOST, Owner.EXIT) and page.site.blocks.extend_row(host.worked_from)
         if page.returns_challenge:
             situation = KEPT_EXIT
         elif decision.owner is Owner.PAGE and not page.is_robots_txt:

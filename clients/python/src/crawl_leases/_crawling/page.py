@@ -311,7 +311,7 @@ class Page(PageState[R]):
     def _count(
         self, use: Use, outcome: Outcome, *, is_page: bool, is_retry: bool = False, is_last: bool = False
     ) -> None:
-        """Counts a request for the log. The refusal of a retry may be due to its page, so it marks no exit."""
+        """Counts a request for the log."""
         if self.crawl.leases.is_closed:
             return None  # A request that ends after the summary must not begin another one.
         exit, is_page = use.exit.name if use.exit.is_fixed else None, is_page and not self.is_robots_txt
@@ -327,10 +327,9 @@ class Page(PageState[R]):
         # The redirect to a block page has counted as the failure of its page, and the program may answer a challenge.
         is_lost = is_page and is_last and not (is_ok or outcome.is_block_url or self.returns_challenge)
         kind = Kind.SERVER_ERROR if is_ok else kind_of(use, outcome)
-        failure = Failure(kind, use.exit.label, outcome.answer, name, block, is_lost)
-        return self.crawl.log.fail(
-            self.hostname, use.started, None if is_retry or self.is_robots_txt else exit, failure
-        )
+        is_retry, lacks_control = is_retry or self.is_robots_txt, self.lacks_control or not self.has_good_page
+        failure = Failure(kind, use.exit.label, outcome.answer, name, block, is_lost, is_retry, lacks_control)
+        return self.crawl.log.fail(self.hostname, use.started, exit, failure)
 
     def _report_block(self, use: Use, outcome: Outcome) -> None:
         """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""

@@ -6,11 +6,13 @@ The npm package writes the same lines in `site-log.ts`. Both pass testing/log-ca
 import math
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from .._leases.pace import MAX_PAUSE, Limit
 from .rule.attempt import Kind
 from .rule.host import IN_A_ROW, MAX_EXITS
+
+T = TypeVar("T")
 
 #: A site fails when no request has worked for so many seconds. If that may be due to the rate, it gets MAX_PAUSE.
 FAILING_SECONDS = 10.0
@@ -82,6 +84,14 @@ class Failure(NamedTuple):
     block: str = ""
     #: Whether its page gets no further attempt.
     is_lost: bool = False
+    #: Whether its page has failed before or is robots.txt, and whether the site has no page for a control request.
+    is_retry: bool = False
+    lacks_control: bool = False
+
+    @property
+    def may_be_page(self) -> bool:
+        """Whether only a control request can show that the page is not the cause."""
+        return self.is_retry and not (self.lacks_control or self.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL))
 
 
 @dataclass
@@ -164,9 +174,12 @@ class SiteLog:
         #: The problems that the log has named in this minute.
         self.announced: set[tuple[State, str]] = set()
         self._streaks: dict[int, Streak] = {}
-        #: The refusals in a row of each exit, up to BANNED, and the name and the block of the last one.
+        #: The refusals in a row of each exit, up to BANNED, and the last one.
         self._exits: dict[str, int] = {}
-        self._banned_with = self._ban_block = ""
+        self._last_ban = Failure(Kind.FORBIDDEN, "", "")
+        #: When the latest successful request began, and when the first of each exit's failures in a row ended.
+        self._worked_from = -math.inf
+        self._failed_at: dict[str, float] = {}
 
     def wait(self, reason: str | None, now: float) -> None:
         self.ended = now
@@ -178,29 +191,34 @@ class SiteLog:
         if now > self._waited_at + WAIT_SECONDS:
             self.waits_for = None
 
-    def succeed(self, exit: str | None, now: float) -> None:
+    def succeed(self, exit: str | None, started: float, now: float) -> None:
         self._end_request(now)
         self._streaks.clear()
-        self._mark(exit, 0)
+        self._worked_from = max(self._worked_from, started)
+        if exit:
+            _remember(self._exits, exit, 0)
+            self._failed_at.pop(exit, None)
 
-    def fail(self, exit: str | None, failure: Failure, now: float) -> None:
+    def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
         """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
         self._end_request(now)
         depth = DEPTH.get(failure.kind, RESPONSE)
         if any(key < depth and it.length >= IN_A_ROW for key, it in self._streaks.items()):
             self._streaks.pop(depth, None)
-        since, _, length, _ = self._streaks.get(depth, (now, now, 0, None))
-        self._streaks = {key: it for key, it in self._streaks.items() if key > depth}
-        self._streaks[depth] = Streak(since, now, length + 1, failure)
-        if exit and failure.kind is Kind.FORBIDDEN:
-            self._banned_with, self._ban_block = failure.name, failure.block
-            self._mark(exit, min(BANNED, self._exits.get(exit, BANNED) + 1))
+        self._streaks = {key: it for key, it in self._streaks.items() if key >= depth}
+        if not self.total.pages or self._concerns_site(exit, failure, started):
+            since, _, length, _ = self._streaks.get(depth, (now, now, 0, None))
+            self._streaks[depth] = Streak(since, now, length + 1, failure)
+        if exit and not failure.may_be_page:
+            _remember(self._failed_at, exit, self._failed_at.get(exit, now))
+            if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
+                self._last_ban = failure
+                _remember(self._exits, exit, min(BANNED, self._exits.get(exit, BANNED) + 1))
 
-    def _mark(self, exit: str | None, refusals: int) -> None:
-        if exit:
-            self._exits[exit] = refusals
-            if len(self._exits) > MAX_EXITS:
-                del self._exits[next(iter(self._exits))]
+    def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
+        """At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site."""
+        is_new = min(started, self._failed_at.get(exit or "", started)) >= self._worked_from
+        return failure.kind is Kind.PROXY_ERROR or (is_new and not failure.may_be_page)
 
     def lasting_failure(self, *, is_over: bool = False) -> Failure | None:
         """Returns the last failure if the site gets no page any more. `is_over` says that the crawl has ended."""
@@ -226,11 +244,11 @@ class SiteLog:
         if counts.limit and counts.limit.by.endswith("PerExit"):
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
         if banned and not failure:
-            figures.append(f"{banned} of {len(self._exits)} banned ({self._banned_with})")
+            figures.append(f"{banned} of {len(self._exits)} banned ({self._last_ban.name})")
         cause = failure or counts.last_lost
         limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
         usual_block = counts.block if 2 * counts.blocked > counts.refused else ""
-        block = self._ban_block if state is State.MOSTLY_BANNED else usual_block
+        block = self._last_ban.block if state is State.MOSTLY_BANNED else usual_block
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
         verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
@@ -262,6 +280,12 @@ def state_of(failure: Failure) -> State:
     if failure.block:
         return State.BLOCK_PAGES
     return State.REFUSES_ALL if failure.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED) else State.HOST_DOWN
+
+
+def _remember(exits: dict[str, T], exit: str, value: T) -> None:
+    exits[exit] = value
+    if len(exits) > MAX_EXITS:
+        del exits[next(iter(exits))]
 
 
 def _pages(count: int) -> str:

@@ -58,9 +58,15 @@ impl Reported {
 
     /// Describes a request without a response for the log of the client, which cannot see what the proxy has answered.
     pub(super) fn describe_failure(&self) -> Option<Value> {
-        let kind = self.attempt.kind;
-        matches!(kind, Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse)
-            .then(|| json!({"answer": self.answer, "ofProxy": kind == Kind::ProxyError}))
+        let kind = match self.attempt.kind {
+            Kind::ProxyError => "ProxyError",
+            Kind::NoTunnel => "NoTunnel",
+            Kind::NoResponse => "NoResponse",
+            Kind::Ok | Kind::ServerError | Kind::Forbidden | Kind::RateLimited | Kind::Busy => {
+                return None;
+            },
+        };
+        Some(json!({"answer": self.answer, "kind": kind}))
     }
 
     /// Counts a success for the exit and its pace. A redirect is one only if its page comes, because it may be a refusal.
