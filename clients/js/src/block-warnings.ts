@@ -5,7 +5,12 @@ import { Recent } from "./recent.js";
 
 const MAX_HOSTS = 4096;
 /** How far a block is known to reach, from the least to the most. With `page`, a block page was not retried. */
-const EXTENTS = ["page", "everyExit"] as const;
+const REACH = {
+  page: ", and your program gets this page",
+  somePages: " for some pages, through every exit that was tried",
+  everyExit: " through every exit that was tried",
+};
+const EXTENTS = Object.keys(REACH);
 /** The usual advice for these blocks is to take a browser. */
 const BROWSER_ADVICE = {
   ...ADVICE,
@@ -21,11 +26,10 @@ export function adviceFor({ helps }: Block, inBrowser?: boolean): string {
 }
 
 /** Warns once for each host and block, and again only if the block turns out to reach further. */
-export function warnOfBlock(host: string, block: Block, extent: (typeof EXTENTS)[number], inBrowser?: boolean): void {
+export function warnOfBlock(host: string, block: Block, extent: keyof typeof REACH, inBrowser?: boolean): void {
   const { name, title } = block;
   const key = `${host} ${name}`;
   if ((warned.get(key) ?? -1) >= EXTENTS.indexOf(extent)) return;
   warned.set(key, EXTENTS.indexOf(extent));
-  const reach = extent === "page" ? ", and your program gets this page" : " through every exit that was tried";
-  warn(`${host} answers with ${title} (${name})${reach}. ${adviceFor(block, inBrowser)}`);
+  warn(`${host} answers with ${title} (${name})${REACH[extent]}. ${adviceFor(block, inBrowser)}`);
 }

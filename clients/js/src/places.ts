@@ -3,39 +3,54 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const POLL_MS = 20;
 
-/** The place of one page. Both methods do nothing if the page is already where it wants to be. */
+/** The place of one page. After `leave` or `lend`, it must `enter` again before it loads. */
 export interface Place {
   enter(host: string): Promise<void>;
   leave(): void;
+  /** Leaves the place only to pages that have had one before, so that no new page starts. */
+  lend(): void;
 }
 
 type Line = Set<() => void>;
 
 /** Returns a source of places, of which each host has so many. Pages that have had a place before get the next one first. */
 export function hostPlaces(concurrency: number): (signal?: AbortSignal) => Place {
-  const hosts = new Map<string, { running: number; returning: Line; arriving: Line }>();
+  const hosts = new Map<string, { running: number; lent: number; returning: Line; arriving: Line }>();
+  function admit(name: string): void {
+    const host = hosts.get(name);
+    if (!host) return;
+    const isReturning = host.returning.size > 0;
+    const [next] = isReturning ? host.returning : host.arriving;
+    if (next && host.running + (isReturning ? 0 : host.lent) < concurrency) {
+      host.running++;
+      next();
+    }
+    if (host.running + host.lent === 0) hosts.delete(name);
+  }
   return (signal) => {
-    let held: string | undefined;
+    let held: { name: string; as: "running" | "lent" } | undefined;
     let isReturning = false;
-    function leave(): void {
-      const host = held && hosts.get(held);
-      if (!held || !host) return;
-      const [next] = host.returning.size > 0 ? host.returning : host.arriving;
-      if (next) next();
-      else if (--host.running === 0) hosts.delete(held);
-      held = undefined;
+    function move(to: typeof held): void {
+      const from = held;
+      const [oldHost, newHost] = [from, to].map((it) => it && hosts.get(it.name));
+      if (from && oldHost) oldHost[from.as]--;
+      if (to && newHost) newHost[to.as]++;
+      held = to;
+      if (from) admit(from.name);
     }
     async function enter(name: string): Promise<void> {
-      if (held === name) return;
-      leave();
+      if (held?.name === name && held.as === "running") return;
       signal?.throwIfAborted();
-      const host = hosts.get(name) ?? { running: 0, returning: new Set(), arriving: new Set() };
+      const host = hosts.get(name) ?? { running: 0, lent: 0, returning: new Set(), arriving: new Set() };
       hosts.set(name, host);
-      if (host.running < concurrency) host.running++;
-      else await waitIn(isReturning ? host.returning : host.arriving, signal);
-      [held, isReturning] = [name, true];
+      // The page joins the line first, so that no new page takes the place that it has lent.
+      const admitted = waitIn(isReturning ? host.returning : host.arriving, signal);
+      move(undefined);
+      admit(name);
+      await admitted;
+      [held, isReturning] = [{ name, as: "running" }, true];
     }
-    return { enter, leave };
+    return { enter, leave: () => move(undefined), lend: () => move(held && { ...held, as: "lent" }) };
   };
 }
 
@@ -66,7 +81,8 @@ export interface TaskCounter {
 /** Returns a source of places for the navigations of a crawler. Each begins in the place of its task. */
 export function crawleePlaces(crawler: TaskCounter): () => Place | undefined {
   let away = 0;
-  let returning = 0;
+  // These pages count as tasks, but load nothing: they have lent their place, or wait in the line for one.
+  let idle = 0;
   let line = Promise.resolve();
   const options = crawler.autoscaledPoolOptions;
   // Crawlee 3 would end a crawl that has reached maxRequestsPerCrawl as soon as it counts no task.
@@ -77,25 +93,32 @@ export function crawleePlaces(crawler: TaskCounter): () => Place | undefined {
   return () => {
     const count = crawler.autoscaledPool ?? crawler.concurrencySystem;
     if (typeof count?._currentConcurrency !== "number") return undefined;
-    let isAway = false;
+    let state: "running" | "away" | "lent" = "running";
     return {
+      lend() {
+        if (state !== "running") return;
+        state = "lent";
+        idle++;
+      },
       leave() {
-        if (isAway) return;
-        isAway = true;
+        if (state !== "running") return;
+        state = "away";
         away++;
         count._currentConcurrency--;
         crawler.autoscaledPool?.notify();
       },
       async enter() {
-        if (!isAway) return;
-        isAway = false;
-        away--;
-        // The page counts again at once, so that Crawlee starts no new task before it.
-        count._currentConcurrency++;
-        returning++;
+        if (state === "running") return;
+        if (state === "away") {
+          away--;
+          // The page counts again at once, so that Crawlee starts no new task before it.
+          count._currentConcurrency++;
+          idle++;
+        }
+        state = "running";
         line = line.then(async () => {
-          while (count._currentConcurrency - returning >= count.desiredConcurrency) await sleep(POLL_MS);
-          returning--;
+          while (count._currentConcurrency - idle >= count.desiredConcurrency) await sleep(POLL_MS);
+          idle--;
         });
         await line;
       },

@@ -151,9 +151,8 @@ export class SiteLog {
   announced = new Set<string>();
   /** The failures in a row, by how far they have come. */
   #streaks: ({ since: number; until: number; length: number; last: Failure } | undefined)[] = [];
-  /** The refusals in a row of each exit, up to BANNED, and the last one. */
-  readonly #exits = new Recent<string, number>(MAX_EXITS);
-  #lastBan?: Failure;
+  /** The refusals in a row of each exit, up to BANNED. */
+  readonly #exits = new Recent<string, Failure[]>(MAX_EXITS);
   /** When the latest successful request began, and when the first of each exit's failures in a row ended. */
   #workedFrom = -Infinity;
   readonly #failedAt = new Recent<string, number>(MAX_EXITS);
@@ -180,7 +179,7 @@ export class SiteLog {
     this.#streaks = [];
     this.#workedFrom = Math.max(this.#workedFrom, started);
     if (!exit) return;
-    this.#exits.set(exit, 0);
+    this.#exits.set(exit, []);
     this.#failedAt.delete(exit);
   }
 
@@ -202,8 +201,7 @@ export class SiteLog {
     if (!exit || mayBePage) return;
     this.#failedAt.set(exit, failedAt);
     if (kind !== "Forbidden" || isRetry) return;
-    this.#lastBan = failure;
-    this.#exits.set(exit, Math.min(BANNED, (this.#exits.get(exit) ?? BANNED) + 1));
+    this.#exits.set(exit, [...(this.#exits.get(exit) ?? Array(BANNED).fill(failure)), failure].slice(-BANNED));
   }
 
   /** Whether the site has refused every request for a while, even if that may be due to the rate. */
@@ -227,14 +225,15 @@ export class SiteLog {
   describe(counts: Counts, now: number): { state: State; line: string } {
     const isSummary = counts === this.total;
     const failure = this.lastingFailure(isSummary);
-    const banned = [...this.#exits.values()].filter((refusals) => refusals === BANNED).length;
+    const bans = [...this.#exits.values()].flatMap((refusals) => refusals[BANNED - 1] ?? []);
+    const banned = bans.length;
     const state = failure ? stateOf(failure) : this.#state(counts, banned);
     const figures = counts.figures(isSummary ? this.ended : now, isSummary, !failure);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
-    if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${this.#lastBan?.name})`);
+    if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${bans.at(-1)?.name})`);
     const usualBlock = 2 * counts.blocked > counts.refused && counts.block;
-    const block = state === "mostlyBanned" ? this.#lastBan?.block : usualBlock;
+    const block = state === "mostlyBanned" ? bans.at(-1)?.block : usualBlock;
     const facts: Record<string, unknown> = {
       ...(failure ?? counts.lastLost),
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,

@@ -25,7 +25,7 @@ const STALLED_MS = 30_000;
 const MAX_RESTARTS = 10;
 /** For this long, a restart does not count if the page has had no response, because its proxies may be down. */
 const OUTAGE_MS = 300_000;
-/** So many pages may wait outside their places. Further ones keep theirs, so that memory stays bounded. */
+/** So many pages may wait outside their places. Further ones only lend theirs, so that memory stays bounded. */
 const MAX_WAITING_PAGES = 1000;
 /** The forwarder only compares redirects, and reads no more than 8 KiB. */
 const MAX_PATH_LENGTH = 500;
@@ -221,8 +221,8 @@ export class Turns<R extends { url: string; method: string }> {
           };
         }
         if (!control && attempt.isGood && reply) {
-          if (request.method === "GET" && reply.status === 200 && reply.body !== undefined && !turn.fallback)
-            this.#remember(host, request);
+          const isControl = request.method === "GET" && reply.status === 200 && reply.body !== undefined;
+          if (isControl && !turn.fallback && !isRobotsTxt(request)) this.#remember(host, request);
           if (!turn.fallback) this.#compare(request, turn, reply, browser);
           const hop = await sender.follow?.(chain, reply);
           // If a redirect stays on its host, only its end shows whether that host serves this exit.
@@ -291,7 +291,8 @@ export class Turns<R extends { url: string; method: string }> {
     const { chain } = page;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
-    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? "everyExit" : "page", sender.browser);
+    const extent = this.#controls.has(host) && !crawlLog.keepsRefusing(host) ? "somePages" : "everyExit";
+    if (!isRobotsTxt(request)) warnOfBlock(host, block, wasRetried ? extent : "page", sender.browser);
     if (this.options.raiseRefused) {
       const text = `${host} answers this page with ${block.title} (${block.name})`;
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
@@ -377,11 +378,11 @@ export class Turns<R extends { url: string; method: string }> {
     }
   }
 
-  /** Leaves the page's place to another page while it waits. */
+  /** Leaves the page's place while it waits. If many wait, it only lends it, because one of them may have to probe the host. */
   async #stepAside({ place, target }: Asking, wait: () => Promise<void>): Promise<void> {
-    if (!place || this.#waitingPages >= this.maxWaitingPages) return wait();
-    this.#waitingPages++;
-    place.leave();
+    if (!place) return wait();
+    if (this.#waitingPages++ < this.maxWaitingPages) place.leave();
+    else place.lend();
     try {
       await wait();
     } finally {

@@ -80,6 +80,16 @@ def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(
     assert len(shop.visits) <= 400 and cooldowns(shop) == set()
 
 
+@pytest.mark.parametrize(("served", "reach"), [("/", "for some pages, through"), ("/robots.txt", "through")])
+def test_the_warning_says_whether_only_some_pages_are_blocked(shop, capfd, served, reach):
+    shop.policy = lambda visit: block_page("imperva") if "page" in visit.path else None
+    text = LOADERS["fetch"] + "await load([good]); await load(urls);"
+    with connect("six") as forwarder:
+        run(forwarder, text, good=shop.https + served, urls=pages(shop.https, 2))
+    of_package_and_forwarder = [line for line in capfd.readouterr().err.splitlines() if " answers with " in line]
+    assert [f"(imperva) {reach} every exit" in line for line in of_package_and_forwarder] == [True, True]
+
+
 def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop, capfd):
     shop.policy = lambda _: block_page("imperva")
 

@@ -86,6 +86,47 @@ def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
     assert "1 page failed, 100% refused (500)" in capfd.readouterr().err
 
 
+@pytest.mark.parametrize("library", ["fetch", "crawlee"])
+def test_the_probe_of_a_host_gets_a_place_although_too_many_pages_wait(library):
+    text = """
+        const { Turns } = await import("../node_modules/crawl-leases/dist/turns.js");
+        const { hostPlaces, crawleePlaces } = await import("../node_modules/crawl-leases/dist/places.js");
+        const [concurrency, maxWaitingPages, pages] = [2, 3, 20];
+        const turns = new Turns({ forwarder: "http://127.0.0.1:1" }, maxWaitingPages);
+        let [begun, polls, running, ended, isOpen] = [0, 0, 0, 0, true];
+        // The circuit breaker is open until the first page probes the host, after the others have long waited.
+        turns.forwarder.turn = async ({ id = `page ${begun++}`, target }) => {
+            if (!target) return { action: "Stop" };
+            if (id === "ready" || !isOpen) return { action: "Fetch", id, exit: "a" };
+            assert(begun <= maxWaitingPages + concurrency && ++polls < 5000, "the pages do not stop, or wait for ever");
+            const isProbe = id === "page 0" && polls > 100;
+            return isProbe ? { action: "Wait", id: "ready", seconds: 0 } : { action: "Wait", id, seconds: 0.001 };
+        };
+        async function send({ url }) {
+            assert(++running <= concurrency);
+            await new Promise((resolve) => setTimeout(resolve, 2));
+            [running, isOpen] = [running - 1, false];
+            return { url, status: 200, headers: {} };
+        }
+        const request = { url: "https://shop.example/", method: "GET" };
+        const load = (place) => turns.load(request, { send, place }).then(() => ended++);
+        if (library === "fetch") {
+            const places = Array.from({ length: pages }, hostPlaces(concurrency));
+            await Promise.all(places.map((place) => load(place).finally(place.leave)));
+        } else {
+            const pool = { _currentConcurrency: 0, desiredConcurrency: concurrency, notify() {} };
+            const newPlace = crawleePlaces({ autoscaledPool: pool });
+            for (let tasks = 0; ended < pages; await new Promise(setImmediate)) {
+                if (tasks === pages || pool._currentConcurrency >= concurrency) continue;
+                tasks++;
+                pool._currentConcurrency++;
+                load(newPlace()).then(() => pool._currentConcurrency--);
+            }
+        }
+        assert.equal(ended, pages);"""
+    run("", text, library=library)
+
+
 def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
     shop.ban_first()
     with connect("six", "--no-pace") as forwarder:

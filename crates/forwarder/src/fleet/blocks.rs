@@ -28,6 +28,9 @@ impl Fleet {
             Extent::Page => {
                 format!("{host} answers with {title}, and your program gets this page. {advice}")
             },
+            Extent::SomePages => format!(
+                "{host} answers with {title} for some pages, through every exit that was tried. {advice}"
+            ),
             Extent::EveryExit => {
                 format!("{host} answers with {title} through every exit that was tried. {advice}")
             },

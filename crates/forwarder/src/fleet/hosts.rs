@@ -29,6 +29,7 @@ pub(super) enum Extent {
     SomeExits,
     /// The program has got a block page that was not retried.
     Page,
+    SomePages,
     EveryExit,
 }
 

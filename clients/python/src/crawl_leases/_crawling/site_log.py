@@ -174,9 +174,8 @@ class SiteLog:
         #: The problems that the log has named in this minute.
         self.announced: set[tuple[State, str]] = set()
         self._streaks: dict[int, Streak] = {}
-        #: The refusals in a row of each exit, up to BANNED, and the last one.
-        self._exits: dict[str, int] = {}
-        self._last_ban = Failure(Kind.FORBIDDEN, "", "")
+        #: The refusals in a row of each exit, up to BANNED.
+        self._exits: dict[str, list[Failure]] = {}
         #: When the latest successful request began, and when the first of each exit's failures in a row ended.
         self._worked_from = -math.inf
         self._failed_at: dict[str, float] = {}
@@ -196,7 +195,7 @@ class SiteLog:
         self._streaks.clear()
         self._worked_from = max(self._worked_from, started)
         if exit:
-            _remember(self._exits, exit, 0)
+            _remember(self._exits, exit, [])
             self._failed_at.pop(exit, None)
 
     def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
@@ -212,8 +211,7 @@ class SiteLog:
         if exit and not failure.may_be_page:
             _remember(self._failed_at, exit, self._failed_at.get(exit, now))
             if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
-                self._last_ban = failure
-                _remember(self._exits, exit, min(BANNED, self._exits.get(exit, BANNED) + 1))
+                _remember(self._exits, exit, [*self._exits.get(exit, [failure] * BANNED), failure][-BANNED:])
 
     def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
         """At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site."""
@@ -238,17 +236,18 @@ class SiteLog:
         """Returns the state and the line. `setting` names a setting of the crawler that holds it back."""
         is_summary = counts is self.total
         failure = self.lasting_failure(is_over=is_summary)
-        banned = list(self._exits.values()).count(BANNED)
+        bans = [refusals[-1] for refusals in self._exits.values() if len(refusals) == BANNED]
+        banned = len(bans)
         state = state_of(failure) if failure else self._state(counts, banned, has_setting=bool(setting))
         figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
         if counts.limit and counts.limit.by.endswith("PerExit"):
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
         if banned and not failure:
-            figures.append(f"{banned} of {len(self._exits)} banned ({self._last_ban.name})")
+            figures.append(f"{banned} of {len(self._exits)} banned ({bans[-1].name})")
         cause = failure or counts.last_lost
         limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
         usual_block = counts.block if 2 * counts.blocked > counts.refused else ""
-        block = self._last_ban.block if state is State.MOSTLY_BANNED else usual_block
+        block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
         verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
@@ -283,6 +282,7 @@ def state_of(failure: Failure) -> State:
 
 
 def _remember(exits: dict[str, T], exit: str, value: T) -> None:
+    exits.pop(exit, None)
     exits[exit] = value
     if len(exits) > MAX_EXITS:
         del exits[next(iter(exits))]

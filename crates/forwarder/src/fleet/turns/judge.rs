@@ -213,7 +213,8 @@ impl Attempts {
         let is_given_up = decision.delay.is_none() && !self.retries.is_robots_txt;
         // While the proxies were failing, the exits that are not blocked could not show it.
         let seconds = streak.seconds().min(now - host.proxy_failed_at);
-        let has_lasted = streak.failures >= IN_A_ROW && seconds >= BLOCKED_SECONDS;
+        let may_be_page = matches!(decision.owner, Owner::Page | Owner::Unknown);
+        let has_lasted = !may_be_page && streak.failures >= IN_A_ROW && seconds >= BLOCKED_SECONDS;
         let was_retried = self.suspects.len() > 1;
         if last.attempt.returns_challenge() || !(has_lasted || (is_given_up && was_retried)) {
             if is_given_up {
@@ -221,7 +222,12 @@ impl Attempts {
             }
             return None;
         }
-        self.fleet.warn_of_block(name, block, Extent::EveryExit);
+        let extent = if may_be_page {
+            Extent::SomePages
+        } else {
+            Extent::EveryExit
+        };
+        self.fleet.warn_of_block(name, block, extent);
         if decision.owner != Owner::Host || now < host.next_report {
             return None;
         }
