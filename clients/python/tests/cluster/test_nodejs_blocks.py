@@ -83,7 +83,9 @@ def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(
 @pytest.mark.parametrize(("served", "reach"), [("/", "for some pages, through"), ("/robots.txt", "through")])
 def test_the_warning_says_whether_only_some_pages_are_blocked(shop, capfd, served, reach):
     shop.policy = lambda visit: block_page("imperva") if "page" in visit.path else None
-    text = LOADERS["fetch"] + "await load([good]); await load(urls);"
+    text = (
+        FETCH + "const fetch = leaseFetch({ tls }); await fetch(good); await Promise.all(urls.map((it) => fetch(it)));"
+    )
     with connect("six") as forwarder:
         run(forwarder, text, good=shop.https + served, urls=pages(shop.https, 2))
     of_package_and_forwarder = [line for line in capfd.readouterr().err.splitlines() if " answers with " in line]
