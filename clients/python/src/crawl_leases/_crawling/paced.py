@@ -134,7 +134,7 @@ class PacedRule(Generic[R]):
             has_login=use.has_login,
             is_pausing=use.is_pausing,
             has_rate=has_rate,
-            has_control_page=page.has_good_page and not page.lacks_control,
+            has_control_page=page.has_control_page,
             has_fallback=page.has_fallback,
             may_repeat=page.may_repeat,
             dead_hosts=page.crawl.dead_hosts,

@@ -327,8 +327,10 @@ class Page(PageState[R]):
         # The redirect to a block page has counted as the failure of its page, and the program may answer a challenge.
         is_lost = is_page and is_last and not (is_ok or outcome.is_block_url or self.returns_challenge)
         kind = Kind.SERVER_ERROR if is_ok else kind_of(use, outcome)
-        is_retry, lacks_control = is_retry or self.is_robots_txt, self.lacks_control or not self.has_good_page
-        failure = Failure(kind, use.exit.label, outcome.answer, name, block, is_lost, is_retry, lacks_control)
+        is_retry = is_retry or self.is_robots_txt
+        failure = Failure(
+            kind, use.exit.label, outcome.answer, name, block, is_lost, is_retry, not self.has_control_page
+        )
         return self.crawl.log.fail(self.hostname, use.started, exit, failure)
 
     def _report_block(self, use: Use, outcome: Outcome) -> None:

@@ -60,6 +60,11 @@ class PageState(Generic[R]):
     def has_good_page(self) -> bool:
         return self.crawl.has_good_page(self.key)
 
+    @property
+    def has_control_page(self) -> bool:
+        """Whether a control request can follow this attempt."""
+        return self.has_good_page and not self.lacks_control
+
     def log(self, verdict: Verdict, use: Use, outcome: Outcome, reason: str, *, gives_up: bool = False) -> None:
         if gives_up and self.has_fallback:
             verdict, gives_up = Verdict.UNDECIDED if verdict == Verdict.BAD_PAGE else verdict, False
