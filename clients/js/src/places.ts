@@ -7,7 +7,7 @@ const POLL_MS = 20;
 export interface Place {
   enter(host: string): Promise<void>;
   leave(): void;
-  /** Leaves the place only to pages that have had one before, so that no new page starts. */
+  /** Like `leave`, but only a page that returns from a wait or a redirect may take the place, and no new page. */
   lend(): void;
 }
 

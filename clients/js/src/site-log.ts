@@ -77,8 +77,9 @@ export interface Failure {
   block?: string;
   /** Whether its page gets no further attempt. */
   isLost?: boolean;
-  /** Whether its page has failed before or is robots.txt, and whether the site has no page for a control request. */
+  /** Whether its page has failed before. robots.txt always counts as a retry, because many sites forbid only that. */
   isRetry?: boolean;
+  /** Whether the site has served no page that a control request could repeat. */
   lacksControl?: boolean;
 }
 
@@ -153,8 +154,9 @@ export class SiteLog {
   #streaks: ({ since: number; until: number; length: number; last: Failure } | undefined)[] = [];
   /** The refusals in a row of each exit, up to BANNED. */
   readonly #exits = new Recent<string, Failure[]>(MAX_EXITS);
-  /** When the latest successful request began, and when the first of each exit's failures in a row ended. */
+  /** When the latest successful request began. */
   #workedFrom = -Infinity;
+  /** When each exit first failed after its last success. */
   readonly #failedAt = new Recent<string, number>(MAX_EXITS);
 
   constructor(

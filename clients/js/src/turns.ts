@@ -215,14 +215,14 @@ export class Turns<R extends { url: string; method: string }> {
             countFailure = undefined;
             const isLost = answer.action === "Stop" && !(behind || isForProgram || isRobotsTxt(request));
             const isRetry = (hasFailed && !hasControlFailed) || isRobotsTxt(request);
-            const failure = { ...describe(attempt, answer, browser), proxy: proxyOf(sent), isLost, isRetry };
-            crawlLog.fail(host, started, address, { ...failure, lacksControl: !this.#controls.has(host) });
+            const facts = { proxy: proxyOf(sent), isLost, isRetry, lacksControl: !this.#controls.has(host) };
+            crawlLog.fail(host, started, address, { ...describe(attempt, answer, browser), ...facts });
             if (block && !isForProgram && crawlLog.keepsRefusing(host)) warnOfBlock(host, block, "everyExit", browser);
           };
         }
         if (!control && attempt.isGood && reply) {
-          const isControl = request.method === "GET" && reply.status === 200 && reply.body !== undefined;
-          if (isControl && !turn.fallback && !isRobotsTxt(request)) this.#remember(host, request);
+          const canRepeat = request.method === "GET" && reply.status === 200 && reply.body !== undefined;
+          if (canRepeat && !turn.fallback && !isRobotsTxt(request)) this.#remember(host, request);
           if (!turn.fallback) this.#compare(request, turn, reply, browser);
           const hop = await sender.follow?.(chain, reply);
           // If a redirect stays on its host, only its end shows whether that host serves this exit.
@@ -378,7 +378,10 @@ export class Turns<R extends { url: string; method: string }> {
     }
   }
 
-  /** Leaves the page's place while it waits. If many wait, it only lends it, because one of them may have to probe the host. */
+  /**
+   * Frees the page's place while it waits. Above `maxWaitingPages`, no new page may take that place. But a waiting page
+   * still can, because the forwarder may choose any of them to test whether the host is back.
+   */
   async #stepAside({ place, target }: Asking, wait: () => Promise<void>): Promise<void> {
     if (!place) return wait();
     if (this.#waitingPages++ < this.maxWaitingPages) place.leave();

@@ -84,7 +84,7 @@ impl Error {
 
     /// Whether kube-apiserver cannot reach lease-apiserver.
     pub(crate) fn is_outage(&self) -> bool {
-        matches!(self, Self::Request(kube::Error::Api(status)) if is_plain_503(status))
+        matches!(self, Self::Request(kube::Error::Api(status)) if is_apiservice_down(status))
     }
 
     /// Adds advice to the error if lease-apiserver is down.
@@ -110,7 +110,7 @@ impl Error {
         let kube::Error::Api(mut status) = error else {
             return Self::Request(error);
         };
-        if is_plain_503(&status) {
+        if is_apiservice_down(&status) {
             let details = match status.message.trim() {
                 "" | "service unavailable" => String::new(),
                 message => format!(": {message}"),
@@ -140,7 +140,7 @@ fn describe_request_error(error: &kube::Error) -> String {
 const NOT_A_STATUS: &str = "Failed to parse error data";
 
 /// kube-apiserver answers 503 in plain text when it cannot reach an aggregated API server.
-fn is_plain_503(status: &Status) -> bool {
+fn is_apiservice_down(status: &Status) -> bool {
     status.code == 503 && status.reason == NOT_A_STATUS
 }
 

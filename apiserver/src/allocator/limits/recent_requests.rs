@@ -147,7 +147,8 @@ impl SiteRequests {
 pub(crate) struct RecentRequests {
     /// By namespace and registrable domain.
     sites: HashMap<Arc<str>, HashMap<Arc<str>, SiteRequests>>,
-    /// By the uid of the lease. `None` means that it was read from the store and has sent no batch since.
+    /// The last batch of each lease, by its uid. `None` marks a lease that the server has read from the store, as it does after
+    /// a restart, and that has not reported since.
     pub(crate) last_batches: HashMap<Arc<str>, Option<Batch>>,
 }
 

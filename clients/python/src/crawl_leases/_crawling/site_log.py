@@ -84,13 +84,14 @@ class Failure(NamedTuple):
     block: str = ""
     #: Whether its page gets no further attempt.
     is_lost: bool = False
-    #: Whether its page has failed before or is robots.txt, and whether the site has no page for a control request.
+    #: Whether its page has failed before. robots.txt always counts as a retry, because many sites forbid only that.
     is_retry: bool = False
+    #: Whether the site has served no page that a control request could repeat.
     lacks_control: bool = False
 
     @property
     def may_be_page(self) -> bool:
-        """Whether only a control request can show that the page is not the cause."""
+        """Whether the page itself may be the cause. A control request will then show whether the site is."""
         return self.is_retry and not (self.lacks_control or self.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL))
 
 
@@ -176,8 +177,9 @@ class SiteLog:
         self._streaks: dict[int, Streak] = {}
         #: The refusals in a row of each exit, up to BANNED.
         self._exits: dict[str, list[Failure]] = {}
-        #: When the latest successful request began, and when the first of each exit's failures in a row ended.
+        #: When the latest successful request began.
         self._worked_from = -math.inf
+        #: When each exit first failed after its last success.
         self._failed_at: dict[str, float] = {}
 
     def wait(self, reason: str | None, now: float) -> None:
