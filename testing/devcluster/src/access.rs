@@ -18,6 +18,9 @@ use crate::error::{Error, Result};
 use crate::kubeconfig::Credential;
 use crate::unavailable::RetryUnavailable;
 
+/// A token must outlast the longest run of the tests, which can take hours on a slow machine.
+const TOKEN_LIFETIME_SECONDS: i64 = 24 * 3600;
+
 /// A client for `kubeconfig`. It returns every error that a server answers with, and repeats only the
 /// requests that kube-aggregator did not forward.
 pub async fn client_for(kubeconfig: &Path) -> Result<Client> {
@@ -102,7 +105,7 @@ impl Cluster {
         let request = TokenRequest {
             spec: Some(TokenRequestSpec {
                 bound_object_ref: bound,
-                expiration_seconds: Some(3600),
+                expiration_seconds: Some(TOKEN_LIFETIME_SECONDS),
                 ..TokenRequestSpec::default()
             }),
             ..TokenRequest::default()
