@@ -61,6 +61,8 @@ export interface Turn {
   fallback?: boolean;
   /** The request is the hop of a redirect, which the forwarder can retry without the requests before it. */
   hop?: boolean;
+  /** The forwarder asks whether the client can carry out an anonymous control request. */
+  anonymousControl?: boolean;
   /** The control request goes through an exit that is not the session's, so it must not show the login. */
   anonymous?: boolean;
   /** How long to wait. With 0, the wait is over. */

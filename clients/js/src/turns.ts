@@ -270,7 +270,8 @@ export class Turns<R extends { url: string; method: string }> {
         const retry = !behind && (idempotent || (refused.hadNoEffect && !sender.followsRedirects));
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         const mayBeOutage = !refused.reply && performance.now() < outageEnd;
-        const newFields = { idempotent, robotsTxt: isRobotsTxt(request), block: block?.name, challenge, hop: turn.hop };
+        const offered = { hop: turn.hop, anonymousControl: turn.anonymousControl };
+        const newFields = { idempotent, robotsTxt: isRobotsTxt(request), block: block?.name, challenge, ...offered };
         turn = await this.#ask(asking, fields, newFields, countFailure).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
           if (error.causes.includes("FallbackPool")) this.#checkFallbackDeadline(asking, error);

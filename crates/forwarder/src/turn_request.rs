@@ -28,6 +28,8 @@ pub(crate) struct Response {
     pub(crate) block: Option<BlockName>,
     pub(crate) is_challenge: bool,
     pub(crate) has_control_page: bool,
+    /// Whether the client can send a control request through another exit, without its cookies and its login.
+    pub(crate) can_omit_login: bool,
     /// Whether the client can request the hop of a redirect again, without the requests that have led to it.
     pub(crate) can_repeat_hop: bool,
     pub(crate) is_last_attempt: bool,

@@ -71,6 +71,22 @@ def test_a_flag_turns_the_table_off_and_a_site_cannot_set_the_mark(shop):
     assert len(shop.visits) == 1
 
 
+@pytest.mark.parametrize("opts_in", [False, True])
+def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_session(opts_in, shop):
+    with connect("six", f"--session=account-{shop.host}") as forwarder, client(forwarder) as session:
+
+        def turn(**fields):
+            return session.post("http://px.invalid/turn", json=fields).json()
+
+        turns = [turn(id=turn(target=shop.host)["id"], httpStatus=200, target=shop.host)]
+        challenge = {"httpStatus": 403, "block": "cloudflare-challenge", "control": True}
+        while turns[-1]["action"] != "Stop":
+            offered = {"anonymousControl": True} if opts_in and turns[-1].get("anonymousControl") else {}
+            turns.append(turn(id=turns[-1]["id"], **challenge, **offered))
+    assert any(it.get("anonymous") for it in turns) == opts_in
+    assert {it["exit"] for it in turns[:-1] if not it.get("anonymous")} == {turns[0]["exit"]}
+
+
 def test_a_client_that_takes_turns_reports_a_name_of_its_own(shop):
     with connect("six") as forwarder, client(forwarder) as session:
 

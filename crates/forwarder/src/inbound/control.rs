@@ -17,7 +17,7 @@ use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, retry, idempotent, robotsTxt, browser, redirect, hop and wait";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, retry, idempotent, robotsTxt, browser, redirect, hop and wait";
 
 pub(super) enum Command {
     Turn(TurnRequest),
@@ -154,6 +154,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "block" => response.block = Some(parse_block(&value)?),
             "challenge" => challenge = Some(flag()?),
             "control" => response.has_control_page = flag()?,
+            "anonymousControl" => response.can_omit_login = flag()?,
             "retry" => response.is_last_attempt = !flag()?,
             "idempotent" => response.is_post = !flag()?,
             "robotsTxt" => response.is_robots_txt = flag()?,

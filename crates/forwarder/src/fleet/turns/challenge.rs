@@ -48,7 +48,12 @@ impl Attempts {
         } else {
             DEFAULT_RETRIES + 1
         };
-        Some(match self.test_other_exits(own).await? {
+        let other_exits = if response.can_omit_login {
+            self.test_other_exits(own).await?
+        } else {
+            OtherExits::Unavailable
+        };
+        Some(match other_exits {
             OtherExits::Challenged => false,
             OtherExits::NotChallenged => true,
             OtherExits::Unavailable => self.retries.tries() + 1 < attempts,

@@ -123,6 +123,7 @@ impl Attempts {
             "action": action, "user": user, "exit": name, "exitIP": visit.exit.ip, "fallback": fallback,
             "proxy": visit.exit.proxy.name, "gateway": may_change.then_some(true), "limit": limit,
             "hop": matches!(purpose, Purpose::Follow).then_some(true),
+            "anonymousControl": matches!(purpose, Purpose::Fetch | Purpose::Retry | Purpose::Follow).then_some(true),
             "anonymous": matches!(purpose, Purpose::AnonymousControl).then_some(true),
         });
         let report = self.client.exchange(answer).await;
