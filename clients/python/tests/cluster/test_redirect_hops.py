@@ -7,7 +7,8 @@ import pytest
 from crawling.node import connect
 from crawling.run import crawl, pages
 from test_adapters import LIBRARIES, client
-from test_nodejs import CHEERIO, requests_for, run
+from test_blocked_crawls import block_page
+from test_nodejs import CHEERIO, FETCH, requests_for, run
 from test_nodejs_blocks import LOADERS
 
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
@@ -86,6 +87,32 @@ def test_a_session_adds_each_item_to_its_cart_once(status, shop):
     with client("requests", "six", session=f"cart-{shop.host}") as fetch:
         assert [fetch(url) for url in [shop.https, *pages(shop.https, 3, "link")]] == [200] * 4
     assert_only_hops_were_retried(shop, 3, 1)
+
+
+def challenge_behind_links(shop):
+    def policy(visit):
+        if visit.path.startswith("/link"):
+            return 302, {"Location": "/cart"}, ""
+        return block_page("cloudflare-challenge") if visit.path == "/cart" else None
+
+    shop.policy = policy
+
+
+def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged(shop):
+    challenge_behind_links(shop)
+    with LeaseSession("six", session=f"cart-{shop.host}") as session:
+        assert [session.get(shop.https + path, verify=False).status_code for path in ["/", "/link"]] == [200, 403]
+    assert len(requests_for(shop, "/link")) == 1
+
+
+def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged_in_node(shop):
+    challenge_behind_links(shop)
+    text = """
+        const fetch = leaseFetch({ tls, session });
+        assert.deepEqual([(await fetch(site)).status, (await fetch(`${site}/link`)).status], [200, 403]);"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + text, site=shop.https, session=f"cart-{shop.host}")
+    assert len(requests_for(shop, "/link")) == 1
 
 
 def redirect_once_to_a_broken_page(shop):

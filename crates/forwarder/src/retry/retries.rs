@@ -232,6 +232,16 @@ impl Retries {
             self.hop_repeats = HOP_RETRIES; // The redirect itself is the refusal.
             return decision;
         }
+        // A session would only meet this block again, and a control request will show whether the redirect is at fault.
+        let may_be_page = decision.owner == Owner::Unknown
+            && attempt.has_control_page
+            && self.hop_repeats < HOP_RETRIES;
+        if attempt.is_block && attempt.has_session && may_be_page {
+            return Decision {
+                repeats_hop: true,
+                ..decision
+            };
+        }
         let retries = if attempt.kind == Kind::Forbidden {
             u32::from(attempt.has_session || attempt.exit != *redirected_exit)
         } else if decision.pauses_exit {

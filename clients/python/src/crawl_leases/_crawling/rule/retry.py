@@ -321,6 +321,10 @@ class Retries:
         if attempt.retry_after > MAX_PAUSE or (control is not None and control.is_redirected_too):
             self._hop_repeats = HOP_RETRIES  # The redirect itself is the refusal.
             return decision
+        # A session would only meet this block again, and a control request will show whether the redirect is at fault.
+        may_be_page = decision.owner is Owner.UNKNOWN and attempt.has_control_page and self._hop_repeats < HOP_RETRIES
+        if attempt.is_block and attempt.has_session and may_be_page:
+            return replace(decision, repeats_hop=True)
         if attempt.kind is Kind.FORBIDDEN:
             retries = int(attempt.has_session or attempt.exit != attempt.redirected_exit)
         elif decision.pauses_exit:
