@@ -75,7 +75,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         status.host_has_worked = strategy.allocator.host_has_worked(&key.uid).then_some(true);
         let leased = status.proxy.as_ref();
         if let Some(proxy) = leased.and_then(|leased| strategy.allocator.proxy(&leased.uid)) {
-            status::set_target_lists(status, &proxy);
+            status::set_proxy_details(status, &proxy, now);
         }
 
         if !ctx.dry_run {

@@ -32,6 +32,10 @@ pub const REASON_DRAIN_TIMED_OUT: &str = "DrainTimedOut";
 pub const REASON_PROXY_GONE: &str = "ProxyGone";
 pub const REASON_RELEASED: &str = "Released";
 
+/// Ends the message of the condition `Bound`. It is short, because it is stored with every lease and sent to every watcher.
+const PASSWORD_HINT: &str =
+    "; only create -o yaml and the subresource credentials show its password";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndReason {
     /// It was not renewed in time.
@@ -251,20 +255,24 @@ pub fn set_bound(
     status.proxy_url = proxy.endpoint.as_ref().map(ToString::to_string);
     status.exit_ip = proxy.exit_ip.as_ref().map(ToString::to_string);
     status.fixed_exit = (proxy.exit_ip.is_none() && !proxy.is_gateway()).then_some(true);
-    set_target_lists(&mut status, proxy);
     status.acquired_at = Some(api_time(now));
     status.renewed_at = None;
     status.expires_at = Some(api_time(expires_at));
     status.last_token = token;
     status.holder = Some(holder);
-    let text = format!("holds a slot of proxy {}/{}", proxy.namespace, proxy.name);
-    let bound = ConditionUpdate::new(BOUND, true, REASON_GRANTED, text);
-    set_bound_condition(&mut status, bound, now);
+    set_proxy_details(&mut status, proxy, now);
     lease.status = Some(status);
 }
 
-/// Holders cannot read the Proxy, and need its lists if they visit other hosts than their target.
-pub(super) fn set_target_lists(status: &mut ProxyLeaseStatus, proxy: &ProxyInfo) {
+/// Shows on a bound lease what can change while it keeps its proxy: whether that has a password, and its target lists.
+/// Holders cannot read the Proxy, and need the lists if they visit other hosts than their target.
+pub(super) fn set_proxy_details(status: &mut ProxyLeaseStatus, proxy: &ProxyInfo, now: Timestamp) {
+    let mut text = format!("holds a slot of proxy {}/{}", proxy.namespace, proxy.name);
+    if proxy.auth.is_some() {
+        text.push_str(PASSWORD_HINT);
+    }
+    let bound = ConditionUpdate::new(BOUND, true, REASON_GRANTED, text);
+    set_bound_condition(status, bound, now);
     status.allowed_targets.clone_from(&proxy.allowed_targets);
     status.denied_targets.clone_from(&proxy.denied_targets);
     status.probe_target = proxy.allowed_probe_target().map(Into::into);

@@ -51,6 +51,64 @@ async fn only_the_response_to_a_create_has_the_password() {
     assert_eq!((code, url(&patched)), (200, STORED_URL));
 }
 
+/// The condition `Bound` of the stored lease `shop`, as soon as that has this proxy.
+async fn bound_condition(server: &Server, proxy: &str) -> Value {
+    let read = async || {
+        let status = server.get("shop").await?["status"].take();
+        let conditions = status["conditions"].as_array()?;
+        let bound = conditions.iter().find(|it| it["type"] == "Bound");
+        bound.filter(|_| status["proxy"]["name"] == proxy).cloned()
+    };
+    server.until("the lease to have the proxy", read).await
+}
+
+fn says_where_the_password_is(condition: &Value) -> bool {
+    let message = condition["message"].as_str().unwrap();
+    assert!(!message.contains("p@ss") && !message.contains("p%40ss"));
+    ["password", "create -o yaml", "subresource credentials"]
+        .iter()
+        .all(|words| message.contains(words))
+}
+
+#[tokio::test]
+async fn a_lease_says_where_the_password_of_its_present_proxy_is() {
+    let server = server_with_protected_proxy().await;
+    let shop = lease("shop", &json!({"target": "shop.example.com"}));
+    server.create(&CRAWLER, &shop).await;
+    let first = bound_condition(&server, "a").await;
+    assert!(says_where_the_password_is(&first), "{first}");
+
+    let ban = json!({"result": "Banned", "then": "Replace"});
+    server.proxy("open", 5);
+    assert_eq!(server.report(&CRAWLER, "shop", &ban).await.0, 201);
+    let second = bound_condition(&server, "open").await;
+    assert_eq!(second["message"], "holds a slot of proxy crawlers/open");
+
+    server.secret("*", "p@ss");
+    server.protected_proxy("b", 1).await;
+    assert_eq!(server.report(&CRAWLER, "shop", &ban).await.0, 201);
+    let third = bound_condition(&server, "b").await;
+    assert!(says_where_the_password_is(&third), "{third}");
+    let (_, repeated) = server.create(&CRAWLER, &shop).await;
+    assert_eq!(url(&repeated), "http://me:p%40ss@b:3128");
+}
+
+#[tokio::test]
+async fn a_renewal_shows_that_the_proxy_has_got_a_password() {
+    let server = Server::start().await;
+    server.proxy("a", 5);
+    server.create(&CRAWLER, &lease("shop", &json!({}))).await;
+    let before = bound_condition(&server, "a").await;
+    assert!(!says_where_the_password_is(&before), "{before}");
+
+    server.secret("a", "p@ss");
+    server.protected_proxy("a", 2).await;
+    assert_eq!(server.renew(&CRAWLER, "shop").await.0, 201);
+    let after = bound_condition(&server, "a").await;
+    assert!(says_where_the_password_is(&after), "{after}");
+    assert_eq!(after["lastTransitionTime"], before["lastTransitionTime"]);
+}
+
 #[tokio::test]
 async fn only_the_holder_and_managers_get_the_credentials() {
     let server = server_with_protected_proxy().await;
