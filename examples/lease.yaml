@@ -1,5 +1,7 @@
 # A lease of one proxy from the pool `eu`. It ends after five minutes unless it is renewed.
-# A second create with the same name returns the same lease.
+# Only the response to the create has the proxy's password, so print the URL right away:
+#   kubectl create -f examples/lease.yaml -o jsonpath='{.status.proxyURL}'
+# You can repeat that command, because a second create with the same name returns the same lease.
 apiVersion: leases.crawl.example.com/v1alpha1
 kind: ProxyLease
 metadata:

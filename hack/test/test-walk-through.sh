@@ -108,6 +108,11 @@ walk_through() {
     url=$(kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.proxyURL}')
     run_refused 407 curl --silent --show-error --max-time 60 -x "$url" --cacert "$dir/echo/ca.crt" "https://127.0.0.1:$echo_port/ip"
 
+    step "The lease says where the password is, and kubectl gets it without a plugin"
+    run "kubectl describe pxl shop-0 | grep 'create -o yaml and the subresource credentials'"
+    url=$(KUBECONFIG=$dir/crawler.kubeconfig kubectl create -f examples/lease.yaml -o jsonpath='{.status.proxyURL}')
+    run "curl --silent --show-error --fail --noproxy '' --cacert $dir/echo/ca.crt -x \"\$url\" https://127.0.0.1:$echo_port/ip"
+
     step "Send an HTTPS request through the leased proxy; the target returns the exit IP"
     run "kubectl get pxl shop-0 -n crawlers -o jsonpath='{.status.exitIP}{\"\\n\"}'"
     seen=$(run "curl --silent --show-error --fail --cacert $dir/echo/ca.crt -x \"\$(KUBECONFIG=$dir/crawler.kubeconfig kubectl create lease shop-0 --pool eu --target shop.example.com -o url)\" https://127.0.0.1:$echo_port/ip" | tee >(cat >&2) | tail -n 1)

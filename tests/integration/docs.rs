@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::support::crawler::Crawler;
-use crate::support::{Environment, cluster_with_lease_apiserver, kubectl, program, repository};
+use crate::support::{Environment, cluster_with_lease_apiserver, program, repository};
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(repository().join(path)).unwrap()
@@ -100,6 +100,7 @@ const TESTED_PAGES: &[&str] = &[
     "docs/crawl-openly.md",
     "docs/crawlers.md",
     "docs/credentials.md",
+    "docs/fleet.md",
     "docs/forwarder.md",
     "docs/install.md",
     "docs/leasing.md",
@@ -164,6 +165,7 @@ async fn all_code_blocks_of_the_leasing_page_work() {
             .unwrap()
     };
 
+    let manifest = repository().join("examples/lease.yaml");
     let mut languages = Vec::new();
     for (language, text) in code_blocks("docs/leasing.md") {
         let text = text
@@ -172,6 +174,7 @@ async fn all_code_blocks_of_the_leasing_page_work() {
                 "kubectl create lease rotated --pool eu\nkubectl px lease rotate rotated",
             )
             .replace("https://shop.example.com/", &crawler.target)
+            .replace("examples/lease.yaml", manifest.to_str().unwrap())
             .replace(
                 "/var/run/secrets/kubernetes.io/serviceaccount",
                 crawler.account.to_str().unwrap(),
@@ -214,12 +217,8 @@ async fn all_code_blocks_of_the_leasing_page_work() {
     assert_eq!(
         languages,
         [
-            "bash", "bash", "bash", "bash", "python", "rust", "bash", "bash", "bash", "bash"
+            "bash", "bash", "bash", "bash", "bash", "python", "rust", "bash", "bash", "bash",
+            "bash", "bash"
         ]
     );
-
-    let file = "examples/lease.yaml";
-    let args = ["create", "--dry-run=server", "-n", NAMESPACE, "-f", file];
-    let answer = kubectl(cluster, &args);
-    assert!(answer.contains("created (server dry run)"), "{answer}");
 }

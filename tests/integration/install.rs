@@ -139,7 +139,7 @@ async fn pods(cluster: &Cluster) -> Vec<Pod> {
 fn the_quick_start_ends_with_a_usable_lease(cluster: &Cluster, docs: &mut Commands) {
     run(cluster, &docs.take("kubectl apply -f manifests/demo.yaml"));
     run(cluster, &docs.take("kubectl create namespace crawlers"));
-    let printed = run(cluster, &docs.take("kubectl apply -n crawlers"));
+    let printed = run(cluster, &docs.take("kubectl wait --for=jsonpath"));
     let proxy = printed.lines().last().unwrap();
 
     // The echo target in the operator's pod answers with the address that it sees.
