@@ -16,7 +16,7 @@ readonly dir=.demo programs_dir=.demo/bin
 
 # The demo crawls one site, and leaves the other untouched for the README and the tutorial.
 readonly site=news.example.org tutorial_site=shop.example.com
-readonly progress=$dir/progress
+readonly progress=$dir/progress old_vm_login=$dir/old-vm.login
 # Only a broken demo waits this many seconds.
 readonly patience=180
 
@@ -34,6 +34,27 @@ finish() {
 
 # --- Setup -------------------------------------------------------------------------------------
 
+# The tutorial adds a machine that the operator has not created. Sets old_vm to its address.
+start_old_vm() {
+    local instances=http://127.0.0.1:$cloud_port/v1/zones/local-a/instances password
+    password=$(python3 -c 'import secrets; print(secrets.token_hex(16))')
+    (umask 077 && printf 'username=me\npassword=%s\n' "$password" >"$old_vm_login")
+    wait_until "$patience" "the start of the mock cloud" grep -q '^listening on' "$dir/logs/mock-cloud.log"
+    call_cloud "$instances" -H 'Content-Type: application/json' --data @- <<END
+{"name": "old-vm", "port": 3128, "auth": {"username": "me", "password": "$password"}}
+END
+    wait_until "$patience" "the start of the tutorial's machine" read_old_vm "$instances/old-vm"
+}
+
+call_cloud() {
+    curl --silent --show-error --fail --noproxy '*' "$@"
+}
+
+# read_old_vm URL: fails while the instance has no address.
+read_old_vm() {
+    old_vm=$(call_cloud "$1" | grep -oP '"ip":"\K[^"]+')
+}
+
 start_system() {
     local address
     start_built_control_plane
@@ -42,7 +63,8 @@ start_system() {
     address=127.0.0.1:$(cat "$dir/site-port")
     connect_to=("$site=$address" "$tutorial_site=$address")
     start_mock_cloud
-    start_leading_operator "${mock_cloud_flags[@]}"
+    start_old_vm
+    start_leading_operator "${mock_cloud_flags[@]}" --allow-proxy-cidrs "$old_vm/32"
     # By default, the story would wait two minutes for its ban.
     start_lease_apiserver --lease-ban-after=10s
 }
@@ -64,6 +86,8 @@ export KUBECONFIG=$(printf %q "$KUBECONFIG")
 # kubectl, its plugins, and a Python that has requests and crawl_leases
 export PATH=$(printf %q "$PWD/$bin:$python_bin"):\$PATH
 export PYTHONPATH=$(printf %q "$PWD/clients/python/src")
+# The address of the machine that the tutorial adds as an External proxy
+export OLD_VM=$old_vm
 END
 }
 
@@ -168,7 +192,7 @@ get_banned
 grow_the_pool
 
 if [ "${DEMO_ONESHOT:-}" != 1 ]; then
-    step "Your turn: everything keeps running, and docs/tutorial.md goes on from here"
+    step "Your turn: everything keeps running, and the README and docs/tutorial.md go on from here"
     cat <<END
     source $dir/env        # sets up kubectl, its plugins and Python in this shell
     kubectl px dashboard    # shows the pool, the ban and the rate in your browser

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Does what a new user does: runs `make demo`, and pastes the README and the tutorial into a clean shell.
 
-Each `bash` block runs as it is written, and each `text` block must resemble what was printed. The last command
-starts the dashboard, which must show the exit that the tutorial got banned.
+Each `bash` block runs as it is written, and each `text` block must resemble what was printed. A command must succeed,
+unless its line ends with `# fails`. The last command starts the dashboard, which must show the exit that the tutorial
+got banned.
 """
 
 import json
@@ -53,13 +54,14 @@ def code_blocks(language: str) -> list[str]:
     return [body for kind, body in blocks if kind == language]
 
 
-def run_demo(command: str) -> None:
-    """Runs in the user's own shell, which has the compilers."""
-    require(command.startswith("make demo"), "the README does not begin with make demo")
+def run_demo(block: str) -> None:
+    """Runs in the user's own shell, which has the compilers. CI runs `make test` in a step of its own."""
+    commands = [line.partition("#")[0].strip() for line in block.splitlines()]
+    require(commands == ["make demo", "make test"], "the README does not begin with make demo and make test")
     environment = {**os.environ, "DEMO_ONESHOT": ""}
     output = ""
     with subprocess.Popen(
-        ["bash", "-c", command], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ["make", "demo"], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ) as demo:
         for line in demo.stdout or []:
             print(line, end="", flush=True)
@@ -90,6 +92,11 @@ def check_dashboard(url: str) -> None:
         return overview if has_ban and overview["rates"] else None
 
     wait_for(f"a rate, and an exit that {SITE} bans, on the dashboard", read_complete_overview)
+
+
+def with_expected_failures(commands: str) -> str:
+    """The shell ends at the first error, so this turns the status of the commands that must fail around."""
+    return re.sub(r"^(.+?) +# fails$", r"if \1; then exit 1; fi", commands, flags=re.MULTILINE)
 
 
 def paste(commands: str) -> str:
@@ -126,9 +133,11 @@ def without_details(text: str) -> str:
 
 
 def check_shown_output(output: str) -> None:
+    """Within a line, … stands for any text."""
     for block in code_blocks("text"):
         for line in block.splitlines():
-            require(without_details(line) in without_details(output), f"the docs show output that is missing: {line}")
+            pattern = ".*".join(map(re.escape, without_details(line).split("…")))
+            require(re.search(pattern, without_details(output)), f"the docs show output that is missing: {line}")
             # The rows below the header of a table have generated names, and depend on timing.
             if line.isupper():
                 break
@@ -145,7 +154,7 @@ def main() -> None:
     try:
         run_demo(first)
         pids = [file.read_text().strip() for file in Path(".demo/pids").iterdir()]
-        check_shown_output(paste("".join(others)))
+        check_shown_output(paste(with_expected_failures("".join(others))))
     finally:
         subprocess.run(["make", "demo-stop"], check=True)
     wait_for("the end of the demo's processes", lambda: all(map(has_ended, pids)) or None)
