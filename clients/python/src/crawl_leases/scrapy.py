@@ -9,6 +9,7 @@ docs/crawlers.md lists all settings.
 """
 
 import asyncio
+import json
 import logging
 import uuid
 from collections import OrderedDict
@@ -44,7 +45,7 @@ from ._leases.lease_manager import LeaseManager
 from ._leases.lease_set import Use
 from ._leases.login import LoginSign
 from ._leases.rotation import Policy
-from ._leases.wanted import Wanted, session_name
+from ._leases.wanted import Source, Wanted, session_name, source_of
 from ._private import scrapy as private
 from ._scrapy import scheduling
 from ._scrapy.advice import Advice
@@ -89,7 +90,7 @@ class LeaseMiddleware:
 
         _versions.warn_if_untested("scrapy")
         self._crawler = crawler
-        self._pool: str | None = settings.get("CRAWL_LEASES_POOL")
+        self._source = _configured_source(crawler)
         self._ttl = number("CRAWL_LEASES_TTL", 300, 1)
         self._max_leases = number("CRAWL_LEASES_MAX", settings.getint("CONCURRENT_REQUESTS") or 16, 1)
         is_fixed = settings.get("CRAWL_LEASES_REQUESTS_PER_PROXY") is not None
@@ -139,6 +140,13 @@ class LeaseMiddleware:
         # A delay counts for each lease, so extra ones would make the crawl faster than its settings allow.
         return Policy(is_set, has_no_most, takes_extras=has_no_most and not self._downloads.slots.has_any_delay)
 
+    def _source_for(self, request: Request) -> Source:
+        pool, selector = request.meta.get("lease_pool"), request.meta.get("lease_selector")
+        if pool or selector is not None:
+            return source_of(pool, selector, ("lease_pool", "lease_selector"))
+        # An empty lease_pool lifts the pool of the settings, but not their selector.
+        return None if "lease_pool" in request.meta and isinstance(self._source, str) else self._source
+
     async def process_request(self, request: Request) -> Request | None:
         self._put_back_lost_leases()
         scheduled_priority = request.priority
@@ -151,10 +159,10 @@ class LeaseMiddleware:
             return None
         private.require_last_middleware(self._crawler)
         account = session_name(request.meta.get("lease_account"))
-        pool = request.meta.get("lease_pool", self._pool)
+        source = self._source_for(request)
         place = self._place(request)
         try:
-            page = self._page(request, self._targets.wanted(request, pool, account))
+            page = self._page(request, self._targets.wanted(request, source, account))
             use = await self._take_suitable(request, page)
             # The spider may have yielded one object twice.
             if use is not None and request not in self._downloads.active:
@@ -162,7 +170,7 @@ class LeaseMiddleware:
                 self._advice.observe(request, use)
                 return None
         except BaseException as error:
-            if not isinstance(error, LeaseError) or pool != self._pool or _is_about_one_request(error):
+            if not isinstance(error, LeaseError) or source != self._source or _is_about_one_request(error):
                 raise
             self._close_spider(error)
             return self._stop.turn_back(request)
@@ -286,7 +294,7 @@ class LeaseMiddleware:
                 if use is None or self._targets.accepts(request, wanted, use.exit):
                     return use
                 page.abandon(use)
-            page.move(self._targets.wanted(request, wanted.pool, wanted.session))
+            page.move(self._targets.wanted(request, wanted.source, wanted.session))
 
     def _has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
         try:
@@ -532,10 +540,20 @@ class LeaseMiddleware:
     def _close_spider(self, error: LeaseError) -> None:
         if not self._stop.has_failed:
             self._stop.has_failed = True
-            log.error(
-                "the spider is closed, because it cannot lease proxies (CRAWL_LEASES_POOL=%r): %s", self._pool, error
-            )
+            name = "CRAWL_LEASES_SELECTOR" if isinstance(self._source, tuple) else "CRAWL_LEASES_POOL"
+            value = self._crawler.settings.get(name)
+            log.error("the spider is closed, because it cannot lease proxies (%s=%r): %s", name, value, error)
             deferred_from_coro(self._crawler.engine.close_spider_async(reason="crawl_leases_error"))
+
+
+def _configured_source(crawler: Crawler) -> Source:
+    names = "CRAWL_LEASES_POOL", "CRAWL_LEASES_SELECTOR"
+    pool, selector = map(crawler.settings.get, names)
+    # The command line has a dict as JSON. `source_of` refuses any other text.
+    if isinstance(selector, str):
+        with suppress(ValueError):
+            selector = json.loads(selector or "null")
+    return source_of(pool, selector, names)
 
 
 def _switch(crawler: Crawler, name: str) -> bool:

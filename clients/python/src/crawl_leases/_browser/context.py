@@ -170,7 +170,7 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
 
     async def _lease_for(self, host: str) -> Use:
         """Serves requests from outside of `goto`, which take no turn of their own. It runs in the background loop."""
-        wanted = wanted_for(self._pool, host.strip("[]"), self._session, self._ttl, self._pace)
+        wanted = wanted_for(self._source, host.strip("[]"), self._session, self._ttl, self._pace)
         page = Page(self._crawl(), wanted, f"https://{wanted.target}/")
         taken = page.take(lambda: False)
         try:

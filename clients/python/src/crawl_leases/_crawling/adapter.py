@@ -25,7 +25,7 @@ from .._leases.lease_manager import LeaseManager
 from .._leases.lease_set import Use
 from .._leases.login import LoginSign
 from .._leases.rotation import Policy
-from .._leases.wanted import Wanted, session_name, switch, whole_seconds
+from .._leases.wanted import Wanted, session_name, source_of, switch, whole_seconds
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
 from .challenges import ChallengeCheck
 from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, at_least, wanted_for
@@ -55,6 +55,7 @@ _last_redirect: ContextVar[list["_Redirect"]] = ContextVar("last_redirect")
 class Options(TypedDict, total=False):
     """The keyword arguments of all adapters. docs/crawlers.md describes them."""
 
+    selector: Mapping[str, str] | None
     session: str | int | None
     rule: Callable[[Any], Any] | None
     banned_status: Collection[int]
@@ -174,6 +175,7 @@ class Adapter(Generic[Request, Response, Transport]):
         library: Library[Request, Response, Transport],
         pool: str | None,
         *,
+        selector: Mapping[str, str] | None = None,
         session: str | int | None = None,
         rule: Callable[[Response], Any] | None = None,
         banned_status: Collection[int] | None = None,
@@ -190,7 +192,7 @@ class Adapter(Generic[Request, Response, Transport]):
         client: Client | None = None,
     ) -> None:
         self._library = library
-        self._pool = pool
+        self._source = source_of(pool, selector)
         self._session = session_name(session)
         self._rule = rule
         self.codes = StatusCodes.of(
@@ -230,7 +232,7 @@ class Adapter(Generic[Request, Response, Transport]):
     ) -> Response:
         """`can_resend`: the body of the request is in memory. `is_stream`: no rule can read that of the response."""
         crawl = self._crawl()
-        wanted = wanted_for(self._pool, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
+        wanted = wanted_for(self._source, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
         page = Page(crawl, wanted, url)
         call = own = _Call(request, method, url, can_resend, is_stream)
         redirect = self._claim_redirect(crawl, page, call)

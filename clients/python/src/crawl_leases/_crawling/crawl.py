@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 from .. import _background
 from .._leases.lease_manager import LeaseManager
 from .._leases.lease_set import Use
-from .._leases.wanted import Wanted
+from .._leases.wanted import Source, Wanted, split_source
 from ..errors import ConfigurationError
 from .block_news import BlockNews
 from .crawl_log import CrawlLog
@@ -42,8 +42,9 @@ WARN_AGAIN_AFTER = 60.0
 
 
 @lru_cache(HOSTS)
-def wanted_for(pool: str | None, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
-    return Wanted(pool, f"[{site}]" if ":" in site else site, None, ("http", "https"), ttl, 60, None, session, pace)
+def wanted_for(source: Source, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
+    pool, labels = split_source(source)
+    return Wanted(pool, f"[{site}]" if ":" in site else site, labels, ("http", "https"), ttl, 60, None, session, pace)
 
 
 def at_least(minimum: int, name: str, value: int) -> int:
@@ -151,7 +152,7 @@ class Crawl(Generic[R]):
         self._dead_hosts.setdefault(site, monotonic())
 
     def site(self, wanted: Wanted, origin: str) -> Site:
-        key = wanted.pool, origin if wanted.pace else wanted.target
+        key = wanted.source, origin if wanted.pace else wanted.target
         if (site := self._sites.get(key)) is None:
             site = self._sites[key] = Site(Host(self.patience))
             if len(self._sites) > HOSTS:

@@ -24,7 +24,7 @@ class PageState(Generic[R]):
         #: Each port of a host has its own circuit breaker, because a host may serve HTTP but not HTTPS.
         self.origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2].lower()}"
         #: Pages with the same key can serve as control requests for each other.
-        self.key = (wanted.pool, wanted.session, hostname)
+        self.key = (wanted.source, wanted.session, hostname)
         self.host_and_path = f"{hostname}{path}"
         self.section = f"{hostname}/{path[1:].partition('/')[0]}"
         self.is_robots_txt = path == "/robots.txt"

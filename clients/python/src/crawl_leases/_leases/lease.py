@@ -22,7 +22,7 @@ from .._kube.api import Api
 from ..errors import ConfigurationError, LeaseError
 from .exit import Exit
 from .holding import Holding
-from .wanted import Wanted, session_name, switch, whole_seconds
+from .wanted import Wanted, session_name, source_of, split_source, switch, whole_seconds
 
 log = logging.getLogger("crawl_leases")
 
@@ -141,7 +141,8 @@ class _Lease:
         self._client = client or _default_client
         ttl, wait = whole_seconds("ttl", ttl), whole_seconds("wait", wait)
         pace = self._PACES_BY_DEFAULT if pace is None else switch("pace", pace)
-        self._wanted = Wanted(pool, target, selector, tuple(schemes), ttl, wait, name, session_name(session), pace)
+        pool, labels = split_source(source_of(pool, selector))
+        self._wanted = Wanted(pool, target, labels, tuple(schemes), ttl, wait, name, session_name(session), pace)
         self._holding: Holding | None = None
         self._process = 0
         self._callers: WeakKeyDictionary[object, _Caller] = WeakKeyDictionary()

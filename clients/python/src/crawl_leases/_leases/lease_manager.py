@@ -25,7 +25,7 @@ from .login import LoginSign
 from .pace import Refusal
 from .retry_exits import Tried
 from .rotation import Policy
-from .wanted import Wanted
+from .wanted import Source, Wanted
 
 #: Leases without requests are released after so many seconds.
 IDLE_SECONDS = 30.0
@@ -68,7 +68,7 @@ class LeaseManager:
         """Without `requests_per_lease`, the sets choose it. `library_limit` says how many requests the HTTP library
         sends through one exit at a time; more would wait there, and miss their turns."""
         self.api = api
-        self.working_pools: set[str | None] = set()
+        self.working_pools: set[Source] = set()
         self._max_leases = max_leases
         self._requests_per_lease = requests_per_lease
         self._library_limit = library_limit
@@ -80,9 +80,9 @@ class LeaseManager:
         #: The same for the reports that only count, and free no slot.
         self._counting: set[asyncio.Future[Any]] = set()
         #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
-        self._full: dict[str | None, tuple[float, int]] = {}
+        self._full: dict[Source, tuple[float, int]] = {}
         #: The pools in which the present update has found no slot, so that other waiting sites need not count again.
-        self._without_slot: set[str | None] = set()
+        self._without_slot: set[Source] = set()
         self._released = asyncio.Event()
         self._ticker: asyncio.Task[Any] | None = None
         self._update: asyncio.Handle | None = None
@@ -95,7 +95,7 @@ class LeaseManager:
         #: What threads have added with `count_soon`.
         self._added: deque[tuple[Use, Mapping[str, int]]] = deque()
         #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
-        self._worked_at: dict[tuple[str | None, str], float] = {}
+        self._worked_at: dict[tuple[Source, str], float] = {}
         _open[self] = os.getpid()
 
     async def wait_turn(self, use: Use, gives_up: Callable[[], bool] = lambda: False) -> bool:
@@ -258,7 +258,7 @@ class LeaseManager:
 
     def _count(self, use: Use, result: str | None, ended: float, size: int) -> asyncio.Future[Any] | None:
         if result == "OK":
-            self._worked_at[use.leases.wanted.pool, use.exit.name] = ended
+            self._worked_at[use.leases.wanted.source, use.exit.name] = ended
             use.history.add_page(ended - use.started)
         holding, has_backoff = use.member.holding, use.pacer is not None
         reporting = holding.count(result, use.exit, use.started, ended, size, use.host, has_backoff=has_backoff)
@@ -317,14 +317,14 @@ class LeaseManager:
 
     def may_create(self, leases: LeaseSet) -> bool:
         """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
-        now, pool = monotonic(), leases.wanted.pool
+        now, pool = monotonic(), leases.wanted.source
         if leases.is_failing and now < leases.last_progress + FAILING_QUEUE_AFTER and self._has_working_rival(leases):
             return False
         if leases.members or now > leases.last_progress + QUEUE_AFTER:
             return True
         if pool in self._without_slot:
             return False
-        others = [other for other in self._sets.values() if other.wanted.pool == pool]
+        others = [other for other in self._sets.values() if other.wanted.source == pool]
         until, slots = self._full.get(pool, (0.0, 1))
         if now > until:
             if not any(other.size and not other.members and other.needs_slot for other in others):
@@ -355,8 +355,8 @@ class LeaseManager:
     def _has_few_sites(self) -> bool:
         return len(self._sets) <= FEW_SITES
 
-    def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool:
-        return any(its_pool == pool and exit not in besides for its_pool, exit in self._worked_at)
+    def knows_working_exit(self, source: Source, besides: Collection[str]) -> bool:
+        return any(its_source == source and exit not in besides for its_source, exit in self._worked_at)
 
     async def wait_for_release(self, seconds: float) -> None:
         with suppress(TimeoutError):
@@ -446,4 +446,6 @@ def _close_all() -> None:
 def _compete(needy: LeaseSet, other: LeaseSet) -> bool:
     """Whether a release by `other` may give `needy` a lease."""
     pools = {pool.rpartition("/")[2] for pool in (needy.wanted.pool, other.wanted.pool) if pool}
-    return len(pools) < 2 or exceeds_quota(needy.denial)
+    labels = dict(needy.wanted.selector or ())
+    labels_agree = all(labels.get(key, value) == value for key, value in other.wanted.selector or ())
+    return (len(pools) < 2 and labels_agree) or exceeds_quota(needy.denial)

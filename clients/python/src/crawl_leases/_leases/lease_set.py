@@ -24,7 +24,7 @@ from .pacer import Pacer
 from .retry_exits import Tried, best_for_retry
 from .rotation import GIVE_WAY_SECONDS, Policy, Rotation
 from .speed import PageTimes
-from .wanted import Wanted
+from .wanted import Source, Wanted
 
 log = logging.getLogger("crawl_leases")
 
@@ -115,7 +115,7 @@ class Owner(Protocol):
 
     api: Api
     #: The pools that have granted a lease.
-    working_pools: set[str | None]
+    working_pools: set[Source]
 
     def update_now(self) -> None: ...
     def update_soon(self) -> None: ...
@@ -123,7 +123,7 @@ class Owner(Protocol):
     def may_create(self, leases: "LeaseSet") -> bool: ...
     def has_other_proxy(self, leases: "LeaseSet") -> bool: ...
     def keeps_exit(self) -> bool: ...
-    def knows_working_exit(self, pool: str | None, besides: Collection[str]) -> bool: ...
+    def knows_working_exit(self, source: Source, besides: Collection[str]) -> bool: ...
     async def wait_for_release(self, seconds: float) -> None: ...
 
 
@@ -253,6 +253,8 @@ class LeaseSet:
 
     def may_get(self, pool: str | None) -> bool:
         """Whether its next lease may come from this pool. While it has exits of its own pool, that is not closed."""
+        if self.wanted.selector:
+            return False
         own = (self.wanted.pool or "").rpartition("/")[2]
         return pool == own or (pool in self._fallback_pools and all(it.exit.pool != own for it in self.ready))
 
@@ -489,7 +491,7 @@ class LeaseSet:
         if EndedBy.TIME in self._denial_ends():
             return True
         may_wait = self._may_grow_for(tried) and monotonic() < tried.at + SLOW_HANDOVER_SECONDS
-        return may_wait and self._owner.knows_working_exit(self.wanted.pool, besides=tried.exits)
+        return may_wait and self._owner.knows_working_exit(self.wanted.source, besides=tried.exits)
 
     def _may_grow_for(self, tried: Tried) -> bool:
         return self.wanted.session is None and len(self.ready) < self._most_leases + len(tried.exits)
@@ -571,7 +573,7 @@ class LeaseSet:
             self._record_denial(error)
             await self._owner.wait_for_release(PAUSE_SECONDS)
         else:
-            self._owner.working_pools.add(self.wanted.pool)
+            self._owner.working_pools.add(self.wanted.source)
             self.members.append(Member(holding, holding.exit))
             if self._rotation is not None:
                 self._rotation.gave_way_at = -math.inf
@@ -614,7 +616,7 @@ class LeaseSet:
             return True
         # Before the first lease, the configuration is wrong. Later, somebody may mend the cluster.
         has_ended = isinstance(denial, ApiError) and denial.reason.startswith("Lease")
-        return not exceeds_quota(denial) and not has_ended and self.wanted.pool not in self._owner.working_pools
+        return not exceeds_quota(denial) and not has_ended and self.wanted.source not in self._owner.working_pools
 
     def _fail(self, error: LeaseError) -> None:
         while self.waiters:

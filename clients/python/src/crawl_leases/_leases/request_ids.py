@@ -42,4 +42,4 @@ def _kind(namespace: str, wanted: Wanted) -> tuple[object, ...]:
         host = urlsplit(str(host)).hostname or host
     pool = (wanted.pool or "").removeprefix(f"{namespace}/")
     # A forked process must not use the IDs of its parent, or both would get the same lease.
-    return os.getpid(), namespace, pool, host
+    return os.getpid(), namespace, pool, wanted.selector, host

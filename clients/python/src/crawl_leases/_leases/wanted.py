@@ -8,6 +8,11 @@ from uuid import UUID
 
 from ..errors import ConfigurationError
 
+#: The keys and values of a selector, sorted.
+Labels = tuple[tuple[str, str], ...]
+#: Where proxies come from: a pool, the proxies with some labels, or all proxies of the namespace.
+Source = str | Labels | None
+
 
 @dataclass(frozen=True)
 class Wanted:
@@ -15,7 +20,7 @@ class Wanted:
 
     pool: str | None
     target: str | None
-    selector: Mapping[str, str] | None
+    selector: Labels | None
     schemes: tuple[str, ...]
     ttl: int
     wait: int
@@ -28,6 +33,10 @@ class Wanted:
     needed_leases: int | None = None
     #: Whether the leases only test other exits for a challenge. This keeps them apart from those of the crawl.
     is_for_test: bool = False
+
+    @property
+    def source(self) -> Source:
+        return self.pool or self.selector
 
     def spec(self) -> dict[str, Any]:
         spec: dict[str, Any] = {
@@ -49,6 +58,23 @@ class Wanted:
         if self.crawl:
             spec["crawl"] = {"id": self.crawl} | ({"neededLeases": self.needed_leases} if self.needed_leases else {})
         return spec
+
+
+def source_of(pool: str | None, selector: object, names: tuple[str, str] = ("pool", "selector")) -> Source:
+    """`names` are those under which the user has passed the two arguments."""
+    if pool and not isinstance(pool, str):
+        raise ConfigurationError(f"{names[0]} must be the name of a pool, not {pool!r}. For labels, use {names[1]}")
+    if selector is None:
+        return pool or None
+    if not isinstance(selector, Mapping) or not all(isinstance(it, str) for pair in selector.items() for it in pair):
+        raise ConfigurationError(f'{names[1]} must map labels to strings, such as {{"geo": "eu"}}, not {selector!r}')
+    if pool and selector:
+        raise ConfigurationError(f"{names[0]} and {names[1]} exclude each other: leave out one of them")
+    return pool or tuple(sorted(selector.items())) or None
+
+
+def split_source(source: Source) -> tuple[str | None, Labels | None]:
+    return (source, None) if isinstance(source, str) else (None, source)
 
 
 def session_name(session: object) -> str | None:

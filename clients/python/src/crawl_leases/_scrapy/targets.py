@@ -17,7 +17,7 @@ from tldextract import TLDExtract
 
 from .._crawling.crawl import wanted_for
 from .._leases.exit import Exit
-from .._leases.wanted import Wanted
+from .._leases.wanted import Source, Wanted
 from ..errors import ConfigurationError, LeaseError, NoProxyAvailable
 from .handlers import Handlers
 
@@ -44,24 +44,24 @@ class Targets:
         self._ttl = ttl
         self._pace = pace
         #: The hosts, with their pool, for which the target lists need a lease that names the host.
-        self._named_hosts: OrderedDict[tuple[str | None, str], None] = OrderedDict()
+        self._named_hosts: OrderedDict[tuple[Source, str], None] = OrderedDict()
         #: The pools that have https:// proxies, which the download handler cannot use for https:// sites.
-        self._pools_with_tls: set[str | None] = set()
+        self._pools_with_tls: set[Source] = set()
         #: The pools and sites for which an error was logged.
-        self._explained: set[tuple[str | None, str | None]] = set()
+        self._explained: set[tuple[Source, str | None]] = set()
 
-    def wanted(self, request: Request, pool: str | None, account: str | None) -> Wanted:
+    def wanted(self, request: Request, source: Source, account: str | None) -> Wanted:
         host = _host(request)
-        target = host if (pool, host) in self._named_hosts else _domain(host)
-        wanted = wanted_for(pool, target, account, self._ttl, self._pace)
-        if pool in self._pools_with_tls and self._handlers.needs_plain_proxy(request):
+        target = host if (source, host) in self._named_hosts else _domain(host)
+        wanted = wanted_for(source, target, account, self._ttl, self._pace)
+        if source in self._pools_with_tls and self._handlers.needs_plain_proxy(request):
             return replace(wanted, schemes=("http",))
         return wanted
 
     def accepts(self, request: Request, wanted: Wanted, exit: Exit) -> bool:
         """Whether the request may use this exit. If not, `wanted` returns another kind of lease from now on."""
         if exit.url.startswith("https:") and self._handlers.needs_plain_proxy(request):
-            self._pools_with_tls.add(wanted.pool)
+            self._pools_with_tls.add(wanted.source)
             return False
         allowed, denied = exit.allowed_targets, exit.denied_targets
         if not (allowed or denied):
@@ -78,20 +78,20 @@ class Targets:
         if not isinstance(error, NoProxyAvailable):
             return False
         if "SiteBlocked" in error.causes:
-            self._explain(wanted.pool, wanted.target, f"requests for {wanted.target} fail: {error}")
+            self._explain(wanted.source, wanted.target, f"requests for {wanted.target} fail: {error}")
             raise SiteBlocked(str(error), error.causes, error.retry_after) from None
         if error.causes.keys() == {"SchemeMismatch"} and wanted.schemes == ("http",):
             message = (
                 "the download handler cannot reach https:// sites through https:// proxies, and the pool has no "
                 "http:// proxy. Add one, or upgrade to Scrapy 2.20"
             )
-            self._explain(wanted.pool, None, f"requests fail, because {message}")
+            self._explain(wanted.source, None, f"requests fail, because {message}")
             raise UnusableProxies(message) from None
         return "TargetNotAllowed" in error.causes and self._name_host(request, wanted)
 
-    def _explain(self, pool: str | None, site: str | None, message: str) -> None:
-        if (pool, site) not in self._explained:
-            self._explained.add((pool, site))
+    def _explain(self, source: Source, site: str | None, message: str) -> None:
+        if (source, site) not in self._explained:
+            self._explained.add((source, site))
             log.error("%s", message)
 
     def _name_host(self, request: Request, wanted: Wanted) -> bool:
@@ -99,7 +99,7 @@ class Targets:
         host = _host(request)
         if (wanted.target or "").strip("[]") == host:
             return False
-        self._named_hosts[wanted.pool, host] = None
+        self._named_hosts[wanted.source, host] = None
         if len(self._named_hosts) > MAX_HOSTS:
             self._named_hosts.popitem(last=False)
         return True

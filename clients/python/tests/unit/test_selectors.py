@@ -1,0 +1,80 @@
+"""Labels in the place of a pool."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from scrapy import Request
+from test_scrapy_middleware import URL, middleware
+
+from crawl_leases import ConfigurationError, lease
+from crawl_leases._crawling.crawl import wanted_for
+from crawl_leases._leases import request_ids
+from crawl_leases._leases.lease_manager import _compete
+from crawl_leases._leases.wanted import Wanted, source_of
+from crawl_leases.requests import LeaseSession
+
+EU, US = {"geo": "eu"}, {"geo": "us"}
+
+
+def wanted(selector: dict[str, str]) -> Wanted:
+    return wanted_for(source_of(None, selector), "example.com", None, 300)
+
+
+@pytest.mark.parametrize("create", [lease, LeaseSession])
+@pytest.mark.parametrize(
+    ("pool", "selector", "problem"),
+    [
+        ("eu", EU, "exclude each other"),
+        (EU, None, "For labels, use selector"),
+        (None, "geo=eu", "must map labels to strings"),
+        (None, {"asn": 64496}, "must map labels to strings"),
+        (None, {"matchLabels": EU}, "must map labels to strings"),
+    ],
+)
+def test_a_wrong_selector_is_refused_at_once(create: Any, pool: Any, selector: Any, problem: str) -> None:
+    with pytest.raises(ConfigurationError, match=problem):
+        create(pool, selector=selector)
+
+
+@pytest.mark.parametrize(
+    ("settings", "meta", "pool", "labels"),
+    [
+        ({"CRAWL_LEASES_SELECTOR": EU}, {}, None, EU),
+        ({"CRAWL_LEASES_SELECTOR": '{"geo": "eu"}'}, {}, None, EU),
+        ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_selector": US}, None, US),
+        ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": "six"}, "six", None),
+        ({"CRAWL_LEASES_SELECTOR": EU}, {"lease_pool": None, "lease_selector": None}, None, EU),
+        ({"CRAWL_LEASES_POOL": "six"}, {"lease_selector": US}, None, US),
+        ({"CRAWL_LEASES_POOL": "six"}, {"lease_pool": None}, None, None),
+    ],
+)
+def test_the_meta_of_a_request_replaces_both_settings(settings: Any, meta: Any, pool: Any, labels: Any) -> None:
+    spec = wanted_for(middleware(**settings)._source_for(Request(URL, meta=meta)), "example.com", None, 300).spec()
+    assert spec.get("poolRef") == (pool and {"name": pool})
+    assert spec.get("selector") == (labels and {"matchLabels": labels})
+
+
+def test_errors_in_scrapy_name_the_setting_or_the_key() -> None:
+    with pytest.raises(ConfigurationError, match="CRAWL_LEASES_SELECTOR must map"):
+        middleware(CRAWL_LEASES_SELECTOR="geo=eu")
+    with pytest.raises(ConfigurationError, match="CRAWL_LEASES_POOL and CRAWL_LEASES_SELECTOR exclude"):
+        middleware(CRAWL_LEASES_POOL="six", CRAWL_LEASES_SELECTOR=EU)
+    with pytest.raises(ConfigurationError, match="lease_pool and lease_selector exclude"):
+        middleware()._source_for(Request(URL, meta={"lease_pool": "six", "lease_selector": EU}))
+
+
+def test_the_order_of_labels_does_not_matter() -> None:
+    assert {wanted({"a": "1", "b": "2"})} == {wanted({"b": "2", "a": "1"})}
+
+
+@pytest.mark.parametrize(("other", "expected"), [(US, False), (EU, True), ({"tier": "gold"}, True), ({}, True)])
+def test_no_lease_is_released_for_labels_that_its_proxy_cannot_have(other: dict[str, str], expected: bool) -> None:
+    sets: list[Any] = [SimpleNamespace(wanted=wanted(it), denial=None) for it in (EU, other)]
+    assert _compete(*sets) == expected
+
+
+def test_a_denied_request_id_is_repeated_only_for_the_same_labels() -> None:
+    request_ids.put_back("denied", "crawlers", wanted(EU))
+    assert request_ids.take("crawlers", wanted(US)) != "denied"
+    assert request_ids.take("crawlers", wanted(EU)) == "denied"
