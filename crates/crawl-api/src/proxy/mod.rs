@@ -68,6 +68,8 @@ pub enum DeletionPolicy {
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp", description = "Time since the object was created"),
     printcolumn(name = "Exit", type_ = "string", json_path = ".status.exitIP", description = "The address that targets see", priority = 1),
     printcolumn(name = "Zone", type_ = "string", json_path = ".status.zone", description = "The provider's zone", priority = 1),
+    printcolumn(name = "Type", type_ = "string", json_path = ".spec.placement.machineType", description = "The machine type, unless it is the provider's default", priority = 1),
+    printcolumn(name = "Spot", type_ = "boolean", json_path = ".spec.placement.spot", description = "Whether the provider may take the instance back at any time", priority = 1),
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason", description = "Why the proxy is ready or not", priority = 1),
     selectable = ".spec.mode",
     selectable = ".spec.provider",
