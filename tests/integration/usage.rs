@@ -22,6 +22,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     spec.template.spec.max_leases = 10;
     spec.allowed_namespaces = serde_json::from_value(json!({"names": ["*"]})).unwrap();
     spec.price_per_gb = Some("4.00".into());
+    spec.placements = serde_json::from_value(json!([{"pricePerHour": "2.5"}])).unwrap();
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
     let run = |line: &str| kubectl(env.cluster, &words(line));
     let post = |team: &str, path: &str, body: &Value| {
@@ -108,6 +109,24 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
             !output.status.success() && is_explained,
             "{flags}: {output:?}"
         );
+    }
+    let notes = |flags: &str| String::from_utf8(output(flags).stderr).unwrap();
+    let machines = "The machines of pool costs/eu cost 60.00 a day (2.50 an hour).";
+    for flags in [
+        "--as costs-owner -n costs",
+        "-A",
+        "--pool costs/eu --by pool",
+    ] {
+        let is_shown = async || notes(flags).contains(machines).then_some(());
+        wait_for(&format!("the machines in top {flags}"), is_shown).await;
+    }
+    for flags in [
+        "--as costs-tenant -n costs-team --pool costs/eu",
+        "-n costs -o csv",
+        "-n costs --site shop.example",
+    ] {
+        let text = notes(&format!("--since 7d {flags}"));
+        assert!(!text.contains("machines"), "{flags}: {text}");
     }
     let json: Value = top("-n costs-team --since 2d -o json")
         .concat()

@@ -1,7 +1,9 @@
 //! `kubectl px top`: the running [`crawls`], and the requests that lease holders have reported in the last hour or in [`daily`] sums.
+//! The cost of the [`machines`] and of the probes follows the table.
 
 mod crawls;
 pub(crate) mod daily;
+pub(crate) mod machines;
 mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,13 +123,15 @@ impl Top {
             Box::pin(self.last_hour(pool.as_ref())).await?
         };
         print(&sheet.render(self.output))?;
-        // A table for one site has nothing to do with the probes, and crawlers may not read pools.
+        // A table for one site has nothing to do with machines and probes, and crawlers may not read pools.
         if self.output == Format::Table
             && self.domain.is_none()
-            && let Err(error) = Box::pin(self.print_probe_costs(&session, pool.as_ref())).await
+            && let Err(error) = Box::pin(self.print_pool_costs(&session, pool.as_ref())).await
             && !error.is_forbidden()
         {
-            print_warning(&format!("the cost of the probes is unknown: {error}"));
+            print_warning(&format!(
+                "the cost of machines or probes is unknown: {error}"
+            ));
         }
         Ok(())
     }
@@ -150,8 +154,8 @@ impl Top {
         print(&crawls::render(&crawls, self.output, self.all_namespaces))
     }
 
-    /// The rows have only what crawlers report, so the probes of each pool with a price follow them.
-    async fn print_probe_costs(
+    /// The rows have only what crawlers report, so the machines and the probes of each pool with a price follow them.
+    async fn print_pool_costs(
         &self,
         session: &Session,
         wanted: Option<&PoolRef>,
@@ -165,14 +169,16 @@ impl Top {
             session.api()
         };
         let pools = session.request("list", async || api.list(&all).await);
-        for pool in Listing::of(pools.await?).readable {
-            let name = pool.name_any();
-            if has_price(&pool) && wanted.is_none_or(|wanted| wanted.name == name) {
-                let owner = session.in_namespace(&pool.namespace().unwrap_or_default());
-                let of_pool = all.clone().labels(&format!("{LABEL_POOL}={name}"));
-                let members = owner.list::<Proxy>(&of_pool).await?.readable;
-                ProbeCost::new(&pool, &members, 0).print();
-            }
+        let mut pools = Listing::of(pools.await?).readable;
+        pools.retain(|pool| wanted.is_none_or(|wanted| wanted.name == pool.name_any()));
+        for line in machines::describe(&pools) {
+            print_to_stderr(&line);
+        }
+        for pool in pools.iter().filter(|pool| has_price(pool)) {
+            let owner = session.in_namespace(&pool.namespace().unwrap_or_default());
+            let of_pool = format!("{LABEL_POOL}={}", pool.name_any());
+            let members = owner.list::<Proxy>(&all.clone().labels(&of_pool)).await?;
+            ProbeCost::new(pool, &members.readable, 0).print();
         }
         Ok(())
     }
