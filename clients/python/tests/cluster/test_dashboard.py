@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import pytest
 import requests
 from crawling.system import TIMEOUT, administer, killed, namespace, objects, wait_for
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Page, expect, sync_playwright
 
 ADMIN = os.environ.get("TEST_ADMIN_KUBECONFIG")
 LEASES = "leases.crawl.example.com/v1alpha1"
@@ -168,6 +168,56 @@ def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup
 
 
 @pytest.mark.alone
+def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
+    placement = {"zone": "local-b", "spot": True, "pricePerHour": "1.25"}
+    template = {"spec": {"provider": "local", "placement": {"machineType": "tiny-1"}}}
+    spec = {"replicas": 2, "placements": [placement], "template": template}
+    create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": {"name": "vms"}, "spec": spec})
+    try:
+        with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
+            page.goto(process.url)
+            expect(page.get_by_role("group", name="Machine cost a day")).to_contain_text("60.00some machines have no")
+            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text("0.00")
+            costs = '[data-title="Machines a day"], [data-title="Traffic today"]'
+            expect(row(page, f"{namespace()}/vms").locator(costs)).to_have_text(["60.00", "0.00"])
+            expect(pool_row(page).locator(costs)).to_have_text(["no price", "0.00"])
+
+            machine = '[data-title="Provider"], [data-title="Machine"], [data-title="Age"]'
+            age = re.compile(r"^\d+ (s|min|h)$")
+            page.goto(f"{process.url}#proxies?q=spot+tiny-1")
+            expect(page.locator(machine)).to_have_text(["locallocal-b", "tiny-1spot", age] * 2)
+            # The pool eu names no zone, so this one is the provider's default.
+            page.get_by_label("Filter", exact=True).fill(f"{namespace()}/eu")
+            expect(page.locator(machine)).to_have_text(["locallocal-a", "default", age] * 3)
+
+        wide = ["get", "proxies", "-o", "wide", "-l", "crawl.example.com/pool=vms"]
+        wait_for("both instances", lambda: kubectl(*wide).count("local-b") == 2)
+        header, first, _ = kubectl(*wide).splitlines()
+        cells = [first[header.index(title) :].split(" ")[0] for title in ["PROVIDER", "ZONE", "TYPE", "SPOT"]]
+        assert cells == ["local", "local-b", "tiny-1", "true"]
+    finally:
+        kubectl("delete", "proxypool/vms", "--cascade=foreground")
+
+
+@pytest.mark.alone
+def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
+    create(*(site(f"idle-{n}.example") for n in range(3)), lease("busy", "eu", target="busy.example", keepsPace=True))
+    with crawl("busy"), dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
+        page.goto(process.url)
+        expect(site_row(page, "busy.example")).to_be_visible()
+        show = page.get_by_role("link", name=re.compile(r"^Show \d+ idle sites$"))
+        expect(show).to_be_visible()
+        expect(row(page, "idle-")).to_have_count(0)
+        show.press("Enter")
+        expect(row(page, "idle-")).to_have_count(3)
+        # The link keeps the focus.
+        page.keyboard.press("Enter")
+        expect(row(page, "idle-")).to_have_count(0)
+        page.get_by_label("Filter", exact=True).fill("idle-1")
+        expect(site_row(page, "idle-1.example")).to_be_visible()
+
+
+@pytest.mark.alone
 def test_a_site_bans_most_exits(page, url, cleanup):
     create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
     for n, result in enumerate(["Banned", "Banned", "OK"]):
@@ -276,6 +326,7 @@ def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
         expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
         expect(page.get_by_text(f"Forbidden outside namespace {namespace()}")).to_be_visible()
         expect(pool_row(page)).to_contain_text(re.compile("forbidden.*0 of 6"))
+        expect(pool_row(page).locator(".number")).to_have_text(["forbidden", "0.00"])
         page.get_by_role("link", name="AutoScalers").click()
         expect(page.get_by_text("autoscalers: forbidden")).to_be_visible()
         expect(page.get_by_text("There are no")).to_have_count(0)
@@ -328,7 +379,8 @@ Response.prototype.json = async function () {
   const copies = ([row], length) => row ? Array.from({length}, (_, n) => ({...row, name: `copy-${n}`})) : [];
   if (data.proxies) data.proxies = copies(data.proxies, 1000);
   if (data.leases) data.leases = copies(data.leases, 10000);
-  if (data.summary) data.summary.sites = copies(data.summary.sites, 500).map((row) => ({...row, site: row.name}));
+  const running = (row) => ({...row, site: row.name, level: "ok"});
+  if (data.summary) data.summary.sites = copies(data.summary.sites, 500).map(running);
   return data;
 };
 """

@@ -1,4 +1,4 @@
-//! A row for each pool: its members, its demand, and its AutoScaler.
+//! A row for each pool: its members, its demand, its cost, and its AutoScaler.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use crawl_api::conditions::find;
 use crawl_api::lease_demand::LeaseDemandStatus;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Phase;
+use crawl_api::usage::{Money, day_of};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Resource;
 use serde::Serialize;
@@ -18,8 +19,11 @@ use super::proxies::ProxyRow;
 use super::shortage::reserved_slots;
 use super::sites::SiteRow;
 use crate::doctor::{Level, Scope, account_failure, check_leasing};
+use crate::top::daily::rows_since;
+use crate::top::machines::MachineCost;
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct PoolRow {
     pub(super) namespace: String,
     pub(super) name: String,
@@ -31,6 +35,8 @@ pub(super) struct PoolRow {
     /// What the last dry run has shown, if anything.
     grants: Option<bool>,
     pub(super) scaler: Option<Scaler>,
+    /// Of the usage that the viewer may read.
+    traffic_cost_today: f64,
     /// What its crawlers most likely want.
     pub(super) why: Question,
     /// Why the provider of a member creates no instances.
@@ -45,11 +51,13 @@ impl PoolRow {
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Members {
     ready: i32,
     pub(super) desired: i32,
     /// They are the lines of a list, so the pool cannot be scaled.
     pub(super) listed: bool,
+    machine_cost: Option<MachineCost>,
     /// Other namespaces may lease them.
     #[serde(skip)]
     pub(super) is_shared: bool,
@@ -88,6 +96,7 @@ pub(super) fn rows(
         Some(((key(proxy).0, proxy.pool()?.name.clone()), reason))
     });
     let failures: BTreeMap<_, _> = failures.collect();
+    let traffic_costs = traffic_costs_today(snapshot);
     let rows = parts.into_iter();
     rows.map(|((namespace, name), (members, mut demand))| {
         let group = Scope::group_of(&namespace, Some(&name));
@@ -95,7 +104,9 @@ pub(super) fn rows(
             use_states_of_proxies(demand, &group, proxies);
         }
         let failure = failures.get(&(namespace.clone(), name.clone()));
+        let traffic_cost = traffic_costs.get(&group).copied();
         PoolRow {
+            traffic_cost_today: traffic_cost.unwrap_or_default().to_f64(),
             scaler: scaler(snapshot, &namespace, &name),
             why: question(&namespace, &name, waiters, sites),
             account_failure: failure.map(ToString::to_string),
@@ -110,6 +121,17 @@ pub(super) fn rows(
         }
     })
     .collect()
+}
+
+fn traffic_costs_today(snapshot: &Snapshot) -> BTreeMap<Scope, Money> {
+    let (usage, today) = (&snapshot.today, day_of(snapshot.now));
+    let mut costs = BTreeMap::<_, Money>::new();
+    for (_, row) in rows_since(&usage.leased.objects, usage.owned(), today) {
+        let pool = Scope::group_of(&row.pool_namespace, row.pool.as_deref());
+        let cost = costs.entry(pool).or_default();
+        *cost = cost.saturating_add(row.total.cost);
+    }
+    costs
 }
 
 /// The demand calls a proxy Starting until a probe succeeds, even if it is dead. This gives it the state that the view Proxies
@@ -140,6 +162,7 @@ fn members(pool: &ProxyPool) -> Members {
         ready: status.map_or(0, |status| status.ready_replicas),
         desired: status.map_or(pool.spec.replicas, |status| status.desired_replicas),
         listed: pool.list_secret().is_some(),
+        machine_cost: MachineCost::of(pool),
         is_shared: pool.allows_other_namespaces(),
         slots_each: pool.spec.template.spec.max_leases,
     }

@@ -1,4 +1,4 @@
-//! A row for each proxy: its health, its slots, and how each site treats its exit.
+//! A row for each proxy: its health, its machine, its slots, and how each site treats its exit.
 //!
 //! Crawlers may read ProxyEndpoints and not Proxies, and some users the other way round. Either makes a row.
 
@@ -39,6 +39,10 @@ pub(super) struct ProxyRow {
     pub(super) state: String,
     /// From the Proxy.
     health: Option<Health>,
+    /// From the Proxy, if it is Managed.
+    machine: Option<Machine>,
+    /// When the Proxy was created.
+    created: Option<Timestamp>,
     /// From the ProxyEndpoint.
     slots: Option<Slots>,
     pub(super) sites: BTreeMap<String, Cell>,
@@ -53,9 +57,20 @@ struct Health {
     /// What happens next, unless the proxy simply works.
     next: Option<Remedy>,
     next_time: Option<Timestamp>,
-    zone: Option<String>,
     country: Option<String>,
     latency_milliseconds: Option<i64>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Machine {
+    provider: String,
+    /// That of the instance, or the requested one before there is an instance.
+    zone: Option<String>,
+    /// `None` stands for the provider's default.
+    #[serde(rename = "type")]
+    type_: Option<String>,
+    spot: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -130,6 +145,8 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
         let address = proxy.endpoint().or(proxy.spec.endpoint.as_ref());
         row.address = address.map(ToString::to_string);
         row.health = Some(health(proxy));
+        row.machine = machine(proxy);
+        row.created = proxy.creation_timestamp().map(|time| time.0);
     }
     for metrics in &snapshot.metrics.objects {
         let (Some(row), Some(status)) = (rows.get_mut(&key(metrics)), &metrics.status) else {
@@ -225,6 +242,17 @@ pub(super) fn time_left(until: Timestamp, now: Timestamp) -> String {
     }
 }
 
+fn machine(proxy: &Proxy) -> Option<Machine> {
+    let provider = proxy.spec.provider.clone()?;
+    let placement = proxy.spec.placement.clone().unwrap_or_default();
+    Some(Machine {
+        provider,
+        zone: proxy.zone().map(str::to_owned),
+        type_: placement.machine_type,
+        spot: placement.spot,
+    })
+}
+
 fn health(proxy: &Proxy) -> Health {
     let status = proxy.status.as_ref();
     let not_ready = proxy
@@ -244,7 +272,6 @@ fn health(proxy: &Proxy) -> Health {
         condition: condition.cloned(),
         next_time: next.as_ref().and_then(|next| next.at),
         next: next.map(|next| next.action),
-        zone: status.and_then(|status| status.zone.clone()),
         country: status.and_then(|status| status.country.clone()),
         latency_milliseconds: status.and_then(|status| status.latency_milliseconds),
     }

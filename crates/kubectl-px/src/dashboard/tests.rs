@@ -654,6 +654,54 @@ fn the_reserve_of_a_shared_pool_is_named_and_the_remedy_allows_for_it() {
 }
 
 #[test]
+fn a_pool_has_the_cost_of_its_machines_beside_that_of_its_traffic() {
+    let mut snapshot = fleet();
+    let spec = json!({"placements": [{"pricePerHour": "1.25"}], "template": {"spec": {"provider": "local"}}});
+    snapshot.pools = part([object("eu", &spec, &json!({"pricePerHour": "2.5"}))]);
+    let total = json!({"pages": 1, "refusals": 0, "errors": 0, "bytes": 1, "cost": "2"});
+    let rows = [("fleet", "eu"), ("fleet", "eu"), ("fleet", "us"), ("other", "eu")]
+        .map(|(owner, pool)| json!({"namespace": "fleet", "poolNamespace": owner, "pool": pool, "total": total}));
+    let (day, status) = ("2030-01-01", json!({"total": total, "rows": rows}));
+    snapshot.today.leased = part([object(day, &json!({"day": day}), &status)]);
+    let shown = page(&snapshot);
+    assert_eq!(
+        shown["pools"][0]["members"]["machineCost"],
+        json!({"perDay": 60.0, "isPartial": false})
+    );
+    assert_eq!(shown["pools"][0]["trafficCostToday"], 4.0);
+    assert_eq!(shown["summary"]["total"]["costToday"], 8.0);
+
+    snapshot.pools = part([]);
+    assert_eq!(page(&snapshot)["pools"][0]["trafficCostToday"], 4.0);
+}
+
+#[test]
+fn a_machine_has_the_zone_of_its_instance_or_else_the_requested_one() {
+    let placement = json!({"zone": "wanted", "machineType": "small", "spot": true});
+    let external = json!({"mode": "External", "endpoint": {"host": "proxy.example", "port": 1}});
+    let mut snapshot = fleet();
+    snapshot.proxies = part([
+        member("eu-1", &json!({"provider": "a"}), &json!({"zone": "first"})),
+        member(
+            "eu-2",
+            &json!({"provider": "b", "placement": placement}),
+            &json!({}),
+        ),
+        member("eu-3", &external, &json!({})),
+    ]);
+    let shown = page(&snapshot);
+    assert_eq!(
+        [0, 1, 2, 3].map(|index| shown["proxies"][index]["machine"].clone()),
+        [
+            json!({"provider": "a", "zone": "first", "type": null, "spot": false}),
+            json!({"provider": "b", "zone": "wanted", "type": "small", "spot": true}),
+            Value::Null,
+            Value::Null,
+        ]
+    );
+}
+
+#[test]
 fn a_ban_and_the_leases_that_wait_for_its_end_are_one_problem_with_one_time() {
     let mut snapshot = fleet();
     snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "fleet", true)));

@@ -3,7 +3,7 @@
 import { sparkline } from "./chart.js";
 import { h } from "./dom.js";
 import { sites } from "./sites.js";
-import { badge, bar, card, copyable, count, empty, figure, fullName, href, isRead, link, missing, money, note, notices, number, percent, rate, remedy, table, toneOf, whyLink } from "./widgets.js";
+import { badge, bar, card, copyable, count, covers, empty, figure, fullName, href, isRead, link, machineCost, missing, money, none, note, notices, number, percent, rate, remedy, table, toneOf, whyLink } from "./widgets.js";
 
 const FIRST_PROBLEMS = 6;
 const FIRST_UNCHECKED = 3;
@@ -20,7 +20,7 @@ export function overview(data, histories) {
   ];
 }
 
-function figures({ summary: { total, sites: rows }, trend, access, proxies }) {
+function figures({ summary: { total, sites: rows }, trend, access, proxies, pools }) {
   const isKnown = rows.length > 0 || (access.proxyusages && isRead(access.proxyusages));
   const known = (value) => (isKnown ? value : null);
   const share = ({ successes, refusals }) => refusals && refusals / (successes + refusals);
@@ -32,11 +32,13 @@ function figures({ summary: { total, sites: rows }, trend, access, proxies }) {
   const isBlind = !running.length && proxies.some((proxy) => proxy.active > 0) && !rows.some((row) => row.leases > 0);
   const calm = unknown ? `${number(unknown)} in an unknown state` : running.length ? "none needs attention" : isBlind ? "leases without a site are not counted" : "none is running";
   const attention = troubled.length ? badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`) : isKnown && calm;
+  const machines = machineCost(pools);
   return h(
     "div.figures",
     figure("pages", "Pages a second", rate(isBlind ? null : rows.length ? total.pagesPerSecond : known(0)), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
     figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, share, "The share refused", FEW_REFUSALS), note("in the last minute")),
-    figure("cost", "Cost today", money(known(total.costToday)), note(link("usage", "", "By day, site and pool"))),
+    figure("cost", "Traffic cost today", money(known(total.costToday)), note(link("usage", "", "By day, site and pool"))),
+    machines && figure("machines", "Machine cost a day", machines.amount, note(machines.isPartial ? "some machines have no price" : "at the present size of the pools")),
     figure("crawls", "Crawls that are all right", crawls, note(attention)),
   );
 }
@@ -87,7 +89,7 @@ function blindSpots({ access, cluster, unchecked }) {
 }
 
 function pools(data) {
-  const { proxypools, leasedemands, autoscalers } = data.access;
+  const { proxypools, leasedemands, autoscalers, proxyusages } = data.access;
   if (!data.pools.length) return empty("There are no pools", proxypools, leasedemands);
   const ofDemand = (cell) => (pool) => (pool.demand ? cell(pool.demand, pool) : missing(leasedemands, pool.namespace));
   const unserved = ({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...older }) => {
@@ -117,12 +119,25 @@ function pools(data) {
   const grants = (pool) => (pool.grants === null ? badge("plain", "not checked") : badge(pool.grants ? "good" : "bad", pool.grants ? "yes" : "no"));
   const scaler = ({ scaler, namespace }) =>
     scaler ? link("scalers", `${namespace}/${scaler.name}`, `${scaler.min} to ${scaler.max}`) : missing(autoscalers, namespace);
+  const machines = (pool) => {
+    if (!pool.members?.machineCost) return missing(proxypools, pool.namespace);
+    const cost = machineCost([pool]);
+    if (!cost) return h("span.muted", { title: "Set placements[].pricePerHour in the pool" }, "no price");
+    return [cost.amount, cost.isPartial && note("some have no price")];
+  };
+  // An older server has no daily sums, and an owner may see the cost without the permission for proxyusages.
+  const traffic = ({ trafficCostToday: cost, namespace }) => {
+    if (!proxyusages) return none();
+    return cost > 0 || covers(proxyusages, namespace) ? money(cost) : missing(proxyusages, namespace);
+  };
   const columns = [
     { title: "Pool", kind: "name", cell: (pool) => link("proxies", fullName(pool), fullName(pool)) },
     { title: "Ready proxies", cell: members },
     { title: "Grants leases", cell: grants },
     { title: "Slots in use", kind: "nowrap", cell: ofDemand(slots) },
     { title: "Leases without a proxy", cell: ofDemand(unserved) },
+    { title: "Machines a day", kind: "number", cell: machines },
+    { title: "Traffic today", kind: "number", cell: traffic },
     { title: "AutoScaler", cell: scaler },
     { title: "Ask", kind: "action", cell: (pool) => whyLink(pool.why) },
   ];

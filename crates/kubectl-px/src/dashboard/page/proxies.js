@@ -1,7 +1,7 @@
-// Each proxy with its health, and the reason for it.
+// Each proxy with its health, the reason for it, and its machine.
 
 import { h } from "./dom.js";
-import { badge, bar, card, count, empty, filterBox, filtered, fullName, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
+import { badge, bar, card, count, duration, empty, filterBox, filtered, fullName, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
 
 const TONES = {
   Ready: "good", Unhealthy: "bad", Failed: "bad", CredentialsUnavailable: "bad", Cordoned: "plain", Drained: "plain", Surplus: "plain",
@@ -12,6 +12,9 @@ const state = (proxy) => proxy.state;
 const tone = (proxy) => TONES[state(proxy)] ?? "warn";
 const hasTrouble = ({ health }) => health?.condition?.type === "Provisioned";
 const rank = (proxy) => Math.min(RANKS[tone(proxy)], hasTrouble(proxy) || proxy.slots?.refusal ? 2 : 3);
+// Compute Engine also takes a type as a path, which ends with its name.
+const machineType = ({ type }) => type?.split("/").at(-1) ?? h("span.muted", { title: "The type in the operator's providers file" }, "default");
+const machineWords = ({ provider, zone, type, spot }) => [provider, zone, type, spot && "spot"];
 
 export function proxies(data) {
   const { proxies: objects, proxyendpoints } = data.access;
@@ -30,24 +33,32 @@ export function proxies(data) {
     return [bar(slots.active, slots.max, "info"), used, slots.refusal && note(`no new ones: ${slots.refusal}`)];
   };
   const latency = (proxy) => proxy.health?.latencyMilliseconds;
-  const place = ({ health }) => [health?.zone, health?.country].filter(Boolean).join(", ");
+  const age = ({ created, namespace }) =>
+    created ? h("time", { datetime: created, title: created }, duration(Date.parse(data.now) - Date.parse(created))) : missing(objects, namespace);
+  const ofMachine = (cell) => (proxy) => (proxy.machine ? cell(proxy.machine) : missing(objects, proxy.namespace));
+  const machineColumns = [
+    { title: "Provider", kind: "nowrap", cell: ofMachine(({ provider, zone }) => [provider, note(zone)]), sort: ({ machine }) => machine && `${machine.provider} ${machine.zone ?? ""}` },
+    { title: "Machine", kind: "nowrap", cell: ofMachine((machine) => [machineType(machine), machine.spot && note("spot")]), sort: ({ machine }) => machine?.type },
+  ];
   const pool = (proxy) => (proxy.pool ? poolName(proxy) : `${proxy.namespace}, no pool`);
   const columns = [
     { title: "Proxy", kind: "name", cell: (proxy) => [proxy.name, note(pool(proxy)), proxy.address && note(proxy.address)], sort: fullName },
     { title: "State", cell: (proxy) => badge(tone(proxy), state(proxy)), sort: state },
     { title: "Reason", kind: "wide", cell: reason, sort: (proxy) => proxy.health?.condition?.reason },
-    { title: "Exit IP", kind: "nowrap", cell: (proxy) => [proxy.exitIP ?? none(), note(place(proxy))], sort: (proxy) => proxy.exitIP },
+    ...(data.proxies.some((proxy) => proxy.machine) ? machineColumns : []),
+    { title: "Exit IP", kind: "nowrap", cell: (proxy) => [proxy.exitIP ?? none(), note(proxy.health?.country)], sort: (proxy) => proxy.exitIP },
     { title: "Latency", kind: "number", cell: (proxy) => (Number.isFinite(latency(proxy)) ? `${latency(proxy)} ms` : none()), sort: latency },
     { title: "Leases", kind: "nowrap", cell: leases, sort: (proxy) => proxy.slots?.active },
+    { title: "Age", kind: "number", cell: age, sort: ({ created }) => created && Date.parse(data.now) - Date.parse(created) },
   ];
-  const texts = (proxy) => [fullName(proxy), poolName(proxy), proxy.exitIP, proxy.address?.replace(/^\w+:\/\//, ""), state(proxy), proxy.health?.condition?.reason, place(proxy)];
+  const texts = (proxy) => [fullName(proxy), poolName(proxy), proxy.exitIP, proxy.address?.replace(/^\w+:\/\//, ""), state(proxy), proxy.health?.condition?.reason, proxy.health?.country, ...machineWords(proxy.machine ?? {})];
   const rows = filtered(data.proxies, texts).toSorted((a, b) => rank(a) - rank(b));
   const states = [...Map.groupBy(data.proxies, state)].map(([name, those]) =>
     link("proxies", name, badge(tone(those[0]), count(those.length, name, name))),
   );
   return card(
     "Proxies",
-    h("div.tools", filterBox("Name, pool, address, state or reason"), h("div.chips", states)),
+    h("div.tools", filterBox("Name, pool, address, state, reason or machine"), h("div.chips", states)),
     notices(data, "proxies", "proxyendpoints"),
     data.proxies.length ? longTable(columns, rows, fullName) : empty("There are no proxies", objects, proxyendpoints),
   );

@@ -37,9 +37,18 @@ function matching(data) {
   return filtered(allRows(data), (row) => [siteKey(row), poolOf(row), row.state, row.title, row.limitedBy, ...(words.get(row.site) ?? []).flat()]);
 }
 
+/** Idle sites are folded away, unless the user filters or has opened one. A site in an unknown state may be running. */
+function fold(rows) {
+  const { q, idle, open } = route().params;
+  const foldable = new Set(q ? [] : rows.filter((row) => row.level === "idle" && row.state !== "Unknown" && siteKey(row) !== open));
+  const text = `${idle ? "Hide" : "Show"} ${count(foldable.size, "idle site")}`;
+  const toggle = h("p.more", { "data-key": "idle" }, h("a", { href: hrefWith({ idle: idle ? null : "shown" }), "aria-expanded": String(Boolean(idle)) }, text));
+  return [idle ? rows : rows.filter((row) => !foldable.has(row)), foldable.size > 0 && toggle];
+}
+
 /** There can be thousands of sites, so only the histories of those on the page are loaded. */
 export function sitesRequest(data) {
-  const [shown] = data ? paged(sorted(columns(data), matching(data)), PAGE_SIZE) : [[]];
+  const [shown] = data ? paged(sorted(columns(data), fold(matching(data))[0]), PAGE_SIZE) : [[]];
   return shown.length ? `api/rates?${shown.map((row) => encodeURIComponent(siteKey(row))).sort().join("&")}` : null;
 }
 
@@ -49,7 +58,8 @@ export function sites(data, histories) {
   if (!all.length) return card("Sites", failed, empty("Crawlers have reported no requests today", data.access.proxyusages ?? data.access.proxymetrics));
   const open = route().params.open ?? (rows.length === 1 && siteKey(rows[0]));
   const shownColumns = columns(data, histories, open);
-  const [shown, pager] = paged(sorted(shownColumns, rows), PAGE_SIZE);
+  const [unfolded, toggle] = fold(rows);
+  const [shown, pager] = paged(sorted(shownColumns, unfolded), PAGE_SIZE);
   const chip = ([state, those]) => h("a", { href: href(route().view, { q: state }) }, badge(tone(those[0]), `${those[0].title}: ${number(those.length)}`));
   const states = all.length > FEW_SITES && h("div.chips", [...Map.groupBy(all, (row) => row.state)].map(chip));
   return h(
@@ -58,7 +68,8 @@ export function sites(data, histories) {
     h("div.tools", h("h2", "Sites"), filterBox("Site, state, pool or proxy")),
     h("div.tools", states, pager),
     failed,
-    rows.length ? table(shownColumns, shown, siteKey) : h("p.empty", "Nothing matches the filter."),
+    shown.length ? table(shownColumns, shown, siteKey) : h("p.muted", rows.length ? "No crawl is running." : "Nothing matches the filter."),
+    toggle,
   );
 }
 

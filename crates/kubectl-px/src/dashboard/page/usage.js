@@ -2,7 +2,7 @@
 
 import { columnChart } from "./chart.js";
 import { h } from "./dom.js";
-import { card, empty, figure, filterBox, filtered, hrefWith, isRead, longTable, money, none, number, refusal, route, sum } from "./widgets.js";
+import { card, empty, figure, filterBox, filtered, hrefWith, isRead, longTable, machineCost, money, none, number, refusal, route, sum } from "./widgets.js";
 
 const PERIODS = new Map([["1", "Today"], ["7", "7 days"], ["35", "35 days"]]);
 const period = () => (PERIODS.has(route().params.days) ? route().params.days : "7");
@@ -28,7 +28,7 @@ function daily({ dates: kept, days }) {
   return h(dates.length < 2 ? "div.figures" : "div.charted", Object.entries(MEASURES).map(measure));
 }
 
-export function usage(_, sums) {
+export function usage(data, sums) {
   if (!sums) return card("Usage", h("p.empty", "Reading the daily sums …"));
   const { access, days, rows, maxRows } = sums;
   if (access.state === "notServed") return card("Usage", h("p.empty", "Upgrade lease-apiserver to see the daily sums."));
@@ -47,8 +47,10 @@ export function usage(_, sums) {
     })),
   ];
   const choice = ([days, text]) => (days === period() ? h("strong", text) : h("a.button", { href: hrefWith({ days, page: null }) }, text));
+  const machines = machineCost(data.pools);
+  const besides = machines && ` Besides, the present machines cost ${machines.isPartial ? "at least " : ""}${machines.amount} a day.`;
   return [
-    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.")),
+    card("Usage", notice, daily(sums), h("p.more", "Days are in UTC. The cost is an estimate from the reported bytes and pricePerGB.", besides)),
     card(
       "By site",
       h("div.tools", filterBox("Site, pool or namespace"), [...PERIODS].map(choice)),

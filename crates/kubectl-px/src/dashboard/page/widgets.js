@@ -49,6 +49,13 @@ export const money = ifKnown((value) => {
   return rounded(value, { minimumFractionDigits: 2, maximumFractionDigits: value < 0.1 ? 3 : 2 });
 });
 
+/** What the machines of these pools cost a day, or null if none has a price. */
+export function machineCost(pools) {
+  const costs = pools.map((pool) => pool.members?.machineCost).filter(Boolean);
+  if (costs.every((cost) => cost.perDay === null)) return null;
+  return { amount: money(sum(costs, (cost) => cost.perDay ?? 0)), isPartial: costs.some((cost) => cost.isPartial) };
+}
+
 /** Without an echo target the exit IP is unknown, and the proxy's own address stands for it. */
 export const exitName = ({ exitIP, address }) => exitIP ?? (address && `via ${address.replace(/^\w+:\/\//, "")}`);
 
