@@ -15,6 +15,7 @@ use crate::pace::{Pace, Rate};
 use crate::rotation::Crawl;
 
 pub mod denial;
+pub mod selector;
 
 /// API group that lease-apiserver serves.
 pub const LEASE_GROUP: &str = "leases.crawl.example.com";
@@ -154,8 +155,14 @@ pub struct ProxyLeaseSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_ref: Option<PoolRef>,
 
-    /// Labels of the proxies to lease from, in the lease's namespace.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Labels of the proxies to lease from, in the lease's namespace. A flat selector such as `{"geo": "eu"}` is stored as
+    /// matchLabels.
+    #[serde(
+        default,
+        deserialize_with = "selector::deserialize",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub selector: Option<LabelSelector>,
 
     /// The site that the lease is for, as a host name or URL. Limits apply to its registrable domain, which

@@ -31,8 +31,14 @@ pub struct LeaseReviewSpec {
     /// The pool to lease from. It excludes selector. Without both, all proxies of the namespace are reviewed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_ref: Option<PoolRef>,
-    /// Labels of the proxies to lease from, in the namespace of the review.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Labels of the proxies to lease from, in the namespace of the review. A flat selector such as `{"geo": "eu"}` means
+    /// matchLabels.
+    #[serde(
+        default,
+        deserialize_with = "crate::lease::selector::deserialize",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
     pub selector: Option<LabelSelector>,
     /// The site that the lease is for, as a host name or URL.
     #[serde(default, skip_serializing_if = "Option::is_none")]

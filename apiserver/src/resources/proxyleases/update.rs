@@ -6,7 +6,8 @@ use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras, UpdateStrategy};
 use aggregated_api::store::Revision;
 use async_trait::async_trait;
-use crawl_api::lease::{Holder, ProxyLease};
+use crawl_api::lease::{Holder, ProxyLease, selector};
+use serde_json::Value;
 
 use super::holder::validate_owners;
 use super::size_limit::validate_size;
@@ -17,6 +18,14 @@ use crate::ended_leases::{EndedLeases, will_be_kept};
 
 #[async_trait]
 impl UpdateStrategy<ProxyLease> for LeaseStrategy {
+    fn normalize_manifest(&self, manifest: &mut Value) {
+        selector::normalize_manifest(manifest);
+    }
+
+    fn normalize_merge_patch(&self, patch: &mut Value) {
+        selector::normalize_merge_patch(patch);
+    }
+
     fn prepare(
         &self,
         ctx: &RequestCtx,

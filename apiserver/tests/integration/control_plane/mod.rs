@@ -12,6 +12,7 @@ mod leases;
 mod quotas;
 mod references;
 mod replicas;
+mod selectors;
 mod sessions;
 mod troubled_cluster;
 

@@ -160,6 +160,12 @@ pub trait UpdateStrategy<T: Object>: Send + Sync + 'static {
         let _ = manifest;
     }
 
+    /// Rewrites a JSON merge patch before it is applied, for a field that clients may write in another form than the stored
+    /// one. The patch is in the version of the request, and is not validated yet. Pure.
+    fn normalize_merge_patch(&self, patch: &mut serde_json::Value) {
+        let _ = patch;
+    }
+
     /// Restores fields that clients may not change. Pure.
     fn prepare(&self, ctx: &RequestCtx, new: &mut T, old: &T) -> Result<(), ApiError> {
         let _ = (ctx, new, old);

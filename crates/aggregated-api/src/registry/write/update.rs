@@ -185,7 +185,10 @@ impl<T: Object> Operation<T> for Update<'_, T> {
 }
 
 impl<'a, T: Object> Update<'a, T> {
-    pub(crate) fn new(strategy: &'a dyn UpdateStrategy<T>, part: Part, change: Change) -> Self {
+    pub(crate) fn new(strategy: &'a dyn UpdateStrategy<T>, part: Part, mut change: Change) -> Self {
+        if let Change::Patch(Patch::Merge(patch)) = &mut change {
+            strategy.normalize_merge_patch(&mut patch.value);
+        }
         Self {
             strategy,
             part,

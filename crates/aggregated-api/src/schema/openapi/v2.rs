@@ -11,6 +11,13 @@ pub(super) fn downgrade(schema: &mut Value) {
         for unknown in ["nullable", "default", "anyOf", "oneOf", "not"] {
             node.remove(unknown);
         }
+        // Clients that validate with v2, such as kubectl for a List, refuse every field that `properties` does not name.
+        if node.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true))
+            && node.remove("properties").is_some()
+        {
+            node.remove("required");
+            node.remove("type");
+        }
         if let Some(Value::Array(all)) = node.remove("allOf")
             && let Some(Value::Object(first)) = all.into_iter().next()
         {
