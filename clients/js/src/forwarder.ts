@@ -88,11 +88,13 @@ export class Forwarder {
   #protocol = 1;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
 
-  constructor({ forwarder = defaultUrl(), pool, session, site }: LeaseOptions) {
+  constructor({ forwarder = defaultUrl(), pool, selector = {}, session, site }: LeaseOptions) {
     check(/^http:\/\//.test(forwarder) && URL.canParse(forwarder), `forwarder must be a URL such as ${DEFAULT_URL}`);
     const url = new URL(forwarder);
     const name = decodeURIComponent(url.username).replace(/^-$/, "");
     let parts = name.includes("=") ? name.split(",") : name ? [`session=${name}`] : [];
+    const labels = Object.entries(selector).map(([key, value]) => `selector=${key}=${value}`);
+    if (pool || labels.length) parts = [...parts.filter((part) => !/^(pool|selector)=/.test(part)), ...labels];
     for (const [key, value] of Object.entries({ pool, session, site })) {
       if (value) parts = [...parts.filter((part) => !part.startsWith(`${key}=`)), `${key}=${value}`];
     }

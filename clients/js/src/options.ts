@@ -12,6 +12,8 @@ export interface SiteResponse {
 export interface LeaseOptions {
   /** `NAME` or `NAMESPACE/NAME`. The default is the pool of the forwarder. */
   pool?: string;
+  /** The labels of the proxies, such as `{ geo: "eu" }`, instead of a pool. It needs a forwarder of version 0.6.0. */
+  selector?: Record<string, string>;
   /** An account, which keeps its exit. */
   session?: string;
   /** The host that leases are taken for, whatever host a request goes to. Name it for a browser context. */
@@ -28,18 +30,28 @@ export interface LeaseOptions {
   forwarder?: string;
 }
 
+/** The forwarder checks the rest of the syntax. */
+const LABEL = /^[\w./-]+=[\w.-]*$/;
+
 export function check(isValid: unknown, problem: string): asserts isValid {
   if (!isValid) throw new TypeError(`crawl-leases: ${problem}`);
 }
 
 export function checkOptions(options: LeaseOptions): void {
-  const { pool, session, site, rule, knownBlocks, raiseRefused, wait = 0, forwarder: _, ...others } = options;
+  const { pool, selector = {}, session, site, ...rest } = options;
+  const { rule, knownBlocks, raiseRefused, wait = 0, forwarder: _, ...others } = rest;
   const [unknown] = Object.keys(others);
   check(unknown !== "0", 'the options must be an object, such as { pool: "eu" }');
   check(!unknown, `there is no option ${unknown}. The options are listed in docs/nodejs.md`);
   for (const [name, value = "-"] of Object.entries({ pool, session, site })) {
     check(typeof value === "string" && /^[^,:]+$/.test(value), `${name} must be a name without a comma or colon`);
   }
+  // A Map has no entries for `Object.entries`, so its labels would be lost.
+  const isObject = Object.prototype.toString.call(selector) === "[object Object]";
+  const labels = isObject ? Object.entries(selector) : [];
+  const isValid = labels.every(([key, value]) => typeof value === "string" && LABEL.test(`${key}=${value}`));
+  check(isObject && isValid, 'selector must map labels to strings, such as { geo: "eu" }');
+  check(!(pool && labels.length), "pool and selector exclude each other: leave out one of them");
   for (const [name, value = false] of Object.entries({ knownBlocks, raiseRefused })) {
     check(typeof value === "boolean", `${name} must be true or false`);
   }

@@ -18,8 +18,8 @@ use crate::log::Sink;
 /// Settings of a forwarder. Begin with [`Config::new`].
 #[non_exhaustive]
 pub struct Config {
-    /// What leases ask for. A user name overrides pool, session and target. `wait_seconds` is how long a connection waits for
-    /// a proxy, and for its turn. `keeps_pace: Some(false)` turns pacing off.
+    /// What leases ask for. A user name overrides pool, selector, session and target. `wait_seconds` is how long a connection
+    /// waits for a proxy, and for its turn. `keeps_pace: Some(false)` turns pacing off.
     pub lease: ProxyLeaseSpec,
     /// The password that clients must send. With `None`, any will do.
     pub password: Option<String>,

@@ -216,6 +216,7 @@ impl Monitor {
             "time": format!("{:.3}", self.clock.now()),
             "port": record.client_port,
             "pool": pool,
+            "selector": (!selection.labels.is_empty()).then_some(&selection.labels),
             "session": selection.session,
             "site": record.to.domain,
             "destination": record.to.target.to_string(),

@@ -1,12 +1,14 @@
-//! The user name of a client, which selects pool, session and site.
+//! The user name of a client, which selects pool or labels, session and site.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use crawl_api::lease::PoolRef;
 use crawl_api::target;
 use percent_encoding::percent_decode_str;
+use runtime_kit::names::{label_key_errors, label_value_errors};
 
 use crate::Config;
 use crate::refusal::{Kind, Refusal};
@@ -15,12 +17,14 @@ use crate::refusal::{Kind, Refusal};
 pub const DEFAULT_USER: &str = "-";
 pub(crate) const EXIT_KEY: &str = "exit=";
 const MAX_SESSION_LENGTH: usize = 128;
-const KEYS: [&str; 3] = ["pool=", "session=", "site="];
+const KEYS: [&str; 4] = ["pool=", "selector=", "session=", "site="];
 
 /// What a client wants, with the defaults of the forwarder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selection {
     pub(crate) pool: Option<PoolRef>,
+    /// The labels in the user name. They exclude a pool, and replace the forwarder's pool or selector.
+    pub(crate) labels: BTreeMap<String, String>,
     pub(crate) session: Option<String>,
     /// A host.
     pub(crate) site: Option<String>,
@@ -63,6 +67,16 @@ pub fn parse_site(text: &str) -> Result<String, String> {
     target::host(text).map_err(|error| error.to_string())
 }
 
+/// Reads `KEY=VALUE`. Taking no other operator keeps commas and spaces out of the user name.
+fn parse_label(text: &str) -> Result<(String, String), String> {
+    let is_valid = |(key, value): &(&str, &str)| {
+        label_key_errors(key).is_empty() && label_value_errors(value).is_empty()
+    };
+    let label = text.split_once('=').filter(is_valid);
+    let (key, value) = label.ok_or("must be one label, as in selector=geo=eu")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
 impl Selection {
     /// No error repeats a part of the user name: it may be a password in the wrong place.
     fn parse(user: &str) -> Result<Self, String> {
@@ -94,9 +108,16 @@ impl Selection {
                     key,
                     parse_site(value).map(|v| selection.site.replace(v).is_some()),
                 ),
+                Some((key @ "selector", value)) => (
+                    key,
+                    parse_label(value).and_then(|(k, v)| match selection.labels.insert(k, v) {
+                        Some(_) => Err("has the same label twice".to_owned()),
+                        None => Ok(false),
+                    }),
+                ),
                 Some(_) | None => {
                     return Err(format!(
-                        "part {} has an unknown key: use pool=, session= or site=",
+                        "part {} has an unknown key: use pool=, session=, site=, or selector= before each label",
                         index + 1
                     ));
                 },
@@ -104,6 +125,9 @@ impl Selection {
             if is_repeated.map_err(|error| format!("the {key} {error}"))? {
                 return Err(format!("it has {key}= twice"));
             }
+        }
+        if selection.pool.is_some() && !selection.labels.is_empty() {
+            return Err("pool= and selector= exclude each other: leave out one of them".to_owned());
         }
         Ok(selection)
     }
@@ -196,8 +220,10 @@ impl Access<'_> {
 
     fn with_defaults(self, given: Selection) -> Selection {
         let lease = &self.config.lease;
+        let default_pool = lease.pool_ref.as_ref().filter(|_| given.labels.is_empty());
         Selection {
-            pool: given.pool.or_else(|| lease.pool_ref.clone()),
+            pool: given.pool.or_else(|| default_pool.cloned()),
+            labels: given.labels,
             session: given.session.or_else(|| lease.session.clone()),
             site: given.site.or_else(|| lease.target.clone()),
             exit: given.exit,
@@ -234,6 +260,12 @@ mod tests {
             ("session=a,session=b", "session= twice"),
             ("pool=EU", "the pool must be NAME"),
             ("pool=a/b/c", "the pool must be NAME"),
+            ("selector=geo", "the selector must be one label"),
+            ("selector=geo!=eu", "the selector must be one label"),
+            ("selector=geo=e u", "the selector must be one label"),
+            ("selector=geo=eu,tier=gold", "selector= before each label"),
+            ("selector=geo=eu,selector=geo=us", "the same label twice"),
+            ("selector=geo=eu,pool=eu", "exclude each other"),
             ("site=a b", "the site must be a host"),
             ("a\nb", "the session must have"),
             (&"a".repeat(129), "the session must have"),
@@ -288,7 +320,7 @@ mod tests {
                 pool: Some(PoolRef { name: "eu".into(), namespace: Some("fleet".into()) }),
                 session: Some(session),
                 site: Some("shop.example.com".into()),
-                exit: None,
+                ..Selection::default()
             }));
         }
 

@@ -13,6 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::duration::{parse_seconds, parse_ttl, parse_wait};
 use crate::error::Error;
+use crate::lease::label_selector::parse_selector;
 use crate::pool_flags::PoolFlags;
 use crate::session::KubeFlags;
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
@@ -28,6 +29,9 @@ Examples:
   kubectl px connect --pool eu &
   curl -x http://account-7:x@127.0.0.1:3128 https://shop.example.com/
 
+  # Use the proxies that have a label, in any pool or in none
+  kubectl px connect -l geo=eu &
+
   # For clients that send no user name
   curl -x http://127.0.0.1:3129 https://shop.example.com/
 
@@ -37,7 +41,8 @@ Examples:
 /// Use the fleet through one proxy URL.
 ///
 /// Runs a proxy for HTTP and SOCKS5 on loopback, which takes, renews and releases leases in your name. The user name of
-/// a client is a session, or pool=NAME,session=NAME,site=HOST. The password is ignored.
+/// a client is a session, or pool=NAME,session=NAME,site=HOST, where selector=KEY=VALUE can replace the pool. The password is
+/// ignored.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(mut_arg("pool", |pool| {
@@ -48,6 +53,10 @@ Examples:
 pub(crate) struct Connect {
     #[command(flatten)]
     pool: PoolFlags,
+
+    /// Lease any proxy with these labels, instead of from a pool. For example geo=eu,tier!=free.
+    #[arg(short = 'l', long, env = "PX_SELECTOR", value_name = "SELECTOR")]
+    selector: Option<String>,
 
     /// Session of clients that name none. A session keeps its exit.
     #[arg(long, env = "PX_SESSION", value_name = "SESSION")]
@@ -314,6 +323,13 @@ impl Connect {
         // An empty value counts as none, as in `parse_flag`.
         if self.pool.text() != Some("") {
             lease.pool_ref = self.pool.resolve()?;
+        }
+        let flag = "--selector or PX_SELECTOR:";
+        lease.selector = parse_flag(flag, self.selector.as_deref(), parse_selector)?;
+        if lease.pool_ref.is_some() && lease.selector.is_some() {
+            return Err(Error::Usage(format!(
+                "{flag} it excludes --pool and {POOL_VARIABLE}, so leave out either the labels or the pool"
+            )));
         }
         lease.session = parse_flag(
             "--session or PX_SESSION",

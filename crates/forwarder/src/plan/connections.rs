@@ -149,6 +149,7 @@ fn prefers_to_wait(
         let mut leases = state.all_leases();
         leases.any(|(_, route, lease)| {
             route.key.selection.pool == request.spec.pool_ref
+                && !state.settings.has_other_labels(&request.spec, &route.key)
                 && lease.is_healthy()
                 && !state.failed_proxies.contains_key(&lease.exit.proxy.uid)
         })

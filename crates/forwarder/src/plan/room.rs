@@ -249,6 +249,7 @@ fn is_in_the_way(
     let fits_spec = |spec: &ProxyLeaseSpec| {
         let host = spec.target.as_deref();
         spec.schemes.contains(&lease.status.scheme)
+            && !state.settings.has_other_labels(spec, &route.key)
             && host.is_none_or(|host| (lease.status.allows)(host))
     };
     let is_known_elsewhere =

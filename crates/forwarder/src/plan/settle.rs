@@ -266,6 +266,9 @@ impl State {
         spec.wait_seconds = 0;
         if selection.pool.is_some() {
             (spec.pool_ref, spec.selector) = (selection.pool, None);
+        } else if !selection.labels.is_empty() {
+            (spec.pool_ref, spec.selector) = (None, None);
+            spec.selector.get_or_insert_default().match_labels = Some(selection.labels);
         }
         // The first host of a session says nothing about its site: a browser begins with its own services.
         let has_target = route.key.is_shared() || purpose == Purpose::Detour;

@@ -43,6 +43,18 @@ impl Settings {
         route.has_session() && self.lease.session_policy == Some(SessionPolicy::Required)
     }
 
+    /// Whether a lease wants another value for a label than the proxies of a route have, so that it can get none of them.
+    pub(super) fn has_other_labels(&self, spec: &ProxyLeaseSpec, key: &RouteKey) -> bool {
+        fn labels_of(spec: &ProxyLeaseSpec) -> Option<&BTreeMap<String, String>> {
+            spec.selector.as_ref()?.match_labels.as_ref()
+        }
+        let has_defaults = key.selection.pool.is_none() && key.selection.labels.is_empty();
+        let defaults = labels_of(&self.lease).filter(|_| has_defaults);
+        let own = defaults.unwrap_or(&key.selection.labels);
+        let mut wanted = labels_of(spec).into_iter().flatten();
+        wanted.any(|(label, value)| own.get(label).is_some_and(|own| own != value))
+    }
+
     /// Leaves out our own namespace, so that both spellings of a pool are equal.
     pub(crate) fn normalize(&self, pool: &mut Option<PoolRef>) {
         if let Some(pool) = pool {

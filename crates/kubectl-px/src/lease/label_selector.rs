@@ -1,10 +1,11 @@
 //! Parses label selectors as kubectl users write them: `geo=eu,tier!=free,zone in (a,b),spot,!legacy`.
 //!
-//! Equality becomes matchLabels, everything else matchExpressions. The server checks keys and values.
+//! Equality becomes matchLabels, everything else matchExpressions.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use runtime_kit::names::selector_errors;
 
 pub(crate) fn parse_selector(text: &str) -> Result<LabelSelector, String> {
     let mut labels = BTreeMap::new();
@@ -21,10 +22,14 @@ pub(crate) fn parse_selector(text: &str) -> Result<LabelSelector, String> {
             Term::Expression(expression) => expressions.push(expression),
         }
     }
-    Ok(LabelSelector {
+    let selector = LabelSelector {
         match_labels: (!labels.is_empty()).then_some(labels),
         match_expressions: (!expressions.is_empty()).then_some(expressions),
-    })
+    };
+    if let Some((_, word, why)) = selector_errors(&selector).first() {
+        return Err(format!("{word:?} in {text:?} is invalid: {why}"));
+    }
+    Ok(selector)
 }
 
 enum Term<'a> {
@@ -144,6 +149,8 @@ mod tests {
             "a b",
             "x within (a)",
             "geo=eu,geo=us",
+            "geo>1",
+            "geo=e'u",
         ] {
             assert!(parse_selector(text).is_err(), "{text:?}");
         }

@@ -3,7 +3,7 @@
 pub(crate) mod create;
 pub(crate) mod flags;
 pub(crate) mod hold;
-mod label_selector;
+pub(crate) mod label_selector;
 pub(crate) mod list;
 mod output;
 mod proxy_environment;

@@ -44,6 +44,60 @@ async fn tunnels_of_both_protocols_go_through_proxies_of_each_scheme_and_can_be_
 }
 
 #[tokio::test]
+async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
+    let by_pool = json!([{"name": "eu"}, null]);
+    let by_flag = json!([null, {"matchLabels": {"geo": "eu"}}]);
+    for (flags, variables, default) in [
+        (&[][..], [("PX_POOL", "eu"), ("PX_SELECTOR", "")], &by_pool),
+        (&[], [("PX_POOL", ""), ("PX_SELECTOR", "geo=eu")], &by_flag),
+        (
+            &["-l", "geo=eu"],
+            [("PX_POOL", ""), ("PX_SELECTOR", "")],
+            &by_flag,
+        ),
+    ] {
+        let forwarder = Forwarder::start_with("http", flags, &variables).await;
+        for (user, expected) in [
+            // "a:x", "pool=us,session=a:x" and "selector=geo=us,selector=tier=gold,session=a:x"
+            ("YTp4", default),
+            (
+                "cG9vbD11cyxzZXNzaW9uPWE6eA==",
+                &json!([{"name": "us"}, null]),
+            ),
+            (
+                "c2VsZWN0b3I9Z2VvPXVzLHNlbGVjdG9yPXRpZXI9Z29sZCxzZXNzaW9uPWE6eA==",
+                &json!([null, {"matchLabels": {"geo": "us", "tier": "gold"}}]),
+            ),
+        ] {
+            let header = format!("Proxy-Authorization: Basic {user}\r\n");
+            let request = connect("shop.example.com:443", &header);
+            assert_status(&ask(forwarder.with_auth, &request).await.0, "200");
+            let spec = forwarder.fake.api.lock().creates.last().unwrap().0["spec"].clone();
+            assert_eq!(&json!([spec["poolRef"], spec["selector"]]), expected);
+        }
+        forwarder.stop(Signal::SIGTERM).await;
+    }
+}
+
+#[tokio::test]
+async fn a_forwarder_does_not_start_with_an_unusable_selector() {
+    let (fake, _) = start_proxy("http").await;
+    for (flag, problem) in [
+        ("--pool=eu", "it excludes --pool"),
+        ("-lgeo=e@u", "is invalid"),
+    ] {
+        let args = ["connect", "--listen=127.0.0.1:0", flag];
+        let mut command = fake.command(env!("CARGO_BIN_EXE_kubectl-px"), &args);
+        let done = finish(command.env("PX_SELECTOR", "geo=eu").spawn().unwrap()).await;
+        assert!(
+            done.code != Some(0) && done.stderr.contains(problem),
+            "{}",
+            done.stderr
+        );
+    }
+}
+
+#[tokio::test]
 async fn plain_http_keeps_order_and_case_of_headers_and_loses_those_of_the_hop() {
     for scheme in SCHEMES {
         let forwarder = Forwarder::start(scheme, &[]).await;

@@ -225,6 +225,36 @@ fn spare_leases_stay_if_their_release_would_not_help() {
 }
 
 #[test]
+fn a_route_is_not_in_the_way_of_a_lease_that_wants_other_labels() {
+    let spec = |selector| {
+        serde_json::from_value::<ProxyLeaseSpec>(serde_json::json!({"selector": selector})).unwrap()
+    };
+    let mut settings = settings();
+    settings.lease = spec(serde_json::json!({"geo": "eu"}));
+    let wanted = spec(serde_json::json!({"geo": "us"}));
+    let label = |key: &str, value: &str| [(key.to_owned(), value.to_owned())].into();
+    for (pool, labels, expected) in [
+        (None, [].into(), true),
+        (None, label("geo", "asia"), true),
+        (None, label("geo", "us"), false),
+        (None, label("tier", "gold"), false),
+        (Some(pool()), [].into(), false),
+    ] {
+        let selection = crate::user::Selection {
+            pool,
+            labels,
+            ..crate::user::Selection::default()
+        };
+        let key = super::route::RouteKey::new(selection, "example.com");
+        assert_eq!(
+            settings.has_other_labels(&wanted, &key),
+            expected,
+            "{key:?}"
+        );
+    }
+}
+
+#[test]
 fn spare_leases_give_way_to_other_namespaces_even_if_we_cannot_see_them_wait() {
     for demand in [Demand::TenantsWait, Demand::Hidden] {
         let mut world = World::new(0, sample_pool(), &[settings()]);

@@ -259,7 +259,7 @@ impl World {
             pool: Some(pool()),
             session: client.habit.session.clone(),
             site: client.habit.site.clone(),
-            exit: None,
+            ..Selection::default()
         };
         let connection = Connection {
             to: &client.to,
