@@ -1,9 +1,10 @@
-//! `kubectl px why`: how the crawl of a site is going, and whether a lease could get each proxy of a pool.
+//! `kubectl px why`: how the crawl of a site is going, and whether a lease could get each proxy that the user has selected.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
+use crawl_api::lease::PoolRef;
 use crawl_api::lease::denial::{EndedBy, Reason, Shortage};
 use crawl_api::lease_review::{LeaseReview, LeaseReviewSpec, LeaseReviewStatus};
 use crawl_api::pace::RateLimit;
@@ -15,6 +16,7 @@ use kube::api::PostParams;
 use crate::doctor::{Scope, denial_remedy};
 use crate::error::Error;
 use crate::lease::flags::{SchemeFlag, check_site, scheme};
+use crate::lease::label_selector::parse_selector;
 use crate::pool_create::gateway::GATEWAY_ADVICE;
 use crate::pool_flags::PoolFlags;
 use crate::session::{KubeFlags, Session};
@@ -33,12 +35,16 @@ const ROWS_OF_VERDICT: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Why {
-    /// The pool, instead of --pool.
-    #[arg(value_name = "POOL", required_unless_present = "pool")]
+    /// The pool, instead of --pool. Without a pool and a selector, you get all proxies of the namespace.
+    #[arg(value_name = "POOL")]
     argument: Option<String>,
 
     #[command(flatten)]
     pool: PoolFlags,
+
+    /// Explain the proxies with these labels, in any pool or in none. For example geo=eu,tier!=free.
+    #[arg(short = 'l', long, value_name = "SELECTOR", conflicts_with_all = ["argument", "pool"])]
+    selector: Option<String>,
 
     /// Site that you want to crawl, as a host name or URL.
     #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = check_site)]
@@ -69,17 +75,22 @@ impl Why {
 
     async fn review(&self) -> Result<(), Error> {
         let pool = self.pool.resolve_with(self.argument.as_deref())?;
+        let selector = self.selector.as_deref().map(parse_selector).transpose();
+        let selector =
+            selector.map_err(|problem| Error::Usage(format!("--selector: {problem}")))?;
         let session = self.kube.session().await?;
         let spec = LeaseReviewSpec {
             pool_ref: pool.clone(),
-            selector: None,
+            selector,
             target: self.target.clone(),
             schemes: self.schemes.iter().copied().map(scheme).collect(),
             only_limited_sites: None,
         };
         let status = match review(&session, spec.clone()).await {
             Ok(status) => status,
-            Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
+            Err(error) => {
+                return Err(Box::pin(explain_refusal(&session, error, pool.as_ref())).await);
+            },
         };
         let limits = Box::pin(SiteLimits::read(&session, &spec, &status)).await;
         let group = pool.map(|pool| {
@@ -90,17 +101,39 @@ impl Why {
         let asked = Question {
             namespace: &session.namespace,
             pool: group,
+            selector: self.selector.as_deref(),
             site: self.target.as_deref(),
         };
         print(&render(&status, &limits, &asked))?;
         if Box::pin(may_be_gateway(&session, &status, &limits)).await? {
+            let subject = if asked.pool.is_some() {
+                "The pool has"
+            } else {
+                "There is"
+            };
             print(&format!(
-                "\nThe pool has only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
+                "\n{subject} only one proxy, which counts as one exit.\n{GATEWAY_ADVICE}\n"
             ))?;
         }
         let may_shorten = !self.all && std::io::stdout().is_terminal();
         print(&format!("\n{}", render_proxies(&status, may_shorten)))
     }
+}
+
+/// Users of a Proxy without a pool may write its name in the place of the pool.
+async fn explain_refusal(session: &Session, error: Error, pool: Option<&PoolRef>) -> Error {
+    if let Some(PoolRef {
+        name,
+        namespace: None,
+    }) = pool
+        && error.is_pool_missing()
+        && let Ok(Some(_)) = session.find::<Proxy>(name).await
+    {
+        return Error::Usage(format!(
+            "{name} is a Proxy and not a pool: leave out the name to get all proxies of the namespace, or select labels with -l"
+        ));
+    }
+    session.explain_refusal(error, pool).await
 }
 
 /// Whether a single proxy of a vendor holds the crawl back, and is not known as a gateway.
@@ -145,6 +178,8 @@ struct Question<'a> {
     /// The namespace of the lease.
     namespace: &'a str,
     pool: Option<Scope>,
+    /// It is valid, so it has no quote that would end its quoting in a command.
+    selector: Option<&'a str>,
     site: Option<&'a str>,
 }
 
@@ -162,6 +197,19 @@ fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
         remedy.advice.push('.');
     }
     remedy.to_string()
+}
+
+/// The proxies may belong to several pools or to none, so a command must not change more than the selected ones.
+fn remedy_without_pool(reason: Reason, asked: &Question<'_>) -> String {
+    let scope = Scope::group_of(asked.namespace, None);
+    match asked.selector {
+        Some(selector) if reason == Reason::InCooldown => {
+            let remedy = remedy_in_pool(reason, &scope, asked.site);
+            remedy.replacen(" --all ", &format!(" -l '{selector}' "), 1)
+        },
+        _ if reason == Reason::BudgetSpent => format!("{}.", reason.remedy()),
+        _ => remedy_in_pool(reason, &scope, asked.site),
+    }
 }
 
 /// The verdict and the figures of a crawl.
@@ -229,11 +277,13 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
     if let Some(fallback) = status.fallback_pool.as_deref().map(single_line) {
         text.extend([format!("They belong to the fallback pool {fallback}, because the site refuses the pool that you named.\n")]);
     }
-    if let (0, Some(pool)) = (total, &asked.pool) {
-        let doctor = pool.doctor_command();
-        text.extend([format!(
-            "To find out why the pool has no members: {doctor}\n"
-        )]);
+    if total == 0 {
+        let namespace = asked.namespace;
+        text.extend([match (&asked.pool, asked.selector) {
+            (Some(pool), _) => format!("To find out why the pool has no members: {}\n", pool.doctor_command()),
+            (None, Some(_)) => format!("No proxy matches the selector. To see their labels: kubectl get proxies --show-labels -n {namespace}\n"),
+            (None, None) => format!("Namespace {namespace} has no proxies. For a pool of another namespace, write --pool NAMESPACE/NAME.\n"),
+        }]);
     }
     for (name, proxies) in lasting_reasons(status) {
         let reviewed = status.reasons.iter().find(|it| it.reason == name);
@@ -245,7 +295,7 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
             let remedy = match (limits.remedy(reason), &asked.pool) {
                 (Some(remedy), _) => format!("{remedy}."),
                 (None, Some(pool)) => remedy_in_pool(reason, pool, asked.site),
-                (None, None) => format!("{}.", reason.remedy()),
+                (None, None) => remedy_without_pool(reason, asked),
             };
             text.extend([format!("  {remedy}\n")]);
         }
@@ -316,6 +366,7 @@ mod tests {
         let asked = Question {
             namespace: "n",
             pool: Some(Scope::group_of("n", Some("eu"))),
+            selector: None,
             site: Some("example.com"),
         };
         render(&review, &limits, &asked)
@@ -438,6 +489,36 @@ mod tests {
             !text.contains("ProxiesFail") && text.contains("\nA lease can get 2 of 2 proxies.\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn without_a_pool_commands_apply_to_the_selected_proxies() {
+        for (selector, reason, words) in [
+            (
+                Some("geo in (eu)"),
+                Some("InCooldown"),
+                "kubectl px forgive -l 'geo in (eu)' -n n --site a.example\n",
+            ),
+            (
+                None,
+                Some("InCooldown"),
+                "kubectl px forgive --all -n n --site a.example\n",
+            ),
+            (None, Some("Unhealthy"), "kubectl px doctor -n n\n"),
+            (Some("geo=eu"), None, "No proxy matches the selector"),
+            (None, None, "Namespace n has no proxies"),
+        ] {
+            let review = reason.map_or_else(|| json!({"free": 0}), |it| full(it, json!({})));
+            let review = from_value(review).unwrap();
+            let asked = Question {
+                namespace: "n",
+                pool: None,
+                selector,
+                site: Some("a.example"),
+            };
+            let text = render(&review, &SiteLimits::new(&review, None), &asked);
+            assert!(text.contains(words), "{text}");
+        }
     }
 
     #[test]

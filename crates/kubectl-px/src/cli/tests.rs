@@ -62,7 +62,8 @@ fn proxies_are_named_or_selected_and_not_both() {
     assert!(parse(&["doctor"]).is_ok());
     assert!(parse(&["top", "--pool", "eu", "--by", "site"]).is_ok());
     assert!(parse(&["why", "eu", "--target", "shop.example.com"]).is_ok());
-    assert!(parse(&["why"]).is_err(), "without a pool");
+    assert!(parse(&["why"]).is_ok());
+    assert!(parse(&["why", "eu", "-l", "geo=eu"]).is_err());
     assert!(parse(&["lease", "renew", "a", "b"]).is_ok());
     assert!(parse(&["lease", "renew"]).is_err());
 }

@@ -353,9 +353,10 @@ impl Evidence<'_> {
                 it.meaning(),
                 it.remedy().split(". ").next().unwrap_or_default(),
             ),
-            None if matches!(name, "" | "NoCandidates") => {
-                ("its pool has none", "find out why the pool has no members")
-            },
+            None if matches!(name, "" | "NoCandidates") => (
+                "its pool or selector has none",
+                "find out why the pool is empty, or correct the labels",
+            ),
             None => (name, "upgrade this plugin to learn the remedy"),
         };
         format!(
