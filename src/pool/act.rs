@@ -7,6 +7,7 @@ use crawl_api::conditions as c;
 use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool, ProxyTemplate, TemplateMetadata};
 use crawl_api::proxy::{Auth, Proxy, SecretRef};
+use crawl_api::replace_request;
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -469,7 +470,9 @@ pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) 
     let pool_label = (names::LABEL_POOL.to_owned(), pool.name_any());
     let labels: BTreeMap<_, _> = labels.into_iter().chain([pool_label]).collect();
     let template = Template::of(pool).annotations();
-    let annotations: BTreeMap<_, _> = annotations.into_iter().chain(template).collect();
+    let tokens = replace_request::tokens_annotation(&pool.spec.replace_requests);
+    let annotations = annotations.into_iter().chain(template).chain(tokens);
+    let annotations: BTreeMap<_, _> = annotations.collect();
     Proxy {
         metadata: ObjectMeta {
             name: Some(random_name(pool)),

@@ -1,7 +1,9 @@
 //! Chooses the members to delete. Pure.
 
-use super::lease_counts::LeaseCounts;
+use std::cmp::Reverse;
+
 use super::member::{Member, Readiness};
+use super::state::PoolState;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Choice<'a> {
@@ -12,11 +14,14 @@ pub(super) struct Choice<'a> {
 
 /// Chooses the least useful members: never provisioned, failed, not ready, then those with the
 /// fewest leases. Among equals outdated members go first, then the oldest.
+///
+/// In a spread, the fullest placement decides among the idle members, and among those that have leases.
 pub(super) fn choose<'a>(
     candidates: impl Iterator<Item = &'a Member>,
     count: usize,
-    lease_counts: &LeaseCounts,
+    state: &PoolState,
 ) -> Choice<'a> {
+    let lease_counts = &state.lease_counts;
     let mut members: Vec<_> = candidates.collect();
     members.sort_by_cached_key(|member| {
         let Member {
@@ -34,6 +39,12 @@ pub(super) fn choose<'a>(
             name,
         )
     });
+    if let Some(spread) = &state.spread {
+        let loads = spread.loads_before_leaving(&state.members, &members);
+        let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
+        ranked.sort_by_key(|(it, load)| (it.readiness, lease_counts.of(it) > 0, Reverse(*load)));
+        members = ranked.into_iter().map(|(member, _)| member).collect();
+    }
     let kept = members.split_off(count.min(members.len()));
     let last = members.last();
     Choice {

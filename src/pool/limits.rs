@@ -1,6 +1,6 @@
 //! Computes how many more members `spec.limits` allows, and in which placement. Pure.
 
-use crawl_api::pool::{PoolLimits, PoolPlacement};
+use crawl_api::pool::PoolLimits;
 
 use super::placement::{self, PlacementState};
 
@@ -12,8 +12,8 @@ pub(crate) const SUPPORTED_MEMBERS: usize = proxy_dial::list::DEFAULT_MAX_PROXIE
 pub(super) struct Headroom {
     /// `usize::MAX` without a limit.
     pub members: usize,
-    /// The placement for new members; `None`: that of the template.
-    pub placement: Option<PoolPlacement>,
+    /// The placements for new members in order of preference, each with the number that the price limit allows there.
+    pub placements: Vec<(usize, usize)>,
     /// The limit that determines `members`.
     pub limited_by: Option<LimitedBy>,
     /// The pool has more members than a limit allows, so a deleted one cannot be replaced.
@@ -47,14 +47,14 @@ pub(super) fn compute_headroom(
     if candidates.is_empty() && !placements.is_empty() {
         return Headroom {
             members: 0,
-            placement: None,
+            placements: Vec::new(),
             limited_by: Some(LimitedBy::PausedPlacements),
             exceeded: false,
         };
     }
     let mut headroom = Headroom {
         members: usize::MAX,
-        placement: candidates.first().map(|first| first.placement.clone()),
+        placements: candidates.iter().map(|it| (*it, usize::MAX)).collect(),
         limited_by: None,
         exceeded: false,
     };
@@ -62,20 +62,18 @@ pub(super) fn compute_headroom(
         let spent = total_price(placements, placed, expected);
         let left = parse_price(limit).saturating_sub(spent);
         headroom.exceeded = spent > parse_price(limit);
-        let affordable = candidates.iter().find(|candidate| price(candidate) <= left);
         headroom.limited_by = Some(LimitedBy::PricePerHour(limit.clone()));
-        headroom.members = match affordable {
-            Some(candidate) => left
-                .checked_div(price(candidate))
-                .map_or(usize::MAX, |count| {
-                    usize::try_from(count).unwrap_or(usize::MAX)
-                }),
+        for (index, members) in &mut headroom.placements {
+            if let Some(count) = left.checked_div(price(&placements[*index])) {
+                *members = usize::try_from(count).unwrap_or(usize::MAX);
+            }
+        }
+        headroom.placements.retain(|(_, members)| *members > 0);
+        headroom.members = match headroom.placements.first() {
+            Some((_, members)) => *members,
             None if placements.is_empty() => usize::MAX, // there are no prices
             None => 0,
         };
-        if let Some(candidate) = affordable {
-            headroom.placement = Some(candidate.placement.clone());
-        }
     }
     if let Some(limit) = *replicas {
         let most = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -143,6 +141,8 @@ fn parse_price(text: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use crawl_api::pool::PoolPlacement;
+
     use super::*;
 
     fn placement(price: Option<&str>) -> PlacementState {
@@ -212,10 +212,10 @@ mod tests {
         // Three tenths are ten times three hundredths, exactly.
         let full = headroom(&priced("0.9"), &placements, &[Some(0), Some(0)]);
         assert_eq!(full.members, 1);
-        assert_eq!(full.placement, Some(placements[0].placement.clone()));
+        assert_eq!(full.placements, [(0, 1), (1, 3)]);
         let cheaper = headroom(&priced("0.8"), &placements, &[Some(0), Some(0)]);
         assert_eq!(cheaper.members, 2);
-        assert_eq!(cheaper.placement, Some(placements[1].placement.clone()));
+        assert_eq!(cheaper.placements, [(1, 2)]);
         let none = headroom(&priced("0.6"), &placements, &[Some(0), Some(0)]);
         assert_eq!(
             (none.members, none.limited_by),
@@ -230,7 +230,7 @@ mod tests {
         let placements = [placement(Some("0.3")), placement(Some("0.1"))];
         let left = headroom(&priced("0.7"), &placements, &[None, None]);
         assert_eq!(left.members, 1);
-        assert_eq!(left.placement, Some(placements[1].placement.clone()));
+        assert_eq!(left.placements, [(1, 1)]);
     }
 
     #[test]

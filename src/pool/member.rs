@@ -34,12 +34,26 @@ pub(super) enum Readiness {
 pub(super) enum Outdated {
     /// The template asks for another instance.
     Template,
+    /// A Secret that its instance was built from has changed. The member found that out at this time.
+    Drifted(Timestamp),
+    /// One of the pool's `replaceRequests` applies to it.
+    Requested,
     /// It is older than `maxAgeSeconds`.
     Age,
     /// A site has banned its address.
     Banned,
     /// The same, and its replacement has begun. But it may be needed again, so it must not be deleted now.
     BannedButKept,
+}
+
+impl Outdated {
+    /// Whether the pool's owner has caused this. The other reasons arise by themselves, and in a large pool they rarely stop.
+    pub(super) fn is_by_owner(self) -> bool {
+        match self {
+            Self::Template | Self::Drifted(_) | Self::Requested => true,
+            Self::Age | Self::Banned | Self::BannedButKept => false,
+        }
+    }
 }
 
 /// A member that is not being deleted.
@@ -63,6 +77,8 @@ pub(super) struct Member {
     pub has_outdated_status: bool,
     /// Which of the pool's placements it is in.
     pub placement: Option<usize>,
+    /// Where it runs, if the pool has placements and it is in none of them.
+    pub outside: Option<String>,
     /// It has no instance, because the provider has no capacity.
     pub lacks_capacity: bool,
     /// Another placement may be better: it lacks capacity, or its instance was preempted.
@@ -85,8 +101,13 @@ impl Member {
         let Difference { replace, patch } = template.compare(proxy);
         let until_available = until_available(pool, proxy, now);
         let until_expired = until_expired(pool, &uid, created, now);
+        let requests = &pool.spec.replace_requests;
         let outdated = if replace {
             Some(Outdated::Template)
+        } else if let Some(since) = proxy.drifted_since() {
+            Some(Outdated::Drifted(since))
+        } else if requests.iter().any(|request| request.applies_to(proxy)) {
+            Some(Outdated::Requested)
         } else {
             (until_expired == Some(Duration::ZERO)).then_some(Outdated::Age)
         };
@@ -99,6 +120,8 @@ impl Member {
         let until_recheck = failure.as_ref().map(|_| FAILURE_RECHECK);
         let waits = [until_available, until_expired, until_recheck];
         let waits = waits.into_iter().flatten();
+        let placement = placement::index_of(pool, proxy);
+        let is_outside = placement.is_none() && !pool.spec.placements.is_empty();
         Self {
             name: proxy.name_any(),
             version: proxy.resource_version(),
@@ -113,7 +136,8 @@ impl Member {
                 .as_ref()
                 .and_then(|status| status.observed_generation)
                 != proxy.metadata.generation,
-            placement: placement::index_of(pool, proxy),
+            placement,
+            outside: (is_outside && proxy.is_managed()).then(|| placement::describe_place(proxy)),
             lacks_capacity: placement::lacks_capacity(proxy),
             relocatable: placement::is_relocatable(proxy),
             next_change: waits.filter(|wait| !wait.is_zero()).min(),

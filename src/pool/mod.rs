@@ -26,7 +26,9 @@ mod limits;
 mod member;
 mod membership;
 mod placement;
+mod placement_status;
 mod rollout;
+mod spread;
 mod surplus;
 mod template;
 mod writes;
@@ -46,6 +48,8 @@ mod lease_counts;
 
 #[cfg(test)]
 mod banned_tests;
+#[cfg(test)]
+mod fleet_tests;
 #[cfg(test)]
 mod list_tests;
 #[cfg(test)]

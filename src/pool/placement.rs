@@ -36,12 +36,12 @@ impl PlacementState {
 
 /// The placements for new members, in order of preference: those that are usable, or the first one
 /// that is not paused if all are exhausted.
-pub(super) fn candidates(placements: &[PlacementState]) -> Vec<&PlacementState> {
-    let usable = placements.iter().filter(|placement| placement.is_usable());
+pub(super) fn candidates(placements: &[PlacementState]) -> Vec<usize> {
+    let usable = (0..placements.len()).filter(|index| placements[*index].is_usable());
     let usable: Vec<_> = usable.collect();
     if usable.is_empty() {
         let mut placements = placements.iter();
-        let first = placements.find(|placement| !placement.placement.paused);
+        let first = placements.position(|placement| !placement.placement.paused);
         return first.into_iter().collect();
     }
     usable
@@ -55,6 +55,7 @@ pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<Str
         zone,
         spot,
         paused: _,
+        weight: _,
         price_per_hour: _,
     } = chosen;
     let provider = provider.clone().or_else(|| template.provider.clone());
@@ -73,11 +74,27 @@ pub(super) fn merge(template: &ProxySpec, chosen: &PoolPlacement) -> (Option<Str
 /// Which of the pool's placements a member is in.
 pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
     let own = member.spec.placement.as_ref();
-    let own = own.map_or((None, false), |own| (own.zone.as_ref(), own.spot));
-    pool.spec.placements.iter().position(|placement| {
-        let (provider, merged) = merge(&pool.spec.template.spec, placement);
-        provider == member.spec.provider && (merged.zone.as_ref(), merged.spot) == own
-    })
+    let (zone, spot) = own.map_or((None, false), |own| (own.zone.as_deref(), own.spot));
+    let find = |zone: Option<&str>| {
+        pool.spec.placements.iter().position(|placement| {
+            let (provider, merged) = merge(&pool.spec.template.spec, placement);
+            provider == member.spec.provider
+                && (merged.zone.as_deref(), merged.spot) == (zone, spot)
+        })
+    };
+    // A member that has asked for no zone runs in its provider's default zone, which a placement may name.
+    find(zone).or_else(|| find(zone.or_else(|| member.zone())))
+}
+
+/// Says where a member runs, in the words of the flags of `kubectl px replace`.
+pub(super) fn describe_place(member: &Proxy) -> String {
+    let provider = member.spec.provider.as_deref().unwrap_or_default();
+    let is_spot = member.spec.placement.as_ref().is_some_and(|it| it.spot);
+    let kind = if is_spot { "spot" } else { "on demand" };
+    match member.zone() {
+        Some(zone) => format!("zone {zone} of provider {provider} ({kind})"),
+        None => format!("the default zone of provider {provider} ({kind})"),
+    }
 }
 
 /// Whether another placement may be better for a member: it lacks capacity, or its instance was
@@ -167,7 +184,7 @@ fn exhaustion(
     (placement.spot && preemptions > MAX_PREEMPTIONS).then_some("preempts spot instances too often")
 }
 
-fn describe(placement: &PoolPlacement) -> String {
+pub(super) fn describe(placement: &PoolPlacement) -> String {
     let kind = if placement.spot { "spot" } else { "on demand" };
     match (&placement.provider, &placement.zone) {
         (Some(provider), Some(zone)) => format!("placement {zone} of provider {provider} ({kind})"),

@@ -179,11 +179,27 @@ fn plan_list(state: &PoolState, list: &ListState) -> Action {
     }
 }
 
+/// One pass creates members in one placement. In a spread, the next passes serve the others.
 fn create(state: &PoolState, count: usize) -> Action {
-    Action::Create(
-        count.min(state.batch_size()),
-        state.headroom.placement.clone(),
-    )
+    let (count, open) = (count.min(state.batch_size()), &state.headroom.placements);
+    let placement = |index: usize| state.placements[index].placement.clone();
+    let Some(spread) = &state.spread else {
+        return Action::Create(count, open.first().map(|(index, _)| placement(*index)));
+    };
+    if state.expected > 0 {
+        return Action::Nothing; // the cache does not show yet where the last members went
+    }
+    // Outdated members do not count, so the spread is right when they have gone.
+    let staying = spread.count(state.members.iter().filter(|it| it.outdated.is_none()));
+    let indices: Vec<_> = open.iter().map(|(index, _)| *index).collect();
+    let assigned = spread.assign(staying, &indices, count);
+    let chosen = open
+        .iter()
+        .find(|(index, _)| assigned.first() == Some(index));
+    chosen.map_or(Action::Nothing, |(index, affordable)| {
+        let share = assigned.iter().filter(|it| *it == index).count();
+        Action::Create(share.min(*affordable), Some(placement(*index)))
+    })
 }
 
 /// Members that never had an address are deleted at once, before they get an instance. All others may have leases.
@@ -207,7 +223,7 @@ fn choose(
 ) -> Action {
     let candidates = state.members.iter().filter(|member| is_candidate(member));
     let count = count.min(state.batch_size());
-    let choice = deletion_order::choose(candidates, count, &state.lease_counts);
+    let choice = deletion_order::choose(candidates, count, state);
     match (choice.depends_on_leases, &state.lease_counts) {
         (true, LeaseCounts::NotRead) => Action::CountLeases,
         (true, LeaseCounts::Awaited(_)) => Action::AwaitLeases,

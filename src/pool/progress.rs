@@ -41,9 +41,8 @@ pub(super) fn compute_progress(
         let message = format!("no member is ready, and members fail, such as {failure}");
         return Progress::Stalled(c::REASON_MEMBERS_NOT_READY.into(), message);
     }
-    // Members that are replaced because of their age do not count: in a large pool, that rarely stops.
-    let rolling =
-        find(c::PROGRESSING).filter(|_| any(|member| member.outdated == Some(Outdated::Template)));
+    let rolling = find(c::PROGRESSING)
+        .filter(|_| any(|member| member.outdated.is_some_and(Outdated::is_by_owner)));
     let unread = find(c::LIST_VALID)
         .filter(|list| list.status != "True" && list.reason != c::REASON_INVALID_LINES);
     let unready = find(c::READY)

@@ -11,7 +11,7 @@ use crawl_api::pool::ProxyPool;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::limits::LimitedBy;
-use super::member::{Member, Readiness};
+use super::member::{Member, Outdated, Readiness};
 use super::placement::PlacementState;
 use super::state::PoolState;
 
@@ -113,10 +113,11 @@ impl Rollout {
             .min(state.headroom.members)
             .min(self.desired.saturating_sub(started));
         let deletable = self.deletable(state, old, new);
-        let (create, delete) = if new.iter().any(|member| member.available) {
+        let canaries = canaries(old, new);
+        let (create, delete) = if canaries.iter().any(|member| member.available) {
             (creatable, deletable)
         } else {
-            self.first_step(state, new, creatable, deletable)
+            self.first_step(state, &canaries, creatable, deletable)
         };
         match (create, delete) {
             (0, 0) => Step::Wait,
@@ -177,6 +178,18 @@ impl Rollout {
         let spare = available.saturating_sub(self.min_available);
         not_ready + ready.min(room - not_ready).min(spare)
     }
+}
+
+/// The updated members that can show whether new instances work. Members notice a changed Secret one after the other, so one
+/// that was running before that proves nothing.
+fn canaries<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
+    let drifts = old.iter().filter_map(|member| match member.outdated {
+        Some(Outdated::Drifted(since)) => Some(since),
+        Some(_) | None => None,
+    });
+    let last_drift = drifts.max();
+    let is_canary = |member: &&Member| !member.available || Some(member.created) >= last_drift;
+    new.iter().copied().filter(is_canary).collect()
 }
 
 /// How many members the pool's strategy replaces at a time.

@@ -13,6 +13,7 @@ use super::member::Member;
 use super::placement::{self, PlacementState};
 use super::plan::batch_size;
 use super::read::Observed;
+use super::spread::Spread;
 use super::surplus::SurplusMember;
 use super::template::Template;
 
@@ -35,6 +36,8 @@ pub(super) struct PoolState {
     /// Members that are being deleted. Their instances may still exist.
     pub terminating: usize,
     pub placements: Vec<PlacementState>,
+    /// `None` if the placements are an order of preference.
+    pub spread: Option<Spread>,
     /// How many more members the limits allow.
     pub headroom: Headroom,
     /// Members without a price, if the price is limited.
@@ -123,6 +126,7 @@ impl PoolState {
             },
             price_per_hour: limits::price_per_hour(placements, &placed),
             placements: placements.clone(),
+            spread: Spread::of(pool),
             strategy: pool.spec.strategy.clone(),
             delete_first: pool
                 .status

@@ -13,6 +13,7 @@ use super::lease_counts::LeaseCounts;
 use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
 use super::listed_members::ListState;
 use super::member::{Member, Readiness};
+use super::placement_status::compute_placements_met;
 use super::plan::{Action, plan};
 use super::progress::compute_progress;
 use super::rollout::Rollout;
@@ -52,6 +53,10 @@ pub(super) fn compute_status(
     match too_large(state) {
         Some(condition) => c::set(&mut conditions, condition, generation, now),
         None => c::remove(&mut conditions, c::SIZE_SUPPORTED),
+    }
+    match compute_placements_met(state, &rollout) {
+        Some(condition) => c::set(&mut conditions, condition, generation, now),
+        None => c::remove(&mut conditions, c::PLACEMENTS_MET),
     }
     if state.surplus.is_empty() {
         c::remove(&mut conditions, c::SHRINKING);
@@ -206,8 +211,8 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
             described.push(format!("and {} more", failures.len() - MAX_FAILURES));
         }
         let message = format!(
-            "{progress}, and {} of these fail: {}. The rollout continues when they recover or the \
-             template changes",
+            "{progress}, and {} of these fail: {}. The rollout continues when they recover, or when \
+             the template or its Secret changes",
             failures.len(),
             described.join("; ")
         );

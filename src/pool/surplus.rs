@@ -105,10 +105,11 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
     };
     // A template that does not work must not cost any lease, so the other members are replaced first.
     let mut members = state.members.iter();
-    let is_rolled_out = members.all(|member| member.outdated != Some(Outdated::Template));
+    let is_rolled_out = !members.any(|member| member.outdated.is_some_and(Outdated::is_by_owner));
     let is_due = |surplus: &SurplusMember| {
         let outdated = surplus.member.outdated;
-        outdated == Some(Outdated::Age) || (is_rolled_out && outdated == Some(Outdated::Template))
+        outdated == Some(Outdated::Age)
+            || (is_rolled_out && outdated.is_some_and(Outdated::is_by_owner))
     };
     delete(DeletionReason::Idle, &|it| it.is_idle(&state.lease_counts)) // row: surplus, idle
         .or_else(|| announce_deadlines(state)) // row: surplus, deadline near
@@ -129,6 +130,13 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
         let age = std::cmp::Reverse(surplus.age);
         (!surplus.is_usable, outdated.is_some(), age, name.clone())
     });
+    if let Some(spread) = &state.spread {
+        let members: Vec<_> = candidates.iter().map(|it| &it.member).collect();
+        let loads = spread.loads_after_joining(&state.members, &members);
+        let mut ranked: Vec<_> = candidates.into_iter().zip(loads).collect();
+        ranked.sort_by_key(|(it, load)| (!it.is_usable, it.member.outdated.is_some(), *load));
+        candidates = ranked.into_iter().map(|(surplus, _)| surplus).collect();
+    }
     let present = state.members.len() + state.expected;
     let missing = state.replicas.saturating_sub(present);
     let substitutes = match rollout.step {

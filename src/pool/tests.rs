@@ -110,7 +110,7 @@ pub(super) fn state_at(
     PoolState::new(pool, &observed, now)
 }
 
-fn cache(proxies: &[Proxy]) -> Store<Proxy> {
+pub(super) fn cache(proxies: &[Proxy]) -> Store<Proxy> {
     let (reader, mut writer) = reflector::store();
     for proxy in proxies {
         writer.apply_watcher_event(&watcher::Event::Apply(proxy.clone()));
@@ -411,6 +411,7 @@ fn a_member_at_another_provider_gets_nothing_of_the_placement_of_the_template() 
 
 fn placement(zone: &str, spot: bool) -> PoolPlacement {
     PoolPlacement {
+        weight: None,
         provider: None,
         zone: Some(zone.into()),
         spot,

@@ -25,12 +25,26 @@ pub const FLAPPING: &str = "Flapping";
 /// Present and True only while something other than the proxy probably causes its failure. The proxy is not
 /// leased, and not replaced either. The reason names the probable cause.
 pub const CORRELATED: &str = "FailureCorrelated";
+/// Of a member of a pool. Present and True only while it needs another instance although its spec is unchanged. The member
+/// stays in use until its pool replaces it.
+pub const DRIFTED: &str = "Drifted";
+/// A Secret with the cloud-init or the credentials has changed since the instance was created.
+pub const REASON_SECRET_CHANGED: &str = "SecretChanged";
+/// The generated credentials are older than `auth.rotateSeconds`.
+pub const REASON_ROTATION_DUE: &str = "RotationDue";
 
 /// Of a pool, as of a Deployment: False when a rollout cannot continue by itself, otherwise True.
 pub const PROGRESSING: &str = "Progressing";
 
 /// Of a pool. Present and True only while it has surplus members, which it deletes when their leases have ended.
 pub const SHRINKING: &str = "Shrinking";
+
+/// Of a pool. Present and False only while its members are not where `placements` would put them. It moves none unasked.
+pub const PLACEMENTS_MET: &str = "PlacementsMet";
+/// Members run in a zone or at a provider that `placements` does not list.
+pub const REASON_OUTSIDE_PLACEMENTS: &str = "OutsidePlacements";
+/// With `placementPolicy: Spread`, a placement has more members than its share, and another has fewer.
+pub const REASON_SPREAD_UNEVEN: &str = "SpreadUneven";
 
 /// Of a pool with `external.listFrom`: every line of the list is a member. False: see the reason. Members never
 /// go because the list cannot be read.

@@ -40,6 +40,7 @@ pub mod proxy;
 pub mod proxy_credentials;
 pub mod proxy_endpoint;
 pub mod proxy_metrics;
+pub mod replace_request;
 pub mod rotation;
 pub mod site;
 pub mod target;

@@ -20,6 +20,9 @@ pub const FINALIZER_INSTANCE: &str = "crawl.example.com/instance";
 
 /// Annotation of a Proxy: versioned hash (`v1:…`) of the request that created its instance.
 pub const ANNOTATION_SPEC_HASH: &str = "crawl.example.com/spec-hash";
+/// Annotation of a Proxy of a pool: versioned hash (`v2:…`) of the fields of its own spec for which its instance was created.
+/// It tells an edit of the member from a change of its Secrets.
+pub const ANNOTATION_INSTANCE_FIELDS_HASH: &str = "crawl.example.com/instance-fields-hash";
 /// Annotation of a Proxy: its uid, written with its first [`ANNOTATION_SPEC_HASH`]. A restored copy has another uid.
 pub const ANNOTATION_ORIGINAL_UID: &str = "crawl.example.com/original-uid";
 
@@ -29,6 +32,10 @@ pub const ANNOTATION_TEMPLATE_HASH: &str = "crawl.example.com/template-hash";
 /// Annotation of a Proxy of a pool: the template that was last applied to it, as JSON. The pool's controller
 /// compares it with the new template, and keeps fields that were changed by hand.
 pub const ANNOTATION_APPLIED_TEMPLATE: &str = "crawl.example.com/applied-template";
+
+/// Annotation of a Proxy of a pool: the tokens that the pool's `replaceRequests` had when it was created, as a JSON array.
+/// These requests do not apply to it.
+pub const ANNOTATION_REPLACE_TOKENS: &str = "crawl.example.com/replace-tokens";
 
 /// Annotation of a Proxy of a pool: its line was removed from the pool's list. The pool drains it, and deletes
 /// it afterwards.
@@ -48,6 +55,9 @@ pub const ANNOTATION_ROTATED_AT: &str = "crawl.example.com/rotated-at";
 /// Annotation of a Secret with generated credentials: the UID of their Proxy. Unlike the ownerReference, it
 /// survives a restore from a backup.
 pub const ANNOTATION_GENERATED_FOR: &str = "crawl.example.com/generated-for";
+
+/// Annotation of the Secret with a copy of an instance's credentials: `NAME/RESOURCE_VERSION` of the Secret that they come from.
+pub const ANNOTATION_COPY_OF: &str = "crawl.example.com/copy-of";
 
 /// Annotation of a Secret: the hosts that may receive its credentials, separated by commas.
 /// `*.example.com` matches all subdomains of example.com, `*` every host. Managed proxies need `*`.

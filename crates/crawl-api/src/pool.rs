@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::ban_replacement::{BanReplacementStatus, ReplaceBanned};
 use crate::progress::NOT_OBSERVED;
 use crate::proxy::{Proxy, ProxySpec};
+use crate::replace_request::{MAX_REQUESTS, ReplaceRequest};
 use crate::{conditions, names};
 
 /// Which of the free proxies a lease gets.
@@ -22,6 +23,17 @@ pub enum LeasePolicy {
     LeastLoaded,
     /// The one with the most leases that has a free slot, so that others stay without leases.
     Pack,
+}
+
+/// How a pool chooses among its placements.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum PlacementPolicy {
+    /// A new member goes to the first placement that has capacity.
+    #[default]
+    Ordered,
+    /// Each placement gets a share of the members, by its weight.
+    Spread,
 }
 
 /// The desired state of a pool.
@@ -54,7 +66,7 @@ pub enum LeasePolicy {
         name = "Updated",
         type_ = "integer",
         json_path = ".status.updatedReplicas",
-        description = "Members that match the template and are not too old"
+        description = "Members that the pool has no reason to replace"
     ),
     printcolumn(
         name = "Ready",
@@ -143,6 +155,17 @@ pub enum LeasePolicy {
         .message("replaceBanned needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies")
         .reason(Reason::FieldValueForbidden)
         .field_path(".replaceBanned"),
+    validation = Rule::new("!has(self.replaceRequests) || self.template.spec.mode != 'External'")
+        .message("replaceRequests needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".replaceRequests"),
+    validation = Rule::new("!has(self.placementPolicy) || self.placementPolicy != 'Spread' || (has(self.placements) && size(self.placements) > 0)")
+        .message("placementPolicy Spread needs placements: list the zones or providers to spread the members over")
+        .reason(Reason::FieldValueRequired)
+        .field_path(".placements"),
+    validation = Rule::new("!has(self.placements) || self.placements.all(p, !has(p.weight)) || (has(self.placementPolicy) && self.placementPolicy == 'Spread')")
+        .message("weights count only in a spread: set placementPolicy to Spread, or remove the weights to keep an order of preference")
+        .field_path(".placementPolicy"),
     validation = Rule::new("!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]")
         .message("ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128, which counts each address")
         .field_path(".ipv6PrefixLength"),
@@ -182,7 +205,7 @@ pub struct ProxyPoolSpec {
     /// Members that somebody else runs, such as the proxies of a vendor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalMembers>,
-    /// How members are replaced when the template changes or they are too old.
+    /// How members are replaced: when the template or one of its Secrets changes, when they are too old, or on request.
     #[serde(default)]
     pub strategy: PoolStrategy,
     /// The maximum age of a member, in seconds. Members are replaced up to a tenth earlier, so that
@@ -196,7 +219,8 @@ pub struct ProxyPoolSpec {
     #[schemars(range(min = 0, max = 31_536_000))]
     pub surplus_timeout_seconds: Option<u32>,
     /// Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that
-    /// were reported from the pool's own namespace count. Unless `limits.createsPerHour` is set, the limit for an hour is
+    /// were reported from the pool's own namespace, or from one in `trustedNamespaces`, count.
+    /// Unless `limits.createsPerHour` is set, the limit for an hour is
     /// `replicas` replacements, or three in a smaller pool. Default: banned members stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replace_banned: Option<ReplaceBanned>,
@@ -215,11 +239,21 @@ pub struct ProxyPoolSpec {
     #[serde(default = "default_max_leases_per_target")]
     #[schemars(range(min = 1, max = 100_000))]
     pub max_leases_per_target: i32,
-    /// Where members run, in order of preference. A new member goes to the first placement that has
-    /// capacity and is not paused. Default: where the template says.
+    /// Where members run. `placementPolicy` says which placement a new member gets, among those that have capacity and are
+    /// not paused. Default: where the template says.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub placements: Vec<PoolPlacement>,
+    /// How the pool chooses among `placements`: Ordered (the first one, so the list is an order of preference) or Spread
+    /// (evenly, or by their weights). A change moves no running member. Default: Ordered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement_policy: Option<PlacementPolicy>,
+    /// Requests to give members new machines, as `strategy` says. Each new token replaces the selected members once, and
+    /// removing a request cancels it. `kubectl px replace` adds one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_REQUESTS))]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["token".into()]))]
+    pub replace_requests: Vec<ReplaceRequest>,
     /// Limits on the number, the price and the creation of members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<PoolLimits>,
@@ -313,6 +347,11 @@ fn default_list_key() -> String {
 /// A place for members. It overrides the template's provider, and `zone` and `spot` of its placement.
 #[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("!has(self.weight) || (self.weight >= 1 && self.weight <= 1000)")
+        .message("weight must be a whole number from 1 to 1000: to give a placement no new members, set paused to true")
+        .field_path(".weight")
+)]
 pub struct PoolPlacement {
     /// The name of a provider in the operator's providers file. Default: that of the template. At another
     /// provider, the template's placement does not apply, and members get that provider's defaults.
@@ -332,6 +371,10 @@ pub struct PoolPlacement {
     /// Whether new members avoid this placement. Existing ones stay.
     #[serde(default)]
     pub paused: bool,
+    /// With `placementPolicy: Spread`, this placement's share of the members, relative to the other weights: from 1 to
+    /// 1000. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<i32>,
     /// The price of an instance per hour, for `status.pricePerHour` and `limits.pricePerHour`: a decimal number such as
     /// "0.0084". All prices have the same currency. Default: 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -464,7 +507,7 @@ pub struct ProxyPoolStatus {
     /// Members that can be leased.
     #[serde(default)]
     pub ready_replicas: i32,
-    /// Members that match the template and are not too old.
+    /// Members that match the template and its Secrets, and that the pool has no other reason to replace.
     #[serde(default)]
     pub updated_replicas: i32,
     /// Members that have been Ready for `strategy.minReadySeconds`.
@@ -494,7 +537,7 @@ pub struct ProxyPoolStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ban_replacement: Option<BanReplacementStatus>,
     /// Ready, Progressing, and Withheld while something prevents new members or replacements. Shrinking while
-    /// there are surplus members, and ListValid with `external.listFrom`.
+    /// there are surplus members, PlacementsMet while members are misplaced, and ListValid with `external.listFrom`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -529,6 +572,8 @@ impl ProxyPoolSpec {
             lease_policy: LeasePolicy::default(),
             max_leases_per_target: default_max_leases_per_target(),
             placements: Vec::new(),
+            placement_policy: None,
+            replace_requests: Vec::new(),
             limits: None,
             fallback_pools: Vec::new(),
             price_per_gb: None,
@@ -547,6 +592,12 @@ impl Proxy {
                 && owner.api_version.split('/').next() == Some(names::GROUP)
         });
         pools.next()
+    }
+
+    /// The zone of the instance, or the requested one before there is an instance.
+    pub fn zone(&self) -> Option<&str> {
+        let actual = self.status.as_ref().and_then(|it| it.zone.as_deref());
+        actual.or_else(|| self.spec.placement.as_ref()?.zone.as_deref())
     }
 }
 

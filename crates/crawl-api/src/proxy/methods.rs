@@ -95,6 +95,13 @@ impl Proxy {
         self.annotated_time(ANNOTATION_SURPLUS_DEADLINE)
     }
 
+    /// Since when this member of a pool has an outdated instance, and waits for its pool to replace it.
+    pub fn drifted_since(&self) -> Option<Timestamp> {
+        self.pool()?;
+        let drifted = self.condition(conditions::DRIFTED)?;
+        (drifted.status == "True").then_some(drifted.last_transition_time.0)
+    }
+
     fn annotated_time(&self, key: &str) -> Option<Timestamp> {
         self.metadata.annotations.as_ref()?.get(key)?.parse().ok()
     }

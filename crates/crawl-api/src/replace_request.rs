@@ -1,0 +1,70 @@
+//! Requests to give members of a pool new machines: `spec.replaceRequests`.
+//!
+//! A member records the tokens that its pool had when it was created. So the objects alone say which members a request
+//! still applies to, and no restart can lose or repeat it.
+
+use kube::{KubeSchema, ResourceExt};
+use serde::{Deserialize, Serialize};
+
+use crate::names::ANNOTATION_REPLACE_TOKENS;
+use crate::proxy::Proxy;
+
+/// How many requests a pool can have.
+pub const MAX_REQUESTS: usize = 32;
+/// How many members one request can name.
+pub const MAX_NAMES: usize = 256;
+
+/// A request to replace the members that exist now. With `provider`, `zone` or `proxies`, it applies only to the members
+/// that match all of these.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(
+    validation = Rule::new("self == oldSelf")
+        .message("a request cannot be changed: give it a new token")
+)]
+#[non_exhaustive]
+pub struct ReplaceRequest {
+    /// Any text that this pool has not had as a token before, such as a date in quotes or the name of a ticket.
+    #[schemars(length(min = 1, max = 63))]
+    pub token: String,
+    /// Selects the members at this provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63))]
+    pub provider: Option<String>,
+    /// Selects the members in this zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63))]
+    pub zone: Option<String>,
+    /// Selects the members with these names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = MAX_NAMES), inner(length(min = 1, max = 63)))]
+    pub proxies: Vec<String>,
+}
+
+impl ReplaceRequest {
+    /// Whether the request selects this member, and the member is older than the request.
+    pub fn applies_to(&self, member: &Proxy) -> bool {
+        let Self {
+            token,
+            provider,
+            zone,
+            proxies,
+        } = self;
+        let is_selected = (provider.is_none() || *provider == member.spec.provider)
+            && (zone.is_none() || zone.as_deref() == member.zone())
+            && (proxies.is_empty() || proxies.contains(&member.name_any()));
+        is_selected && !recorded_tokens(member).contains(token)
+    }
+}
+
+/// The annotation by which a new member records the requests of its pool, if there are any.
+pub fn tokens_annotation(requests: &[ReplaceRequest]) -> Option<(String, String)> {
+    let tokens: serde_json::Value = requests.iter().map(|it| it.token.as_str()).collect();
+    (!requests.is_empty()).then(|| (ANNOTATION_REPLACE_TOKENS.to_owned(), tokens.to_string()))
+}
+
+fn recorded_tokens(member: &Proxy) -> Vec<String> {
+    let text = member.annotations().get(ANNOTATION_REPLACE_TOKENS);
+    text.and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
+}

@@ -1,0 +1,351 @@
+//! Pools that are spread over placements, and requests to replace members.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
+use crawl_api::pool::{PoolPlacement, ProxyPool};
+use crawl_api::progress::RECONCILING;
+use crawl_api::proxy::{Phase, Proxy, ProxyStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::expectations::Expectations;
+use super::member::Outdated;
+use super::placement::ExhaustedPlacements;
+use super::plan::{Action, plan};
+use super::state::PoolState;
+use super::tests::{at, cache, known_leases, pool, provisioned};
+use super::{act, read, status};
+
+/// A pool and its members. Only the exhausted placements last from one pass to the next.
+struct Fleet {
+    pool: ProxyPool,
+    proxies: BTreeMap<String, Proxy>,
+    leased: BTreeSet<String>,
+    full_zone: Option<&'static str>,
+    exhausted: ExhaustedPlacements,
+    created: i64,
+    /// The fewest ready members, and the most members, since the last change.
+    extremes: (usize, usize),
+}
+
+fn zones(weights: &[i32]) -> Value {
+    let zones = ["a", "b", "c"].iter().zip(weights);
+    zones
+        .map(|(zone, weight)| json!({"zone": zone, "weight": weight}))
+        .collect()
+}
+
+impl Fleet {
+    fn new(spec: Value) -> Self {
+        let mut fleet = Self {
+            pool: pool(0),
+            proxies: BTreeMap::new(),
+            leased: BTreeSet::new(),
+            full_zone: None,
+            exhausted: ExhaustedPlacements::default(),
+            created: 0,
+            extremes: (0, 0),
+        };
+        fleet.change(spec);
+        fleet
+    }
+
+    fn spread(replicas: i32, weights: &[i32]) -> Self {
+        let placements = zones(weights);
+        Self::new(
+            json!({"replicas": replicas, "placementPolicy": "Spread", "placements": placements}),
+        )
+    }
+
+    fn edit(&mut self, fields: Value) {
+        let mut spec = json!(self.pool.spec);
+        let Value::Object(fields) = fields else {
+            panic!("{fields}");
+        };
+        spec.as_object_mut().unwrap().extend(fields);
+        self.pool.spec = serde_json::from_value(spec).unwrap();
+    }
+
+    /// Changes fields of the spec, and runs passes until nothing is left to do.
+    fn change(&mut self, fields: Value) {
+        self.edit(fields);
+        self.extremes = (usize::MAX, 0);
+        for _ in 0..500 {
+            let ready = self
+                .proxies
+                .values()
+                .filter(|it| it.phase() == Phase::Ready);
+            let (fewest, most) = self.extremes;
+            self.extremes = (fewest.min(ready.count()), most.max(self.proxies.len()));
+            match plan(&self.state()) {
+                Action::Nothing if !self.boot() => return,
+                action => self.apply(action),
+            }
+        }
+        panic!("the passes do not end");
+    }
+
+    fn state(&self) -> PoolState {
+        let proxies: Vec<_> = self.proxies.values().cloned().collect();
+        let (none, now, elapsed) = (Expectations::default(), at(1000), std::time::Duration::ZERO);
+        let observed = read::read(
+            &self.pool,
+            &cache(&proxies),
+            &none,
+            &self.exhausted,
+            now,
+            elapsed,
+        );
+        let mut state = PoolState::new(&self.pool, &observed, now);
+        state.lease_counts = known_leases(self.leased.iter().map(|name| (name.clone(), 1)));
+        state
+    }
+
+    fn apply(&mut self, action: Action) {
+        if let Action::Create(count, placement) = action {
+            (0..count).for_each(|_| self.create(placement.as_ref()));
+        } else if let Action::Delete(_, members) = action {
+            self.proxies
+                .retain(|name, _| members.iter().all(|it| it.name != *name));
+        } else if let Action::MarkSurplus(members) = action {
+            for member in members {
+                // Without an address, a surplus member is idle at once.
+                let annotations = self
+                    .proxies
+                    .get_mut(&member.name)
+                    .unwrap()
+                    .annotations_mut();
+                annotations.insert(ANNOTATION_SURPLUS_SINCE.into(), at(0).to_string());
+            }
+        } else {
+            assert_eq!(action, Action::Nothing);
+        }
+    }
+
+    fn create(&mut self, placement: Option<&PoolPlacement>) {
+        let (mut proxy, name) = (
+            act::build_member(&self.pool, placement),
+            format!("m{:03}", self.created),
+        );
+        (proxy.metadata.name, proxy.metadata.uid) = (Some(name.clone()), Some(name.clone()));
+        proxy.metadata.creation_timestamp = Some(Time(at(self.created)));
+        self.proxies.insert(name, proxy);
+        self.created += 1;
+    }
+
+    /// Lets the cloud answer for one new member. Returns whether there was one.
+    fn boot(&mut self) -> bool {
+        let Some(proxy) = self.proxies.values_mut().find(|it| it.status.is_none()) else {
+            return false;
+        };
+        if self.full_zone.is_some() && proxy.zone() == self.full_zone {
+            let mut status = ProxyStatus::default();
+            let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, "");
+            c::set(&mut status.conditions, refused, None, at(0));
+            proxy.status = Some(status);
+        } else {
+            *proxy = provisioned(proxy.clone(), Phase::Ready);
+        }
+        true
+    }
+
+    fn names_in(&self, zone: &str) -> BTreeSet<String> {
+        let members = self.proxies.values().filter(|it| it.zone() == Some(zone));
+        members.map(Proxy::name_any).collect()
+    }
+
+    fn counts(&self) -> [usize; 3] {
+        ["a", "b", "c"].map(|zone| self.names_in(zone).len())
+    }
+
+    fn condition(&self, type_: &str) -> Option<Condition> {
+        let status = status::compute_status(&self.pool, &self.state(), None, at(1000));
+        c::find(&status.conditions, type_).cloned()
+    }
+}
+
+#[test]
+fn without_a_policy_the_placements_are_an_order_of_preference() {
+    let fleet = Fleet::new(json!({"replicas": 12, "placements": [{"zone": "a"}, {"zone": "b"}]}));
+    assert_eq!(fleet.counts(), [12, 0, 0]);
+    assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
+}
+
+#[test]
+fn a_pool_keeps_its_shares_when_it_grows_and_shrinks() {
+    for weights in [[1, 1, 1], [3, 2, 1], [1, 10, 1]] {
+        let mut fleet = Fleet::spread(0, &weights);
+        let total: i32 = weights.iter().sum();
+        for replicas in [12, 13, 14, 120, 119, 36, 5, 4, 3, 2, 1, 12] {
+            fleet.change(json!({"replicas": replicas}));
+            assert_eq!(fleet.proxies.len(), usize::try_from(replicas).unwrap());
+            for (count, weight) in fleet.counts().into_iter().zip(weights) {
+                // Each placement is less than one member away from its exact share.
+                let error = i32::try_from(count).unwrap() * total - replicas * weight;
+                assert!(error.abs() < total, "{weights:?}: {:?}", fleet.counts());
+            }
+            assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
+        }
+    }
+}
+
+#[test]
+fn a_pool_shrinks_by_its_idle_members_and_says_that_it_is_uneven() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    fleet.leased = fleet.names_in("a");
+    fleet.change(json!({"replicas": 6}));
+    assert_eq!(fleet.counts(), [4, 1, 1]);
+    let uneven = fleet.condition(c::PLACEMENTS_MET).unwrap();
+    assert_eq!(uneven.reason, "SpreadUneven");
+    assert!(
+        uneven
+            .message
+            .starts_with("placement a (on demand) has 4 members instead of 2,")
+    );
+    fleet.change(json!({"replicas": 12}));
+    assert_eq!(fleet.counts(), [4, 4, 4]);
+}
+
+#[test]
+fn a_pool_that_grows_again_takes_its_surplus_members_back_evenly() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    fleet.edit(json!({"replicas": 3}));
+    fleet.apply(plan(&fleet.state()));
+    fleet.edit(json!({"replicas": 6}));
+    let Action::Reuse(members) = plan(&fleet.state()) else {
+        panic!("no member is used again");
+    };
+    let placements: BTreeSet<_> = members.iter().map(|it| it.placement).collect();
+    assert_eq!((members.len(), placements.len()), (3, 3));
+}
+
+#[test]
+fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive() {
+    let mut fleet = Fleet::spread(0, &[1, 1, 1]);
+    fleet.full_zone = Some("b");
+    fleet.change(json!({"replicas": 12}));
+    assert_eq!(fleet.counts(), [6, 0, 6]);
+    assert_eq!(
+        fleet.condition(c::PLACEMENTS_MET).unwrap().reason,
+        "SpreadUneven"
+    );
+
+    let with = |placements: Value, limits: Value| {
+        Fleet::new(
+            json!({"replicas": 12, "placementPolicy": "Spread", "placements": placements, "limits": limits}),
+        )
+    };
+    let paused = with(
+        json!([{"zone": "a", "paused": true}, {"zone": "b"}, {"zone": "c"}]),
+        Value::Null,
+    );
+    assert_eq!(
+        (paused.counts(), paused.condition(c::PLACEMENTS_MET)),
+        ([0, 6, 6], None)
+    );
+    let prices = json!([{"zone": "a", "pricePerHour": "4"}, {"zone": "b", "pricePerHour": "1"}]);
+    let limited = with(prices, json!({"pricePerHour": "12"}));
+    let [a, b, _] = limited.counts();
+    assert!(a > 0 && b > 0 && 4 * a + b == 12, "{a} and {b}");
+    let twice = with(
+        json!([{"zone": "a"}, {"zone": "b"}, {"zone": "a"}]),
+        Value::Null,
+    );
+    assert_eq!(twice.counts(), [8, 4, 0]);
+}
+
+#[test]
+fn a_spread_waits_until_the_cache_shows_its_last_members() {
+    let mut fleet = Fleet::spread(0, &[1, 1, 1]);
+    fleet.edit(json!({"replicas": 12}));
+    let lagging = PoolState {
+        expected: 4,
+        ..fleet.state()
+    };
+    assert_eq!(plan(&lagging), Action::Nothing);
+}
+
+#[test]
+fn a_request_replaces_each_member_once_and_keeps_the_spread_and_the_strategy() {
+    let mut fleet = Fleet::spread(12, &[3, 2, 1]);
+    fleet.edit(json!({"replaceRequests": [{"token": "first, \"of\" many"}]}));
+    assert_eq!(fleet.condition(RECONCILING).unwrap().status, "True");
+    fleet.change(json!({}));
+    assert_eq!(
+        (fleet.created, fleet.counts(), fleet.extremes),
+        (24, [6, 4, 2], (12, 15))
+    );
+    fleet.change(json!({"replaceRequests": []}));
+    assert_eq!(fleet.created, 24);
+    fleet.change(json!({"replaceRequests": [{"token": "second"}]}));
+    assert_eq!((fleet.created, fleet.counts()), (36, [6, 4, 2]));
+}
+
+#[test]
+fn requests_for_a_zone_and_for_names_leave_the_other_members_alone() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    let (untouched, one) = (fleet.names_in("b"), fleet.names_in("c").pop_first());
+    fleet.change(json!({"replaceRequests": [
+        {"token": "1", "zone": "a"},
+        {"token": "2", "proxies": [one]},
+        {"token": "3", "provider": "another"},
+    ]}));
+    assert_eq!((fleet.created, fleet.counts()), (17, [4, 4, 4]));
+    assert_eq!(fleet.names_in("b"), untouched);
+}
+
+#[test]
+fn members_of_a_removed_placement_are_shown_and_move_only_on_request() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    let mut template = json!(fleet.pool.spec.template);
+    template["metadata"]["annotations"] =
+        json!({"kubectl.kubernetes.io/restartedAt": "2027-01-01T00:00:00Z"});
+    fleet.edit(json!({"template": template}));
+    assert!(fleet.state().members.iter().all(|it| it.outdated.is_none()));
+
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    fleet.change(json!({"placements": zones(&[1, 1])}));
+    assert_eq!(fleet.created, 12);
+    let outside = fleet.condition(c::PLACEMENTS_MET).unwrap();
+    assert_eq!(outside.reason, "OutsidePlacements");
+    assert!(
+        outside
+            .message
+            .contains("4 members in zone c of provider local")
+    );
+    fleet.change(json!({"replaceRequests": [{"token": "leave c", "zone": "c"}]}));
+    assert_eq!(
+        (fleet.created, fleet.counts(), fleet.extremes.0),
+        (16, [6, 6, 0], 12)
+    );
+    assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
+}
+
+#[test]
+fn members_in_the_default_zone_count_for_the_placement_that_names_it() {
+    let mut fleet = Fleet::new(json!({"replicas": 2}));
+    for proxy in fleet.proxies.values_mut() {
+        proxy.status.as_mut().unwrap().zone = Some("a".into());
+    }
+    fleet.change(
+        json!({"replicas": 6, "placementPolicy": "Spread", "placements": zones(&[1, 1, 1])}),
+    );
+    assert_eq!(
+        (fleet.counts(), fleet.condition(c::PLACEMENTS_MET)),
+        ([2, 2, 2], None)
+    );
+}
+
+#[test]
+fn a_member_that_has_not_noticed_a_changed_secret_yet_is_no_canary() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    fleet.edit(json!({"strategy": {"maxSurge": 3, "maxUnavailable": 3}}));
+    let mut state = fleet.state();
+    for member in &mut state.members[..6] {
+        member.outdated = Some(Outdated::Drifted(at(500)));
+    }
+    assert!(matches!(plan(&state), Action::Create(1, _)));
+}
