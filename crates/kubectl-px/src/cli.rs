@@ -21,6 +21,7 @@ use crate::lease::renew::Renew;
 use crate::lease::report::Report;
 use crate::lease::rotate::Rotate;
 use crate::pool_create::CreatePool;
+use crate::replace::Replace;
 use crate::resume::Resume;
 use crate::session::{GLOBAL_FLAGS, KubeFlags};
 use crate::terminal::{exit_code, print};
@@ -80,6 +81,20 @@ Examples:
   # Drain all proxies in a zone, and wait for ten minutes at most
   kubectl px drain --zone europe-west1-b --wait --timeout 10m";
 
+const REPLACE_EXAMPLES: &str = "\
+Examples:
+  # Give a whole pool new addresses, and wait until it has them
+  kubectl px replace --pool eu --wait
+
+  # Leave a zone that you have removed from the pool's placements
+  kubectl px replace --pool eu --zone europe-west1-b
+
+  # Show which proxies would go if you left a cloud
+  kubectl px replace --provider aws --dry-run
+
+  # Replace one member
+  kubectl px replace eu-4zkl4";
+
 const COOL_EXAMPLES: &str = "\
 Examples:
   # Lease the exit of a proxy to nobody for this site, for a day
@@ -110,7 +125,10 @@ Examples:
 const WHY_EXAMPLES: &str = "\
 Examples:
   # Find out why the crawl of a site is slow, or gets no proxy
-  kubectl px why --pool eu --site shop.example.com";
+  kubectl px why --pool eu --site shop.example.com
+
+  # Explain the proxies that have a label, in any pool or in none
+  kubectl px why -l geo=eu";
 
 const RESUME_EXAMPLES: &str = "\
 Examples:
@@ -198,9 +216,16 @@ enum PxCommand {
     Uncordon(Box<CordonFlags>),
     /// Move crawlers away from proxies.
     ///
-    /// Allows no new leases. Existing leases end within spec.drainTimeoutSeconds of the proxy.
+    /// Allows no new leases. Existing leases end within spec.drainTimeoutSeconds of the proxy. A drained proxy keeps
+    /// its machine, and its pool starts no other. For that, use `kubectl px replace`.
     #[command(after_help = DRAIN_EXAMPLES)]
     Drain(Box<DrainFlags>),
+    /// Give members of pools new machines, and so new addresses.
+    ///
+    /// Each pool replaces them in a rolling update, as its spec.strategy says. The new members go where its
+    /// spec.placements say. The request is stored in spec.replaceRequests, so it continues if you stop this command.
+    #[command(after_help = REPLACE_EXAMPLES)]
+    Replace(Box<Replace>),
     /// Put the exits of proxies into cooldown for a site.
     ///
     /// Allows no new leases for the site. Existing leases stay, and exits that are created later
@@ -216,7 +241,7 @@ enum PxCommand {
     /// day, it shows daily sums with their cost, by default those of today.
     #[command(after_help = TOP_EXAMPLES)]
     Top(Box<Top>),
-    /// Show how the crawl of a site is going, and which proxies of a pool can be leased.
+    /// Show how the crawl of a site is going, and which proxies can be leased.
     ///
     /// With --site, the first line says what limits the crawl, and what helps.
     #[command(after_help = WHY_EXAMPLES)]
@@ -317,6 +342,7 @@ pub fn run_px() -> ExitCode {
             PxCommand::Cordon(flags) => Box::pin(cordon::run(Operation::Cordon, *flags)).await,
             PxCommand::Uncordon(flags) => Box::pin(cordon::run(Operation::Uncordon, *flags)).await,
             PxCommand::Drain(flags) => Box::pin(cordon::run_drain(*flags)).await,
+            PxCommand::Replace(replace) => Box::pin(replace.run()).await,
             PxCommand::Cool(cool) => Box::pin(cool.run()).await,
             PxCommand::Forgive(forgive) => Box::pin(forgive.run()).await,
             PxCommand::Top(top) => Box::pin(top.run()).await,

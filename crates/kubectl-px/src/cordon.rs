@@ -1,8 +1,7 @@
 //! `kubectl px cordon`, `uncordon` and `drain`: change the spec of proxies, and wait for a drain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
@@ -11,11 +10,11 @@ use kube::ResourceExt;
 use kube::api::{ListParams, Patch};
 use serde_json::{Value, json};
 
-use crate::duration::parse_timeout;
 use crate::error::Error;
-use crate::selection::{Selection, qualified_name};
+use crate::selection::{Selection, members_of, qualified_name};
 use crate::session::{KubeFlags, Session, patch_params};
 use crate::terminal::{exit_code, print, print_to_stderr};
+use crate::waiting::{self, WaitFlags};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -73,17 +72,13 @@ pub(crate) struct CordonFlags {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("wait", |wait| wait.help("Wait until no lease is left, and show the progress")))]
 pub(crate) struct DrainFlags {
     #[command(flatten)]
     common: CordonFlags,
 
-    /// Wait until no lease is left, and show the progress.
-    #[arg(long)]
-    wait: bool,
-
-    /// How long to wait with --wait, for example 30s or 10m. 0 means no limit.
-    #[arg(long, value_name = "DURATION", default_value = "0", allow_hyphen_values = true, value_parser = parse_timeout)]
-    timeout: u32,
+    #[command(flatten)]
+    wait: WaitFlags,
 }
 
 pub(crate) async fn run(operation: Operation, flags: CordonFlags) -> ExitCode {
@@ -96,21 +91,40 @@ pub(crate) async fn run_drain(flags: DrainFlags) -> ExitCode {
 
 async fn drain(flags: &DrainFlags) -> Result<(), Error> {
     let (session, draining) = apply(Operation::Drain, &flags.common).await?;
-    if !flags.wait {
-        return Ok(());
+    Box::pin(warn_of_empty_pools(&session, &draining)).await?;
+    let late = |seconds| {
+        format!(
+            "not drained within {seconds}s (--timeout); draining continues. kubectl px doctor PROXY shows \
+             what it waits for"
+        )
+    };
+    let drained = Box::pin(wait_until_drained(&session, &draining));
+    flags.wait.run(drained, late).await
+}
+
+/// A pool starts no machine for a drained member, so a drain can leave crawlers without any proxy.
+async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) -> Result<(), Error> {
+    let pools = draining
+        .iter()
+        .filter_map(|it| Some((&it.pool()?.name, it.is_managed())));
+    for (pool, is_managed) in pools.collect::<BTreeSet<_>>() {
+        let members = match session.list::<Proxy>(&members_of(pool)).await {
+            Ok(members) => members.readable,
+            Err(error) if error.is_forbidden() => continue,
+            Err(error) => return Err(error),
+        };
+        if members.iter().any(|member| member.accepts_leases().is_ok()) {
+            continue;
+        }
+        let flag = format!("--pool {}/{pool}", session.namespace);
+        let replace = format!(" To give it new machines, run kubectl px replace {flag}.");
+        print_to_stderr(&format!(
+            "Warning: pool {pool} has no proxy left that can be leased, and a drain starts no other.{} To use the drained \
+             proxies again, run kubectl px uncordon {flag}.",
+            if is_managed { &replace } else { "" }
+        ));
     }
-    let drained = wait_until_drained(&session, &draining);
-    if flags.timeout == 0 {
-        return drained.await;
-    }
-    let limit = Duration::from_secs(flags.timeout.into());
-    tokio::time::timeout(limit, drained).await.map_err(|_| {
-        Error::Usage(format!(
-            "not drained within {}s (--timeout); draining continues. kubectl px doctor PROXY shows \
-             what it waits for",
-            flags.timeout
-        ))
-    })?
+    Ok(())
 }
 
 /// Changes the selected proxies, prints them, and returns them as they are now.
@@ -209,7 +223,7 @@ async fn wait_until_drained(session: &Session, draining: &[Proxy]) -> Result<(),
             matches!(progress, DrainProgress::Waiting(_))
         });
         if !waiting.is_empty() {
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(waiting::POLL).await;
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The flags that select proxies: by name, label, pool or zone.
+//! The flags that select proxies: by name, label, pool, zone or provider.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::terminal::print_to_stderr;
 #[command(mut_arg("pool", |pool| pool.help("Select the members of a pool, as NAME or NAMESPACE/NAME")))]
 pub(crate) struct Selection {
     /// Names of proxies.
-    #[arg(value_name = "PROXY", conflicts_with_all = ["selector", "pool", "zone", "all"])]
+    #[arg(value_name = "PROXY", conflicts_with_all = ["selector", "pool", "zone", "provider", "all"])]
     names: Vec<String>,
 
     /// Select proxies by label, for example geo=eu,tier!=free.
@@ -30,7 +30,11 @@ pub(crate) struct Selection {
 
     /// Select proxies whose instance is in this zone.
     #[arg(long, value_name = "ZONE")]
-    zone: Option<String>,
+    pub(crate) zone: Option<String>,
+
+    /// Select proxies at this provider, by its name in the operator's providers file.
+    #[arg(long, value_name = "PROVIDER")]
+    pub(crate) provider: Option<String>,
 
     /// Select all proxies in the namespace.
     #[arg(long)]
@@ -41,6 +45,11 @@ impl Selection {
     /// Whether the flags describe a group, which can get further proxies later.
     pub(crate) fn is_group(&self) -> bool {
         self.names.is_empty()
+    }
+
+    /// Whether the flags select no more narrowly than by pool, zone and provider.
+    pub(crate) fn is_by_place(&self) -> bool {
+        self.is_group() && self.selector.is_none()
     }
 
     /// Returns the selected proxies, and a session in their namespace. A name that does not exist is an error.
@@ -62,17 +71,24 @@ impl Selection {
         session: &Session,
         pool: Option<&PoolRef>,
     ) -> Result<Vec<Proxy>, Error> {
-        if self.selector.is_none() && pool.is_none() && self.zone.is_none() && !self.all {
+        let has_filter = [&self.selector, &self.zone, &self.provider]
+            .into_iter()
+            .any(Option::is_some);
+        if !has_filter && pool.is_none() && !self.all {
             return Err(Error::Usage(
-                "select proxies by name, or with -l, --pool, --zone or --all".to_owned(),
+                "select proxies by name, or with -l, --pool, --zone, --provider or --all"
+                    .to_owned(),
             ));
         }
         let member = pool.map(|pool| format!("{}={}", names::LABEL_POOL, pool.name));
         let labels: Vec<_> = self.selector.iter().cloned().chain(member).collect();
         let params = ListParams::default().labels(&labels.join(","));
-        let mut found = session.list(&params).await?.skip_unreadable();
+        let mut found = session.list::<Proxy>(&params).await?.skip_unreadable();
         if let Some(zone) = &self.zone {
-            found.retain(|proxy| zone_of(proxy) == Some(zone));
+            found.retain(|proxy| proxy.zone() == Some(zone));
+        }
+        if self.provider.is_some() {
+            found.retain(|proxy| proxy.spec.provider == self.provider);
         }
         if found.is_empty() {
             session.require_namespace().await?;
@@ -80,7 +96,10 @@ impl Selection {
                 session.require_pool(pool).await?;
             }
             if let Some(zone) = &self.zone {
-                require_zone(session, zone).await?;
+                require_place(session, ("in", "zone"), zone, Proxy::zone).await?;
+            }
+            if let Some(provider) = &self.provider {
+                require_place(session, ("at", "provider"), provider, provider_of).await?;
             }
             let namespace = &session.namespace;
             print_to_stderr(&format!("No proxies found in {namespace} namespace."));
@@ -89,35 +108,41 @@ impl Selection {
     }
 }
 
-/// Only the clouds know all zones, so a zone counts as mistyped if no proxy of the namespace is in it.
-async fn require_zone(session: &Session, zone: &str) -> Result<(), Error> {
+/// The plugin knows neither all zones nor all providers, so one counts as mistyped if no proxy of the namespace is there.
+async fn require_place(
+    session: &Session,
+    (preposition, kind): (&str, &str),
+    wanted: &str,
+    place_of: fn(&Proxy) -> Option<&str>,
+) -> Result<(), Error> {
     let proxies = session
         .list::<Proxy>(&ListParams::default())
         .await?
         .readable;
-    let zones: BTreeSet<_> = proxies.iter().filter_map(zone_of).collect();
-    if zones.contains(zone) {
+    let places: BTreeSet<_> = proxies.iter().filter_map(place_of).collect();
+    if places.contains(wanted) {
         return Ok(());
     }
-    let zones: Vec<_> = zones.into_iter().map(str::to_owned).collect();
-    let others = if zones.is_empty() {
-        "No proxy there has a zone.".to_owned()
+    let places: Vec<_> = places.into_iter().map(str::to_owned).collect();
+    let others = if places.is_empty() {
+        format!("No proxy there has a {kind}.")
     } else {
-        format!("Its proxies are in these zones: {}.", enumerate(&zones))
+        let places = enumerate(&places);
+        format!("Its proxies are {preposition} these {kind}s: {places}.")
     };
     Err(Error::Usage(format!(
-        "namespace {} has no proxy in zone {zone:?}. {others}",
+        "namespace {} has no proxy {preposition} {kind} {wanted:?}. {others}",
         session.namespace
     )))
 }
 
-/// The zone of the instance, or the requested one before there is an instance.
-fn zone_of(proxy: &Proxy) -> Option<&str> {
-    let status = proxy.status.as_ref();
-    let placement = proxy.spec.placement.as_ref();
-    status
-        .and_then(|status| status.zone.as_deref())
-        .or_else(|| placement.and_then(|placement| placement.zone.as_deref()))
+fn provider_of(proxy: &Proxy) -> Option<&str> {
+    proxy.spec.provider.as_deref()
+}
+
+/// Selects the members of a pool.
+pub(crate) fn members_of(pool: &str) -> ListParams {
+    ListParams::default().labels(&format!("{}={pool}", names::LABEL_POOL))
 }
 
 /// The name that kubectl prints.

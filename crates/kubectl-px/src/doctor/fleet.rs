@@ -12,7 +12,8 @@ use runtime_kit::plural::count;
 use super::finding::{Finding, Level, Remedy, Topic};
 use super::next_step::{next_proxy_step, refuses_proven_login};
 use super::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, placements_remedy,
+    provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -278,6 +279,10 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for cases in failing(c::BAN_REPLACEMENT) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::BanReplacement);
         findings.push(finding.remedy(ban_remedy(cases.reason, &cases.first)));
+    }
+    for cases in failing(c::PLACEMENTS_MET) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
+        findings.push(finding.remedy(placements_remedy(&cases.first)));
     }
     for pool in pools {
         if let Some(shrinking) = pool.condition(c::SHRINKING) {

@@ -10,8 +10,8 @@ use kube::ResourceExt;
 
 use super::finding::{Finding, Level, Remedy};
 use super::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, denial_remedy, list_remedy, provisioning_remedy,
-    withheld_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, denial_remedy, list_remedy, placements_remedy,
+    provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -257,6 +257,11 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     }
     if is_false(c::FALLBACK_POOLS_FOUND) {
         return next(FALLBACK_REMEDY, None);
+    }
+    let progressing = pool.condition(c::PROGRESSING);
+    let is_rolling = progressing.is_some_and(|it| it.reason != c::REASON_ROLLOUT_COMPLETE);
+    if is_false(c::PLACEMENTS_MET) && !is_rolling {
+        return next(placements_remedy(&Scope::of_pool(pool)), None);
     }
     if pool.condition(c::SHRINKING).is_some() {
         return next(POOL_SHRINKS, None);

@@ -22,6 +22,7 @@ use super::next_step::{NextStep, next_pool_step};
 use super::scope::Scope;
 use crate::error::Error;
 use crate::probe_cost::check_probe_costs;
+use crate::selection::members_of;
 use crate::session::Session;
 
 #[derive(Debug)]
@@ -63,10 +64,6 @@ pub(crate) async fn read(
         leases,
         pool,
     })
-}
-
-fn members_of(pool: &str) -> ListParams {
-    ListParams::default().labels(&format!("{}={pool}", names::LABEL_POOL))
 }
 
 /// Tries a dry run in the first of the namespaces in which the user may create leases. A crawler may do all of this.

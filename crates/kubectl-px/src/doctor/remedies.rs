@@ -7,7 +7,16 @@ use super::finding::Remedy;
 use super::scope::Scope;
 
 /// The remedy for `Progressing=False`.
-pub(crate) const ROLLOUT_REMEDY: &str = "correct the template, or restore the old one";
+pub(crate) const ROLLOUT_REMEDY: &str = "correct the template or its Secret, or restore the old one";
+
+/// The remedy for `PlacementsMet=False`.
+pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
+    Remedy::run(
+        "replace the members that should move. Select them by name, or add --zone or --provider to this command, and \
+         then leave out --dry-run",
+        format!("kubectl px replace --pool {pool} --dry-run"),
+    )
+}
 
 /// The remedy for `FallbackPoolsFound=False`.
 pub(crate) const FALLBACK_REMEDY: &str = "create the missing pool, or correct spec.fallbackPools";
@@ -142,7 +151,7 @@ pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -
         (Reason::Cordoned, Some(uncordon)) => {
             Remedy::run("when the work on the proxies is done, allow leases again", uncordon)
         },
-        (Reason::Draining, Some(uncordon)) => Remedy::run("wait for the proxies that replace them. If you drained them yourself, allow leases again", uncordon
+        (Reason::Draining, Some(uncordon)) => Remedy::run("if you have drained them, nothing replaces them until you run kubectl px replace. Otherwise wait for the operator. To allow leases on them again", uncordon
         ),
         (Reason::InCooldown, _) => Remedy::run("wait, and crawl the site more slowly. After wrong reports, end the cooldowns",
             scope.forgive_command(site)

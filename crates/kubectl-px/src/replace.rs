@@ -1,0 +1,267 @@
+//! `kubectl px replace`: adds a request to `spec.replaceRequests` of pools, and waits for their rolling updates.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use crawl_api::pool::ProxyPool;
+use crawl_api::progress::RECONCILING;
+use crawl_api::proxy::Proxy;
+use crawl_api::replace_request::{MAX_NAMES, ReplaceRequest};
+use crawl_api::text::single_line;
+use crawl_api::{conditions as c, names};
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use runtime_kit::plural::count;
+use runtime_kit::{Clock, SystemClock};
+use serde_json::json;
+
+use crate::error::Error;
+use crate::selection::{Selection, members_of, qualified_name};
+use crate::session::{KubeFlags, Session, patch_params};
+use crate::terminal::{exit_code, print, print_to_stderr};
+use crate::waiting::{self, WaitFlags};
+
+/// The tokens of this command begin with this. It removes only these from a pool, once they are done.
+const TOKEN_PREFIX: &str = "kubectl-px-";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum DryRun {
+    None,
+    /// Only show the proxies.
+    Client,
+    /// Also let the server check the request.
+    Server,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("wait", |wait| wait.help("Wait until the old machines are gone and the new ones are ready, and show the progress")))]
+pub(crate) struct Replace {
+    #[command(flatten)]
+    selection: Selection,
+
+    /// Show which proxies would be replaced, and change nothing.
+    #[arg(long, value_enum, value_name = "MODE", default_value = "none", default_missing_value = "server", num_args = 0..=1, require_equals = true)]
+    dry_run: DryRun,
+
+    #[command(flatten)]
+    wait: WaitFlags,
+
+    #[command(flatten)]
+    kube: KubeFlags,
+}
+
+/// A request for one pool, and the members that it applied to when it was made.
+struct Replacement {
+    pool: String,
+    request: ReplaceRequest,
+    members: Vec<Proxy>,
+}
+
+impl Replace {
+    pub(crate) async fn run(self) -> ExitCode {
+        exit_code(Box::pin(self.replace()).await)
+    }
+
+    async fn replace(&self) -> Result<(), Error> {
+        let (session, selected) = self.selection.read(&self.kube).await?;
+        let replacements = self.plan(selected)?;
+        let note = match self.dry_run {
+            DryRun::None => "will be replaced",
+            DryRun::Client | DryRun::Server => "would be replaced (dry run)",
+        };
+        for replacement in &replacements {
+            if self.dry_run != DryRun::Client {
+                Box::pin(submit(
+                    &session,
+                    replacement,
+                    self.dry_run == DryRun::Server,
+                ))
+                .await?;
+            }
+            for member in &replacement.members {
+                print(&format!("{} {note}\n", qualified_name(member)))?;
+            }
+        }
+        if self.dry_run != DryRun::None {
+            return Ok(());
+        }
+        let late = |seconds| {
+            format!(
+                "not replaced within {seconds}s (--timeout); the pool continues. kubectl px doctor --pool POOL shows what it \
+                 waits for"
+            )
+        };
+        let replaced = Box::pin(wait_until_replaced(&session, &replacements));
+        self.wait.run(replaced, late).await
+    }
+
+    /// Builds a request for each pool. A zone may also have proxies that cannot be replaced, which are skipped.
+    fn plan(&self, selected: Vec<Proxy>) -> Result<Vec<Replacement>, Error> {
+        let mut pools: BTreeMap<String, Vec<Proxy>> = BTreeMap::new();
+        let mut problems = Vec::new();
+        for proxy in selected {
+            match pool_to_replace(&proxy) {
+                Ok(pool) => pools.entry(pool).or_default().push(proxy),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        problems.sort();
+        problems.dedup();
+        if !problems.is_empty() && (pools.is_empty() || !self.selection.is_group()) {
+            return Err(Error::Usage(problems.join("; ")));
+        }
+        for problem in problems {
+            print_to_stderr(&format!("Skipped: {problem}"));
+        }
+        let token = format!("{TOKEN_PREFIX}{}", SystemClock::new().now());
+        let build = |(pool, members): (String, Vec<Proxy>)| {
+            let mut request = ReplaceRequest::default();
+            request.token.clone_from(&token);
+            if self.selection.is_by_place() {
+                request.zone.clone_from(&self.selection.zone);
+                request.provider.clone_from(&self.selection.provider);
+            } else if members.len() <= MAX_NAMES {
+                request.proxies = members.iter().map(Proxy::name_any).collect();
+            } else {
+                return Err(Error::Usage(format!(
+                    "a request can name {MAX_NAMES} members, and you have selected {} of pool {pool}: select them with \
+                     --pool, --zone and --provider alone",
+                    members.len()
+                )));
+            }
+            Ok(Replacement {
+                pool,
+                request,
+                members,
+            })
+        };
+        pools.into_iter().map(build).collect()
+    }
+}
+
+/// Returns the pool that can replace a proxy, or why there is none.
+fn pool_to_replace(proxy: &Proxy) -> Result<String, String> {
+    let name = proxy.name_any();
+    let pool = proxy.pool().map(|pool| pool.name.clone());
+    match (pool, proxy.is_managed()) {
+        (Some(pool), true) => Ok(pool),
+        (Some(pool), false) => Err(format!(
+            "pool {pool} has no machines to replace, because somebody else runs its proxies: get new addresses from your \
+             vendor, and change the pool's list or endpoint"
+        )),
+        (None, true) => Err(format!(
+            "proxy {name} belongs to no pool that could replace it: create another Proxy, and then delete this one"
+        )),
+        (None, false) => Err(format!(
+            "proxy {name} has no machine to replace, because somebody else runs it: change its spec.endpoint"
+        )),
+    }
+}
+
+/// Adds the request to its pool, and removes the earlier ones of this command that are done.
+async fn submit(session: &Session, replacement: &Replacement, dry_run: bool) -> Result<(), Error> {
+    let (name, request) = (&replacement.pool, &replacement.request);
+    let api = session.api::<ProxyPool>();
+    let params = PatchParams {
+        dry_run,
+        ..patch_params()
+    };
+    let written = loop {
+        let members = session.list::<Proxy>(&members_of(name)).await?.readable;
+        let pool: ProxyPool = session.get(name).await?;
+        let mut requests = pool.spec.replace_requests;
+        requests.retain(|it| {
+            !it.token.starts_with(TOKEN_PREFIX)
+                || members.iter().any(|member| it.applies_to(member))
+        });
+        requests.push(request.clone());
+        // The patch replaces the whole list, so it must fail if somebody else has changed the pool meanwhile.
+        let patch = Patch::Merge(json!({
+            "metadata": {"resourceVersion": pool.metadata.resource_version},
+            "spec": {"replaceRequests": requests},
+        }));
+        let patched = session.request("patch", async || api.patch(name, &params, &patch).await);
+        match patched.await {
+            Err(Error::Request(kube::Error::Api(status))) if status.is_conflict() => {},
+            result => break result?,
+        }
+    };
+    if written.spec.replace_requests.contains(request) {
+        return Ok(());
+    }
+    Err(Error::Usage(
+        "the cluster's ProxyPools have no field spec.replaceRequests: upgrade the CustomResourceDefinitions and the operator \
+         to 0.6.0 or newer"
+            .to_owned(),
+    ))
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Progress {
+    Waiting(String),
+    Done(String),
+    Failed(String),
+}
+
+/// `members` include those that are being deleted, whose machines still exist.
+fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Proxy]) -> Progress {
+    let request = &replacement.request;
+    let left = members.iter().filter(|it| request.applies_to(it)).count();
+    if left > 0 && !pool.spec.replace_requests.contains(request) {
+        return Progress::Failed(
+            "somebody has removed the request from spec.replaceRequests".into(),
+        );
+    }
+    let status = pool.status.as_ref();
+    let Some(status) = status.filter(|it| it.observed_generation == pool.metadata.generation)
+    else {
+        return Progress::Waiting("waiting for proxy-operator".into());
+    };
+    let progressing = pool.condition(c::PROGRESSING);
+    if let Some(halt) = progressing.filter(|it| it.reason == c::REASON_ROLLOUT_HALTED) {
+        return Progress::Failed(format!("the rolling update has halted: {}", halt.message));
+    }
+    let total = replacement.members.len().max(left);
+    let text = format!(
+        "{} of {} replaced, {} of {} ready",
+        total - left,
+        count(total, "machine"),
+        status.ready_replicas,
+        status.desired_replicas
+    );
+    match pool.condition(c::WITHHELD) {
+        _ if left == 0 && !c::is_true(&status.conditions, RECONCILING) => Progress::Done(text),
+        Some(withheld) => Progress::Waiting(format!("{text}; {}", withheld.message)),
+        None => Progress::Waiting(text),
+    }
+}
+
+/// Prints the progress of each pool to standard error whenever it changes.
+async fn wait_until_replaced(session: &Session, all: &[Replacement]) -> Result<(), Error> {
+    for replacement in all {
+        let name = format!("proxypool.{}/{}", names::GROUP, replacement.pool);
+        let mut printed = String::new();
+        loop {
+            let members = session
+                .list::<Proxy>(&members_of(&replacement.pool))
+                .await?;
+            let pool = session.get(&replacement.pool).await?;
+            match compute_progress(replacement, &pool, &members.readable) {
+                Progress::Waiting(text) if text == printed => {},
+                Progress::Waiting(text) => {
+                    print_to_stderr(&format!("{name}: {}", single_line(&text)));
+                    printed = text;
+                },
+                Progress::Done(text) => {
+                    print_to_stderr(&format!("{name} is done: {text}"));
+                    break;
+                },
+                Progress::Failed(text) => {
+                    return Err(Error::Usage(format!("{name}: {}", single_line(&text))));
+                },
+            }
+            tokio::time::sleep(waiting::POLL).await;
+        }
+    }
+    Ok(())
+}
