@@ -7,6 +7,8 @@
 //! annotation with its original UID tells it from a restored Proxy. A pool does not add the finalizer itself, because a
 //! member with an unknown provider could then not be deleted.
 
+use std::collections::BTreeMap;
+
 use crawl_api::proxy::{CreateAttempt, DeletionPolicy, Proxy, TerminationCause};
 use crawl_api::{conditions, names};
 use kube::api::Patch;
@@ -19,6 +21,7 @@ use super::budget_state::CreateFailure;
 use super::context::Context;
 use super::failure::{Error, ProvisioningFailure};
 use super::in_memory_state::Creates;
+use super::instance_credentials::{self, InstanceCredentials};
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
@@ -176,10 +179,13 @@ impl Executor<'_> {
             Action::Wait
             | Action::AwaitBudget
             | Action::AwaitInstance
-            | Action::AwaitRunning
             | Action::Drain(_)
             | Action::AwaitDeletion => Ok(Effect::Nothing),
-            Action::PublishEndpoint => Ok(self.mark_secret().await),
+            Action::AwaitRunning => self.record_instance().await,
+            Action::PublishEndpoint => {
+                self.mark_secret().await;
+                self.record_instance().await
+            },
             Action::AddFinalizer => self.add_finalizer().await,
             Action::GenerateCredentials => self.generate_credentials().await,
             Action::Create => self.create().await,
@@ -215,13 +221,35 @@ impl Executor<'_> {
         self.resource_version = resource_version;
     }
 
+    /// The annotations that describe an instance whose create request has this hash.
+    fn hash_annotations(&self, hash: &str) -> BTreeMap<&'static str, String> {
+        let mut annotations = BTreeMap::from([(names::ANNOTATION_SPEC_HASH, hash.to_owned())]);
+        let wanted = self.observed.request.as_ref().map(spec_hash::of_request);
+        if self.proxy.pool().is_some() && wanted.as_deref() == Some(hash) {
+            let fields = spec_hash::of_template(&self.proxy.spec);
+            annotations.insert(names::ANNOTATION_INSTANCE_FIELDS_HASH, fields);
+        }
+        annotations
+    }
+
     async fn write_hash(&mut self, hash: &str) -> Result<(), Error> {
-        let stored = self.proxy.annotations().get(names::ANNOTATION_SPEC_HASH);
-        if stored.is_some_and(|stored| stored == hash) {
+        let mut missing = self.hash_annotations(hash);
+        missing.retain(|key, value| self.proxy.annotations().get(*key) != Some(value));
+        if missing.is_empty() {
             return Ok(());
         }
-        self.patch_metadata(json!({"annotations": {names::ANNOTATION_SPEC_HASH: hash}}))
-            .await
+        self.patch_metadata(json!({"annotations": missing})).await
+    }
+
+    /// Writes what is needed to keep the instance in use after a change of its Secrets, unless its create has written that.
+    async fn record_instance(&mut self) -> Result<Effect, Error> {
+        if let Some(credentials) = self.observed.instance_credentials.clone() {
+            instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
+        }
+        if instance::has_hash_of_request(self.proxy, self.observed) {
+            return self.store_hash().await;
+        }
+        Ok(Effect::Nothing)
     }
 
     async fn add_finalizer(&mut self) -> Result<Effect, Error> {
@@ -234,10 +262,10 @@ impl Executor<'_> {
             .annotations()
             .contains_key(names::ANNOTATION_SPEC_HASH)
         {
-            changes["annotations"] = json!({
-                names::ANNOTATION_SPEC_HASH: self.observed.request.as_ref().map(spec_hash::of_request),
-                names::ANNOTATION_ORIGINAL_UID: self.proxy.uid(),
-            });
+            let hash = self.observed.request.as_ref().map(spec_hash::of_request);
+            let hashes = hash.map(|hash| self.hash_annotations(&hash));
+            changes["annotations"] = json!(hashes.unwrap_or_default());
+            changes["annotations"][names::ANNOTATION_ORIGINAL_UID] = json!(self.proxy.uid());
         }
         self.patch_metadata(changes).await?;
         Ok(Effect::Nothing)
@@ -260,11 +288,10 @@ impl Executor<'_> {
     }
 
     /// Not for an outdated instance: its status keeps naming the present version of the Secret.
-    async fn mark_secret(&self) -> Effect {
+    async fn mark_secret(&self) {
         if !instance::may_be_outdated(self.proxy, self.observed) {
             secrets::write_missing_marks(&self.ctx.client, self.proxy, &self.observed.auth).await;
         }
-        Effect::Nothing
     }
 
     async fn create(&mut self) -> Result<Effect, Error> {
@@ -276,6 +303,11 @@ impl Executor<'_> {
         let uid = self.proxy.uid().unwrap_or_default();
         // Before the attempt is stored, or each Proxy that waits would write its status again and again.
         let turn = provider.check_turn_to_create(&uid, self.observed.has_searched);
+        // Before the create, because the Secret may change while the operator is down.
+        if let (Ok(()), Some(credentials)) = (&turn, InstanceCredentials::of_request(self.observed))
+        {
+            instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
+        }
         let created = if let Err(error) = turn {
             Err(error)
         } else if provider.has_unique_names() {

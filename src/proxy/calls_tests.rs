@@ -279,7 +279,8 @@ async fn a_member_that_does_not_wait_is_written_three_times_and_has_no_events() 
         test.add_members(1, &managed(generates_credentials));
         let steps = test.finish(&test.start(), STEP).await;
         test.assert_only_creates(1, steps);
-        let secrets = usize::from(generates_credentials);
+        // The generated credentials, and their copy.
+        let secrets = 2 * usize::from(generates_credentials);
         assert_eq!(test.server.counts(), (3 + secrets, 0));
     }
 }

@@ -10,8 +10,8 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 
 use super::failure::ProvisioningFailure;
+use super::instance_credentials::InstanceCredentials;
 use super::object;
-use crawl_api::proxy_credentials::Credentials;
 
 /// An accepted delete is not repeated for this long. Some clouds show the instance unchanged until it is gone.
 const DELETE_PAUSE: Duration = Duration::from_mins(1);
@@ -22,8 +22,8 @@ pub(super) struct InMemoryStates(Mutex<HashMap<String, InMemoryState>>);
 #[derive(Debug, Default)]
 struct InMemoryState {
     backoff: Option<Backoff>,
-    /// The credentials that the instance was created with.
-    credentials: Option<Credentials>,
+    /// The credentials that the instance was created with, and whether their copy was written.
+    credentials: Option<(InstanceCredentials, bool)>,
     /// Since when the provider does not find the instance with this id, in monotonic time. Without
     /// an id, the provider finds no instance with the tags of this Proxy.
     not_found: Option<(Option<String>, Duration)>,
@@ -131,20 +131,20 @@ impl InMemoryStates {
         })
     }
 
-    /// The credentials for probes: those of the Secret if the instance accepts them, and otherwise the last ones that it
-    /// accepted.
-    pub(super) fn probe_credentials(
+    /// The credentials of the last instance, and whether their copy was written.
+    pub(super) fn credentials(&self, proxy: &Proxy) -> Option<(InstanceCredentials, bool)> {
+        self.0.lock().get(&proxy.uid()?)?.credentials.clone()
+    }
+
+    pub(super) fn record_credentials(
         &self,
         proxy: &Proxy,
-        from_secret: Option<Credentials>,
-        accepted: bool,
-    ) -> Option<Credentials> {
+        credentials: InstanceCredentials,
+        is_copied: bool,
+    ) {
         self.edit(proxy, |state| {
-            if accepted {
-                state.credentials = from_secret;
-            }
-            state.credentials.clone()
-        })
+            state.credentials = Some((credentials, is_copied));
+        });
     }
 
     /// What the console of this instance says, if it was read.
@@ -314,24 +314,6 @@ mod tests {
         assert!(states.backoff(&proxy, Duration::ZERO).is_some());
         assert!(states.end_backoff_if(&proxy, |failure| failure.reason == "QuotaExceeded"));
         assert_eq!(states.backoff(&proxy, Duration::ZERO), None);
-    }
-
-    #[test]
-    fn an_outdated_instance_is_probed_with_the_credentials_that_it_was_created_with() {
-        let states = InMemoryStates::default();
-        let proxy = proxy(1);
-        let with = |password: &str| {
-            Some(Credentials {
-                username: "u".into(),
-                password: password.into(),
-            })
-        };
-        let probe = |password, accepted| states.probe_credentials(&proxy, with(password), accepted);
-        assert_eq!(probe("old", true), with("old"));
-        assert_eq!(probe("new", false), with("old"));
-        assert_eq!(probe("new", true), with("new"));
-        states.forget("u");
-        assert_eq!(probe("newer", false), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crawl_api::proxy::{InstanceFailure, Proxy, TerminationCause};
+use crawl_api::proxy::{DeletionPolicy, InstanceFailure, Proxy, TerminationCause};
 use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -40,30 +40,75 @@ pub(super) enum ObservedInstance {
     Stopped,
 }
 
+/// How the instance compares with the one that the spec and its Secrets ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum InstanceDrift {
+    Same,
+    /// The Proxy has to replace its instance.
+    Changed,
+    /// The instance is outdated, but nobody has edited this member, so its pool replaces the whole member.
+    LeftToPool,
+    /// Another version stored the hash, or there is none.
+    Unknown,
+}
+
 /// Compares the create request of the instance with the one that the spec asks for. If the latter
 /// is unknown, returns `Same`, so that nothing is replaced.
-pub(super) fn compute_drift(proxy: &Proxy, observed: &Observed) -> Drift {
+pub(super) fn compute_drift(proxy: &Proxy, observed: &Observed) -> InstanceDrift {
     let Some(request) = &observed.request else {
-        return Drift::Same;
+        return InstanceDrift::Same;
     };
     let stored = proxy.annotations().get(names::ANNOTATION_SPEC_HASH);
     // If the operator was killed between the create and the annotation, only the tag has the hash.
     let tagged = observed.instance.as_ref().and_then(tagged_hash);
     let sent = stored.cloned().or(tagged);
-    let drift = spec_hash::compare(sent.as_deref(), &spec_hash::of_request(request));
-    match drift {
+    let is_edited = match spec_hash::compare(sent.as_deref(), &spec_hash::of_request(request)) {
+        Drift::Unknown => return InstanceDrift::Unknown,
         // Storing the hash restores an annotation that somebody removed.
-        Drift::Same if stored.is_none() => Drift::Unknown,
-        Drift::Same if matches!(observed.auth, ProxyAuth::RotationDue(_)) => Drift::Changed,
-        Drift::Same | Drift::Changed | Drift::Unknown => drift,
+        Drift::Same if stored.is_none() => return InstanceDrift::Unknown,
+        Drift::Same if matches!(observed.auth, ProxyAuth::RotationDue(_)) => false,
+        Drift::Same => return InstanceDrift::Same,
+        Drift::Changed => may_be_edited(proxy),
+    };
+    let has_begun = termination_cause(proxy) == Some(TerminationCause::SpecChanged);
+    // If its pool deleted such a member, the outdated instance would keep running.
+    let would_stay = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
+    if proxy.pool().is_none() || is_edited || has_begun || would_stay {
+        InstanceDrift::Changed
+    } else {
+        InstanceDrift::LeftToPool
     }
+}
+
+/// Whether the spec of a member may differ from the one for which its instance was created.
+fn may_be_edited(member: &Proxy) -> bool {
+    let annotations = member.annotations();
+    let hash = spec_hash::of_template(&member.spec);
+    match annotations.get(names::ANNOTATION_INSTANCE_FIELDS_HASH) {
+        Some(recorded) => *recorded != hash,
+        // Releases up to 0.5.0 did not record it.
+        None => {
+            member.metadata.generation != Some(1)
+                && annotations.get(names::ANNOTATION_TEMPLATE_HASH) != Some(&hash)
+        },
+    }
+}
+
+/// Whether the stored hash is that of the request that the spec asks for.
+pub(super) fn has_hash_of_request(proxy: &Proxy, observed: &Observed) -> bool {
+    let stored = proxy.annotations().get(names::ANNOTATION_SPEC_HASH);
+    let wanted = observed.request.as_ref().map(spec_hash::of_request);
+    stored.is_some() && stored == wanted.as_ref()
 }
 
 /// Whether the instance may have been created with another port, scheme or password than the spec has now. Also true without a
 /// request to compare: while the provider fails, a Secret cannot be used, or the Proxy is paused.
 pub(super) fn may_be_outdated(proxy: &Proxy, observed: &Observed) -> bool {
-    let is_unknown = observed.request.is_none();
-    proxy.is_managed() && (is_unknown || compute_drift(proxy, observed) == Drift::Changed)
+    let is_outdated = matches!(
+        compute_drift(proxy, observed),
+        InstanceDrift::Changed | InstanceDrift::LeftToPool
+    );
+    proxy.is_managed() && (observed.request.is_none() || is_outdated)
 }
 
 /// The hash of the create request, from the tags of the instance.
@@ -125,13 +170,13 @@ pub(super) fn is_expected(
     let provisioned = provisioned.is_some_and(|condition| condition.status == "True");
     let ip = proxy.status.as_ref().and_then(|status| status.ip.as_ref());
     let drift = compute_drift(proxy, &observed);
-    if drift == Drift::Unknown {
+    if drift == InstanceDrift::Unknown {
         return false;
     }
     match observe_instance(proxy, &observed, now) {
         // Publishing the first address deletes nothing, and probes check it before anybody can lease it.
         ObservedInstance::Running { failing } if !provisioned && ip.is_none() => {
-            drift == Drift::Same && !failing
+            drift == InstanceDrift::Same && !failing
         },
         // Also if it has to be replaced: that may be withheld for hours, and each call uses the provider's rate limit.
         ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == ip,

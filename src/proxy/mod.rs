@@ -35,6 +35,7 @@ mod first_probe;
 mod generated_secret;
 mod in_memory_state;
 mod instance;
+mod instance_credentials;
 mod naming;
 mod object;
 mod observed;

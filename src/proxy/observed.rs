@@ -6,6 +6,7 @@ use crawl_api::proxy::Proxy;
 
 use super::drain::Drain;
 use super::failure::ProvisioningFailure;
+use super::instance_credentials::InstanceCredentials;
 use super::secrets::ProxyAuth;
 use crate::health::HealthVerdict;
 use crate::providers::{GoneCause, Instance, InstanceRequest};
@@ -29,7 +30,10 @@ pub(super) enum ReconcileMode {
 pub(super) struct Observed {
     /// Whether the operator may act on the instance.
     pub mode: ReconcileMode,
+    /// The credentials that the spec asks for.
     pub auth: ProxyAuth,
+    /// The credentials that the instance accepts, if there is one and they are known.
+    pub instance_credentials: Option<InstanceCredentials>,
     /// Why the Secrets cannot be used. Set only if the Proxy has an instance, which stays as it is.
     pub secrets_failure: Option<ProvisioningFailure>,
     /// The create request that the spec asks for. `None` while the Proxy is being deleted, and when
@@ -59,6 +63,7 @@ impl Observed {
         Self {
             mode,
             auth: ProxyAuth::NoCredentials,
+            instance_credentials: None,
             secrets_failure: None,
             request: None,
             instance: None,

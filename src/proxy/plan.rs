@@ -6,10 +6,9 @@
 use crawl_api::proxy::TerminationCause;
 
 use super::budget::Budget;
-use super::instance::ObservedInstance;
+use super::instance::{InstanceDrift, ObservedInstance};
 use super::observed::ReconcileMode;
 use super::state::{Lifecycle, Prerequisite, ProviderId, ProxyState};
-use crate::spec_hash::Drift;
 
 /// What one pass does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -51,7 +50,7 @@ pub(super) fn plan(state: ProxyState) -> Action {
         AwaitDeletion, AwaitInstance, AwaitRunning, ClearId, Delete, Drain, PublishEndpoint,
         RemoveFinalizer, StoreHash, StoreId, Wait,
     };
-    use Drift::{Changed, Same, Unknown};
+    use InstanceDrift::{Changed, LeftToPool, Same, Unknown};
     use Lifecycle::{Abandoning, Deleting, Live};
     use ObservedInstance::{
         Missing, NotVisibleYet, PerhapsCreated, ReissuedAddress, Running, Starting, Stopped,
@@ -115,15 +114,21 @@ pub(super) fn plan(state: ProxyState) -> Action {
         (Managed, Live, HasId, _, Missing) => ClearId,
 
         // row: starting
-        (Managed, Live, HasId, Same, NotVisibleYet | Starting { overdue: false }) => AwaitRunning,
+        (Managed, Live, HasId, Same | LeftToPool, NotVisibleYet | Starting { overdue: false }) => {
+            AwaitRunning
+        },
         // row: starting for too long
-        (Managed, Live, HasId, Same, Starting { overdue: true }) => remove(ProvisioningTimedOut),
+        (Managed, Live, HasId, Same | LeftToPool, Starting { overdue: true }) => {
+            remove(ProvisioningTimedOut)
+        },
         // row: running
-        (Managed, Live, HasId, Same, Running { failing: false }) => PublishEndpoint,
+        (Managed, Live, HasId, Same | LeftToPool, Running { failing: false }) => PublishEndpoint,
         // row: unhealthy for too long
-        (Managed, Live, HasId, Same, Running { failing: true }) => remove(UnhealthyTimedOut),
+        (Managed, Live, HasId, Same | LeftToPool, Running { failing: true }) => {
+            remove(UnhealthyTimedOut)
+        },
         // row: reissued address
-        (Managed, Live, HasId, Same, ReissuedAddress) => Delete(AddressReissued),
+        (Managed, Live, HasId, Same | LeftToPool, ReissuedAddress) => Delete(AddressReissued),
         // row: spec changed
         (Managed, Live, HasId, Changed, _) => remove(SpecChanged),
     }

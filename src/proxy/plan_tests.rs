@@ -19,7 +19,7 @@ fn running() -> ProxyState {
         mode: ReconcileMode::Managed,
         lifecycle: Lifecycle::Live,
         id: HasId,
-        drift: Drift::Same,
+        drift: InstanceDrift::Same,
         instance: Running { failing: false },
         missing_prerequisite: None,
         drained: false,
@@ -44,7 +44,7 @@ fn withheld(state: ProxyState) -> Action {
 fn without_id(instance: ObservedInstance, missing: Option<Prerequisite>) -> Action {
     with(|s| {
         s.id = NoId;
-        s.drift = Drift::Unknown;
+        s.drift = InstanceDrift::Unknown;
         s.instance = instance;
         s.missing_prerequisite = missing;
     })
@@ -126,7 +126,7 @@ fn the_id_of_an_instance_found_by_its_tags_is_stored_and_no_other_is_created() {
 fn a_hash_of_another_version_is_stored_anew_and_replaces_nothing() {
     for instance in PRESENT.into_iter().chain([Missing]) {
         let action = with(|s| {
-            s.drift = Drift::Unknown;
+            s.drift = InstanceDrift::Unknown;
             s.instance = instance;
         });
         assert_eq!(action, Action::StoreHash);
@@ -169,7 +169,7 @@ fn an_instance_that_is_unhealthy_for_too_long_is_drained_then_deleted() {
 
 #[test]
 fn a_stopped_instance_is_deleted_without_waiting_for_leases() {
-    for drift in [Drift::Same, Drift::Changed] {
+    for drift in [InstanceDrift::Same, InstanceDrift::Changed] {
         let action = with(|s| {
             s.instance = Stopped;
             s.drift = drift;
@@ -181,7 +181,7 @@ fn a_stopped_instance_is_deleted_without_waiting_for_leases() {
 
 #[test]
 fn the_id_of_an_instance_that_is_gone_is_cleared() {
-    for drift in [Drift::Same, Drift::Changed] {
+    for drift in [InstanceDrift::Same, InstanceDrift::Changed] {
         let action = with(|s| {
             s.drift = drift;
             s.instance = Missing;
@@ -200,9 +200,12 @@ fn an_instance_that_is_not_visible_yet_keeps_its_id_until_it_is_deleted() {
             s.drained = true;
         })
     };
-    assert_eq!(invisible(Drift::Same), Action::AwaitRunning);
-    assert_eq!(invisible(Drift::Changed), Action::Delete(SpecChanged));
-    assert_eq!(invisible(Drift::Unknown), Action::StoreHash);
+    assert_eq!(invisible(InstanceDrift::Same), Action::AwaitRunning);
+    assert_eq!(
+        invisible(InstanceDrift::Changed),
+        Action::Delete(SpecChanged)
+    );
+    assert_eq!(invisible(InstanceDrift::Unknown), Action::StoreHash);
     assert_eq!(
         deleting(HasId, NotVisibleYet, true),
         Action::Delete(ObjectDeleted),
@@ -231,15 +234,15 @@ fn an_instance_with_a_reissued_address_is_replaced_before_it_is_used() {
             s.instance = ReissuedAddress;
         })
     };
-    assert_eq!(reused(Drift::Same), Action::Delete(AddressReissued));
-    assert_eq!(reused(Drift::Changed), Action::Drain(SpecChanged));
+    assert_eq!(reused(InstanceDrift::Same), Action::Delete(AddressReissued));
+    assert_eq!(reused(InstanceDrift::Changed), Action::Drain(SpecChanged));
 }
 
 #[test]
 fn a_changed_spec_drains_deletes_and_waits_until_the_instance_is_gone() {
     let changed = |instance, drained| {
         with(|s| {
-            s.drift = Drift::Changed;
+            s.drift = InstanceDrift::Changed;
             s.instance = instance;
             s.drained = drained;
         })
@@ -260,7 +263,7 @@ fn a_changed_spec_drains_deletes_and_waits_until_the_instance_is_gone() {
 fn a_changed_spec_waits_for_its_budget_while_the_instance_works() {
     for drained in [false, true] {
         let state = ProxyState {
-            drift: Drift::Changed,
+            drift: InstanceDrift::Changed,
             drained,
             ..running()
         };
@@ -340,7 +343,12 @@ fn any_state() -> impl Strategy<Value = ProxyState> {
         .chain([Missing, NotVisibleYet, PerhapsCreated])
         .collect();
     let lifecycles = vec![Lifecycle::Live, Lifecycle::Deleting, Lifecycle::Abandoning];
-    let drifts = vec![Drift::Same, Drift::Changed, Drift::Unknown];
+    let drifts = vec![
+        InstanceDrift::Same,
+        InstanceDrift::Changed,
+        InstanceDrift::LeftToPool,
+        InstanceDrift::Unknown,
+    ];
     let prerequisites = vec![
         None,
         Some(Prerequisite::Finalizer),
@@ -395,6 +403,12 @@ proptest! {
     #[test]
     fn every_state_gives_one_action_and_always_the_same(state in any_state()) {
         prop_assert_eq!(plan(state), plan(state));
+    }
+
+    #[test]
+    fn a_member_that_waits_for_its_pool_acts_as_if_it_were_up_to_date(state in any_state()) {
+        let with_drift = |drift| plan(ProxyState { drift, ..state });
+        prop_assert_eq!(with_drift(InstanceDrift::LeftToPool), with_drift(InstanceDrift::Same));
     }
 
     #[test]

@@ -26,18 +26,17 @@ pub(super) fn update_probes(
         return;
     };
     let secret = proxy.credentials_secret();
-    let credentials = observed.auth.credentials().cloned();
+    let credentials = match &observed.instance_credentials {
+        Some(kept) => Some(kept.credentials.clone()),
+        None if observed.auth.secret() == status.credentials_secret.as_ref() => {
+            observed.auth.credentials().cloned()
+        },
+        None => None,
+    };
     // Without the credentials, the engine keeps those that it has. They are not read during a
     // deletion.
-    if object::is_deleting(proxy) || secret.is_some() && credentials.is_none() {
-        return;
-    }
-    let accepted = observed.auth.secret() == status.credentials_secret.as_ref();
-    let credentials = ctx
-        .in_memory
-        .probe_credentials(proxy, credentials, accepted);
-    // The instance was created with earlier credentials, which a new operator does not know.
-    if !accepted && credentials.is_none() {
+    let needs_credentials = secret.is_some() || status.credentials_secret.is_some();
+    if object::is_deleting(proxy) || needs_credentials && credentials.is_none() {
         return;
     }
     let monitored = MonitoredProxy {

@@ -47,6 +47,7 @@ pub(super) fn compute_progress(conditions: &[Condition], wants_drain: bool) -> P
     withheld
         .or(unsure)
         .or(unready)
+        .or_else(|| find(c::DRIFTED))
         .map_or(Progress::Done, Progress::reconciling)
 }
 
@@ -77,6 +78,7 @@ mod tests {
         for (type_, reason) in [
             (c::WITHHELD, c::REASON_DISRUPTION_BUDGET),
             (c::PROVISIONED, c::REASON_SECRET_NOT_FOUND),
+            (c::DRIFTED, c::REASON_SECRET_CHANGED),
         ] {
             let expected = Progress::Reconciling(reason.into(), String::new());
             assert_eq!(progress(&[(type_, true, reason)], false), expected);

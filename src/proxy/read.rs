@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use crawl_api::proxy::{DeletionPolicy, ManagedFields, Proxy};
+use crawl_api::proxy_credentials::Credentials;
 use crawl_api::{conditions, names};
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -16,7 +17,7 @@ use super::in_memory_state::{ConsoleResult, Creates};
 use super::naming::{identity_tags, instance_name, tag_value};
 use super::observed::{self, Observed, ReconcileMode};
 use super::secrets::{self, ProxyAuth};
-use super::{attempt, cloud_init_errors, instance, object};
+use super::{attempt, cloud_init_errors, instance, instance_credentials, object};
 use crate::providers::{
     Instance, InstanceRequest, InstanceState, Lookup, Middleware, Provider, Tags,
 };
@@ -114,6 +115,9 @@ pub(super) async fn read(
         {
             instance.state = InstanceState::Stopping;
         }
+    }
+    observed.instance_credentials = instance_credentials::read(ctx, proxy, &observed).await;
+    if let Some(provider) = provider {
         observed.cloud_init_error =
             read_cloud_init_error(ctx, proxy, provider, &observed, now).await;
     }
@@ -284,7 +288,10 @@ async fn read_cloud_init_error(
     let result = if let Some(result) = ctx.in_memory.console(proxy, id) {
         result
     } else {
-        let result = read_console(provider, id, &observed.auth).await?;
+        let kept = observed.instance_credentials.as_ref();
+        let kept = kept.map(|kept| &kept.credentials);
+        let credentials = kept.or_else(|| observed.auth.credentials());
+        let result = read_console(provider, id, credentials).await?;
         ctx.in_memory.record_console(proxy, id, result.clone());
         result
     };
@@ -295,11 +302,15 @@ async fn read_cloud_init_error(
 }
 
 /// Returns `None` if the next pass has to try again.
-async fn read_console(provider: &Middleware, id: &str, auth: &ProxyAuth) -> Option<ConsoleResult> {
+async fn read_console(
+    provider: &Middleware,
+    id: &str,
+    credentials: Option<&Credentials>,
+) -> Option<ConsoleResult> {
     let error = match provider.console(id).await {
         Ok(console) => {
             let console = console.unwrap_or_default();
-            let line = cloud_init_errors::find_error(&console, auth.credentials());
+            let line = cloud_init_errors::find_error(&console, credentials);
             return Some(line.map_or(ConsoleResult::NoError, ConsoleResult::Error));
         },
         Err(error) => error,

@@ -194,7 +194,7 @@ async fn read_secret(
     secret.map_err(|error| access_failure(proxy, name, &error))
 }
 
-fn api(client: &Client, proxy: &Proxy) -> Api<Secret> {
+pub(super) fn api(client: &Client, proxy: &Proxy) -> Api<Secret> {
     Api::namespaced(client.clone(), &proxy.namespace().unwrap_or_default())
 }
 

@@ -4,10 +4,9 @@ use crawl_api::proxy::{DeletionPolicy, Proxy};
 use jiff::Timestamp;
 
 use super::drain::Drain;
-use super::instance::{ObservedInstance, compute_drift, observe_instance};
+use super::instance::{InstanceDrift, ObservedInstance, compute_drift, observe_instance};
 use super::object::{has_finalizer, is_deleting, provider_id};
 use super::observed::{Observed, ReconcileMode};
-use crate::spec_hash::Drift;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Lifecycle {
@@ -40,7 +39,7 @@ pub(super) struct ProxyState {
     pub lifecycle: Lifecycle,
     pub id: ProviderId,
     /// How the create request of the instance compares with the spec.
-    pub drift: Drift,
+    pub drift: InstanceDrift,
     pub instance: ObservedInstance,
     pub missing_prerequisite: Option<Prerequisite>,
     /// Whether the instance may be deleted as far as leases are concerned.

@@ -304,29 +304,29 @@ fn only_an_instance_that_was_never_seen_may_become_visible() {
 fn the_stored_hash_is_the_annotation_or_else_the_tag_of_the_instance() {
     let mut seen = observed(InstanceState::Running, Some("127.1.1.1"));
     let mut proxy = proxy();
-    assert_eq!(compute_drift(&proxy, &seen), Drift::Unknown);
+    assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Unknown);
     let hash = spec_hash::of_request(&request());
     let tags = &mut seen.instance.as_mut().unwrap().tags;
     tags.insert(names::TAG_SPEC_HASH.into(), spec_hash::to_tag(&hash));
     assert_eq!(
         compute_drift(&proxy, &seen),
-        Drift::Unknown,
+        InstanceDrift::Unknown,
         "storing the hash restores the annotation"
     );
     let tags = &mut seen.instance.as_mut().unwrap().tags;
     tags.insert(names::TAG_SPEC_HASH.into(), "v1-other".into());
-    assert_eq!(compute_drift(&proxy, &seen), Drift::Changed);
+    assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
     proxy
         .annotations_mut()
         .insert(names::ANNOTATION_SPEC_HASH.into(), hash);
     assert_eq!(
         compute_drift(&proxy, &seen),
-        Drift::Same,
+        InstanceDrift::Same,
         "the annotation counts"
     );
     let annotations = proxy.annotations_mut();
     annotations.insert(names::ANNOTATION_SPEC_HASH.into(), "v1:other".into());
-    assert_eq!(compute_drift(&proxy, &seen), Drift::Changed);
+    assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
 }
 
 /// Otherwise each of them would cost a call to the provider in each pass.
@@ -391,9 +391,9 @@ fn a_due_rotation_of_credentials_needs_another_instance() {
     let mut seen = observed(InstanceState::Running, Some("127.1.1.1"));
     let hash = spec_hash::of_request(&request());
     proxy.metadata.annotations = Some([(names::ANNOTATION_SPEC_HASH.into(), hash)].into());
-    assert_eq!(compute_drift(&proxy, &seen), Drift::Same);
+    assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Same);
     seen.auth = ProxyAuth::RotationDue(secret_credentials("1"));
-    assert_eq!(compute_drift(&proxy, &seen), Drift::Changed);
+    assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
 }
 
 #[test]

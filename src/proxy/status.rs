@@ -15,6 +15,7 @@ use super::act::Effect;
 use super::budget::{self, Withheld};
 use super::drain::{self, Drain};
 use super::failure::ProvisioningFailure;
+use super::instance::InstanceDrift;
 use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
@@ -54,6 +55,7 @@ pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     }
     builder.add_instance_failure();
     builder.set_withheld();
+    builder.set_drifted();
     builder.set_drained();
     builder.set_placeholders_valid();
     builder.set_flapping_and_correlated();
@@ -273,6 +275,10 @@ impl Builder<'_> {
         let Pass {
             proxy, observed, ..
         } = *self.pass;
+        if let Some(kept) = &observed.instance_credentials {
+            self.status.credentials_secret = Some(kept.secret.clone());
+            return;
+        }
         let read = observed.auth.secret();
         let is_unread = read.is_none() && proxy.credentials_secret().is_some();
         let is_known = self.status.credentials_secret.is_some();
@@ -446,6 +452,34 @@ impl Builder<'_> {
             },
         };
         self.set(ConditionUpdate::new(c::WITHHELD, true, reason, message));
+    }
+
+    /// Sets the condition Drifted, by which a member asks its pool to replace it.
+    fn set_drifted(&mut self) {
+        let Pass {
+            proxy, observed, ..
+        } = *self.pass;
+        let keeps_instance =
+            object::provider_id(proxy).is_some() && self.status.provider_id.is_some();
+        let is_replaceable = keeps_instance && proxy.pool().is_some() && !proxy.spec.paused;
+        if is_replaceable && observed.request.is_none() {
+            // This pass has nothing to compare.
+            return;
+        }
+        if !is_replaceable || instance::compute_drift(proxy, observed) != InstanceDrift::LeftToPool
+        {
+            self.remove(c::DRIFTED);
+            return;
+        }
+        let (reason, cause) = if instance::has_hash_of_request(proxy, observed) {
+            let cause = "the generated credentials are older than auth.rotateSeconds";
+            (c::REASON_ROTATION_DUE, cause)
+        } else {
+            let cause = "a Secret of cloudInit or auth has changed since the instance was created";
+            (c::REASON_SECRET_CHANGED, cause)
+        };
+        let message = format!("{cause}; the proxy stays in use until its pool replaces it");
+        self.set(ConditionUpdate::new(c::DRIFTED, true, reason, message));
     }
 
     /// Sets the condition Drained and the drain mark.
@@ -731,3 +765,7 @@ mod tests;
 #[cfg(test)]
 #[path = "replacement_status_tests.rs"]
 mod replacement_tests;
+
+#[cfg(test)]
+#[path = "drift_status_tests.rs"]
+mod drift_tests;

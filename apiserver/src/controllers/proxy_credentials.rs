@@ -2,19 +2,23 @@
 //!
 //! The status of a `Proxy` says which version of which Secret has the credentials that the proxy accepts. Each
 //! version is read once, and the proxy gets no leases before. So a create finds the credentials in memory.
+//!
+//! An instance keeps its credentials when their Secret changes. They are then in a copy that the operator has made.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::proxy_credentials::{Credentials, allows_endpoint};
+use crawl_api::proxy_credentials::{Credentials, allows_endpoint, copy_name, original_of};
 use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ControllerContext;
 use crate::allocator::proxy_auth::ProxyAuth;
 use crate::allocator::proxy_info::ProxyInfo;
+use crate::cluster::lookup::LookupError;
 
 /// After this time a Secret is read again that could not be used.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -175,37 +179,29 @@ impl ControllerContext {
         auth: &ProxyAuth,
     ) -> Result<Credentials, String> {
         let (namespace, name) = (&proxy.namespace, &auth.secret.name);
-        let secret = match self.lookup.secret(namespace, name).await {
-            Ok(Some(secret)) => secret,
-            Ok(None) => {
-                return Err(format!(
-                    "Secret {name} does not exist in namespace {namespace}: create it with the keys username \
-                     and password"
-                ));
-            },
-            Err(error) if error.is_forbidden() => {
-                let text = runtime_kit::chain(&error).to_string();
-                let account = runtime_kit::refused_service_account(&text);
-                let account = account.unwrap_or("proxy-operator:lease-apiserver");
-                return Err(format!(
-                    "lease-apiserver may not read Secret {name}. Allow it: kubectl create rolebinding \
-                     lease-apiserver-secrets -n {namespace} --clusterrole=lease-apiserver-secrets \
-                     --serviceaccount={account}"
-                ));
-            },
-            Err(error) => {
-                let error = runtime_kit::chain(&error);
-                return Err(format!("Secret {name} cannot be read: {error}"));
-            },
-        };
+        let original = self.lookup.secret(namespace, name).await;
+        let original = original.map_err(|error| describe_failure(namespace, name, &error))?;
         let endpoint = proxy.endpoint.as_ref().filter(|_| !auth.is_managed);
-        if !allows_endpoint(&secret, &proxy.uid, endpoint) {
+        let is_refused = |secret| !allows_endpoint(secret, &proxy.uid, endpoint);
+        if original.as_ref().is_some_and(is_refused) {
             return Err(format!(
                 "Secret {name} does not allow its use for this proxy. The condition Provisioned of proxy {} \
                  says how to allow it",
                 proxy.name
             ));
         }
+        let version = original.as_ref().and_then(ResourceExt::resource_version);
+        let copy = if auth.is_managed && version.as_ref() != Some(&auth.secret.resource_version) {
+            self.read_copy(proxy, auth).await?
+        } else {
+            None
+        };
+        let secret = copy.or(original).ok_or_else(|| {
+            format!(
+                "Secret {name} does not exist in namespace {namespace}: create it with the keys username \
+                 and password"
+            )
+        })?;
         let username = match &auth.session {
             Some(session) if !session.needs_username() => String::new(),
             Some(_) | None => field(&secret, name, "username")?,
@@ -215,6 +211,46 @@ impl ControllerContext {
             password: field(&secret, name, "password")?,
         })
     }
+
+    /// Reads the copy of the version that the instance accepts. `None` means that the original has to do: there is no copy
+    /// that this server may read, and perhaps only the metadata of the original has changed.
+    async fn read_copy(
+        &self,
+        proxy: &ProxyInfo,
+        auth: &ProxyAuth,
+    ) -> Result<Option<Secret>, String> {
+        let (namespace, name) = (&proxy.namespace, copy_name(&proxy.name));
+        let copy = match self.lookup.secret(namespace, &name).await {
+            Ok(copy) => copy,
+            // A role may allow only the original, by its name.
+            Err(error) if error.is_forbidden() && !auth.is_drifted => None,
+            Err(error) => return Err(describe_failure(namespace, &name, &error)),
+        };
+        let copy = copy.filter(|copy| original_of(copy, &proxy.uid).as_ref() == Some(&auth.secret));
+        if copy.is_none() && auth.is_drifted {
+            return Err(format!(
+                "Secret {} has changed, and Secret {name} has no copy of the password that the instance accepts: \
+                 wait until the pool has replaced proxy {}, or undo the change",
+                auth.secret.name, proxy.name
+            ));
+        }
+        Ok(copy)
+    }
+}
+
+/// Says why a Secret was not read, and what to do.
+fn describe_failure(namespace: &str, name: &str, error: &LookupError) -> String {
+    let text = runtime_kit::chain(error).to_string();
+    if !error.is_forbidden() {
+        return format!("Secret {name} cannot be read: {text}");
+    }
+    let account = runtime_kit::refused_service_account(&text);
+    let account = account.unwrap_or("proxy-operator:lease-apiserver");
+    format!(
+        "lease-apiserver may not read Secret {name}. Allow it: kubectl create rolebinding \
+         lease-apiserver-secrets -n {namespace} --clusterrole=lease-apiserver-secrets \
+         --serviceaccount={account}"
+    )
 }
 
 fn field(secret: &Secret, name: &str, key: &str) -> Result<String, String> {

@@ -8,6 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::endpoint::Endpoint;
 use crate::names;
+use crate::proxy::SecretVersion;
 
 /// Matches every host.
 const ANY: &str = "*";
@@ -92,6 +93,26 @@ pub fn is_controlled_by(secret: &Secret, proxy_uid: &str) -> bool {
     let owners = secret.owner_references().iter();
     let mut controllers = owners.filter(|owner| owner.controller == Some(true));
     controllers.any(|owner| owner.uid == proxy_uid)
+}
+
+/// The name of the Secret in which the operator keeps a copy of the credentials that the instance of a Managed proxy accepts.
+pub fn copy_name(proxy: &str) -> String {
+    format!("{proxy}-instance-auth")
+}
+
+/// The value of [`ANNOTATION_COPY_OF`](names::ANNOTATION_COPY_OF) for credentials from this version of a Secret.
+pub fn copy_annotation(original: &SecretVersion) -> String {
+    format!("{}/{}", original.name, original.resource_version)
+}
+
+/// Where the credentials in a Secret come from, if it is the copy that the operator has made for this Proxy.
+pub fn original_of(copy: &Secret, proxy_uid: &str) -> Option<SecretVersion> {
+    let original = copy.annotations().get(names::ANNOTATION_COPY_OF)?;
+    let (name, resource_version) = original.split_once('/')?;
+    is_controlled_by(copy, proxy_uid).then(|| SecretVersion {
+        name: name.into(),
+        resource_version: resource_version.into(),
+    })
 }
 
 /// Whether it has only characters of host names: error messages put it into a shell command.

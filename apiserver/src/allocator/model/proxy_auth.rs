@@ -10,6 +10,8 @@ use sha2::{Digest, Sha512};
 pub struct ProxyAuth {
     pub secret: SecretVersion,
     pub is_managed: bool,
+    /// Whether the instance is known to be older than the content of its Secrets.
+    pub is_drifted: bool,
     /// Of a gateway at which a part of the user name chooses the exit.
     pub session: Option<ExitSession>,
     /// What the Secret has, or why it cannot be used and what to do.
@@ -24,6 +26,7 @@ impl ProxyAuth {
         Some(Self {
             secret,
             is_managed: proxy.is_managed(),
+            is_drifted: proxy.drifted_since().is_some(),
             session: proxy.spec.exit.session.clone(),
             credentials: Err(problem.into()),
         })

@@ -299,6 +299,7 @@ impl Server {
                 resource_version: resource_version.to_string(),
             },
             is_managed: false,
+            is_drifted: false,
             session,
             credentials: Err("not read yet".into()),
         });

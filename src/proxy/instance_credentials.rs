@@ -1,0 +1,264 @@
+//! Finds the credentials that the instance of a Proxy accepts, and keeps a copy of them in a Secret that the Proxy owns.
+//!
+//! An instance keeps its credentials when their Secret changes. Without the copy, neither probes nor leases could use it
+//! after a restart. `status.credentialsSecret` still names the original, so lease-apiserver needs the copy only after a
+//! change, and a proxy works without one.
+
+use crawl_api::names;
+use crawl_api::proxy::{Proxy, SecretVersion};
+use crawl_api::proxy_credentials::{self, Credentials};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{ObjectMeta, Patch};
+use kube::{Resource, ResourceExt};
+
+use super::context::Context;
+use super::observed::Observed;
+use super::secret_permission::is_controlled_by;
+use super::{instance, object, secrets};
+use crate::{patch_params, post_params, spec_hash};
+
+/// The credentials that an instance was created with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct InstanceCredentials {
+    pub credentials: Credentials,
+    /// The last version of their Secret that is known to have them.
+    pub secret: SecretVersion,
+    /// The hash of the instance's create request. It tells them from the credentials of another instance of the Proxy.
+    pub request_hash: String,
+}
+
+impl InstanceCredentials {
+    /// The credentials of an instance that is created now.
+    pub(super) fn of_request(observed: &Observed) -> Option<Self> {
+        let request_hash = spec_hash::of_request(observed.request.as_ref()?);
+        Self::in_secret(observed, request_hash)
+    }
+
+    fn in_secret(observed: &Observed, request_hash: String) -> Option<Self> {
+        Some(Self {
+            credentials: observed.auth.credentials()?.clone(),
+            secret: observed.auth.secret()?.clone(),
+            request_hash,
+        })
+    }
+
+    fn from_copy(proxy: &Proxy, copy: &Secret) -> Option<Self> {
+        let text = |key| String::from_utf8(copy.data.as_ref()?.get(key)?.0.clone()).ok();
+        Some(Self {
+            secret: proxy_credentials::original_of(copy, &proxy.uid()?)?,
+            request_hash: copy.annotations().get(names::ANNOTATION_SPEC_HASH)?.clone(),
+            credentials: Credentials {
+                username: text("username")?,
+                password: text("password")?,
+            },
+        })
+    }
+
+    fn build_copy(&self, proxy: &Proxy) -> Secret {
+        let Credentials { username, password } = self.credentials.clone();
+        let data = [("username", username), ("password", password)];
+        let data = data.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
+        let original = proxy_credentials::copy_annotation(&self.secret);
+        let annotations = [
+            (names::ANNOTATION_COPY_OF.into(), original),
+            (
+                names::ANNOTATION_SPEC_HASH.into(),
+                self.request_hash.clone(),
+            ),
+        ];
+        Secret {
+            metadata: ObjectMeta {
+                name: Some(proxy_credentials::copy_name(&proxy.name_any())),
+                annotations: Some(annotations.into()),
+                owner_references: proxy.controller_owner_ref(&()).map(|owner| vec![owner]),
+                ..ObjectMeta::default()
+            },
+            data: Some(data.into()),
+            ..Secret::default()
+        }
+    }
+}
+
+/// Returns `None` if there is no instance, if it needs no credentials, or if they are unknown.
+pub(super) async fn read(
+    ctx: &Context,
+    proxy: &Proxy,
+    observed: &Observed,
+) -> Option<InstanceCredentials> {
+    if object::provider_id(proxy).is_none() || object::is_deleting(proxy) {
+        return None;
+    }
+    if instance::has_hash_of_request(proxy, observed) {
+        return InstanceCredentials::of_request(observed);
+    }
+    let shown = proxy.status.as_ref()?.credentials_secret.as_ref()?;
+    let hash = proxy.annotations().get(names::ANNOTATION_SPEC_HASH)?;
+    let is_of_instance = |kept: &InstanceCredentials| kept.request_hash == *hash;
+    let remembered = ctx.in_memory.credentials(proxy).map(|(kept, _)| kept);
+    let mut kept = remembered.filter(is_of_instance);
+    if kept.is_none() {
+        let name = proxy_credentials::copy_name(&proxy.name_any());
+        let copy = match secrets::api(&ctx.client, proxy).get_opt(&name).await {
+            Ok(copy) => copy,
+            Err(error) => {
+                let error = runtime_kit::chain(&error).to_string();
+                tracing::debug!(secret = name, error, "cannot read the copy of credentials");
+                return None;
+            },
+        };
+        let copied = copy.and_then(|copy| InstanceCredentials::from_copy(proxy, &copy));
+        kept = copied.filter(is_of_instance);
+    }
+    let current = InstanceCredentials::in_secret(observed, hash.clone());
+    choose(kept, current, shown)
+}
+
+/// Chooses the credentials of an outdated instance. `current` has the present content of the Secret, and `shown` is
+/// `status.credentialsSecret`.
+fn choose(
+    kept: Option<InstanceCredentials>,
+    current: Option<InstanceCredentials>,
+    shown: &SecretVersion,
+) -> Option<InstanceCredentials> {
+    let is_unchanged = |current: &InstanceCredentials| match &kept {
+        Some(kept) => kept.credentials == current.credentials,
+        None => current.secret == *shown,
+    };
+    current.filter(is_unchanged).or(kept)
+}
+
+/// Why the copy was not written.
+#[derive(Debug, thiserror::Error)]
+enum CopyError {
+    #[error("a Secret of this name exists and has another use: give that Secret another name")]
+    NameTaken,
+    #[error(transparent)]
+    Api(#[from] kube::Error),
+}
+
+/// Remembers the credentials, and writes their copy unless it is up to date. After a failure the proxy goes on, and its
+/// next pass tries again.
+pub(super) async fn keep(
+    ctx: &Context,
+    proxy: &Proxy,
+    observed: &Observed,
+    credentials: InstanceCredentials,
+) {
+    let before = ctx.in_memory.credentials(proxy);
+    let was_copied =
+        before.and_then(|(kept, is_copied)| (kept == credentials).then_some(is_copied));
+    // While the original has them too, nobody reads the copy, and checking it in each pass would only cost requests.
+    if was_copied == Some(true) && observed.auth.secret() == Some(&credentials.secret) {
+        return;
+    }
+    let written = write_copy(ctx, proxy, &credentials).await;
+    ctx.in_memory
+        .record_credentials(proxy, credentials, written.is_ok());
+    if let Err(error) = written
+        && was_copied != Some(false)
+    {
+        tracing::warn!(
+            secret = proxy_credentials::copy_name(&proxy.name_any()),
+            error = runtime_kit::chain(&error).to_string(),
+            "cannot copy the credentials of an instance, so a restart after a change of their Secret would lose them"
+        );
+    }
+}
+
+async fn write_copy(
+    ctx: &Context,
+    proxy: &Proxy,
+    credentials: &InstanceCredentials,
+) -> Result<(), CopyError> {
+    let api = secrets::api(&ctx.client, proxy);
+    let mut copy = credentials.build_copy(proxy);
+    let name = copy.name_any();
+    let Some(existing) = api.get_opt(&name).await? else {
+        api.create(&post_params(), &copy).await?;
+        return Ok(());
+    };
+    if InstanceCredentials::from_copy(proxy, &existing).as_ref() == Some(credentials) {
+        return Ok(());
+    }
+    if credentials.secret.name == name || !may_overwrite(proxy, &existing) {
+        return Err(CopyError::NameTaken);
+    }
+    copy.metadata.resource_version = existing.resource_version();
+    api.patch(&name, &patch_params(), &Patch::Merge(copy))
+        .await?;
+    Ok(())
+}
+
+/// Whether the Secret is a copy for this Proxy, or for an earlier one of its name, that nobody has opened to other proxies.
+fn may_overwrite(proxy: &Proxy, existing: &Secret) -> bool {
+    let annotations = existing.annotations();
+    (annotations.contains_key(names::ANNOTATION_COPY_OF) || is_controlled_by(proxy, existing))
+        && !annotations.contains_key(names::ANNOTATION_ALLOWED_HOSTS)
+}
+
+#[cfg(test)]
+mod tests {
+    use crawl_api::proxy::ProxySpec;
+
+    use super::*;
+
+    fn proxy(uid: &str) -> Proxy {
+        let mut proxy = Proxy::new("p", ProxySpec::managed("local"));
+        proxy.metadata.uid = Some(uid.into());
+        proxy
+    }
+
+    fn login(password: &str, version: &str) -> InstanceCredentials {
+        InstanceCredentials {
+            credentials: Credentials {
+                username: "me".into(),
+                password: password.into(),
+            },
+            secret: SecretVersion {
+                name: "shared".into(),
+                resource_version: version.into(),
+            },
+            request_hash: "v1:a".into(),
+        }
+    }
+
+    #[test]
+    fn an_outdated_instance_keeps_the_credentials_that_it_was_created_with() {
+        let old = || Some(login("old", "1"));
+        let chosen = |kept, current| choose(kept, current, &login("old", "1").secret);
+        assert_eq!(chosen(old(), Some(login("new", "2"))), old());
+        assert_eq!(chosen(old(), None), old(), "the Secret cannot be used");
+        let relabelled = || Some(login("old", "2"));
+        assert_eq!(chosen(old(), relabelled()), relabelled());
+    }
+
+    #[test]
+    fn without_a_copy_only_the_version_in_the_status_has_the_credentials() {
+        let old = login("old", "1");
+        let chosen = |current| choose(None, Some(current), &old.secret);
+        assert_eq!(chosen(old.clone()), Some(old.clone()));
+        assert_eq!(chosen(login("new", "2")), None);
+    }
+
+    #[test]
+    fn a_proxy_overwrites_the_copy_of_its_predecessor_but_never_reads_it() {
+        let (earlier, later) = (proxy("earlier"), proxy("later"));
+        let copy = login("old", "1").build_copy(&earlier);
+        let read = |proxy| InstanceCredentials::from_copy(proxy, &copy);
+        assert_eq!(read(&earlier), Some(login("old", "1")));
+        assert_eq!(read(&later), None);
+        assert!(!proxy_credentials::allows_endpoint(&copy, "later", None));
+        assert!(may_overwrite(&later, &copy));
+    }
+
+    #[test]
+    fn a_secret_with_another_use_is_not_overwritten() {
+        let proxy = proxy("uid");
+        assert!(!may_overwrite(&proxy, &Secret::default()));
+        let mut opened = login("old", "1").build_copy(&proxy);
+        let annotations = opened.annotations_mut();
+        annotations.insert(names::ANNOTATION_ALLOWED_HOSTS.into(), "*".into());
+        assert!(!may_overwrite(&proxy, &opened));
+    }
+}
