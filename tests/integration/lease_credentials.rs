@@ -14,7 +14,7 @@ use crate::support::{
 };
 
 /// Sends a request through a proxy. Returns the address that the target saw, or the error of curl.
-async fn request_through(env: &Environment, proxy_url: &str) -> Result<String, String> {
+pub(crate) async fn request_through(env: &Environment, proxy_url: &str) -> Result<String, String> {
     let echo = echo(env.cluster).await;
     let output = Command::new("curl")
         .args(["--silent", "--show-error", "--fail", "--max-time", "10"])

@@ -102,6 +102,7 @@ GROUPS: Groups = {
     # Servers are killed at many moments.
     "crashes": {
         OPERATOR + "crash_(calls|two_clouds)::": [],
+        OPERATOR + "fleet::the_owner_": [],
         LEASES + "control_plane::replicas::kills::": [],
         PYTHON + r"test_(outage|exact_counts)::": [],
         PYTHON + "test_fallback::test_a_budget_holds": [],
@@ -131,6 +132,7 @@ GROUPS: Groups = {
         OPERATOR + "admission::(?!the_example_policy_holds)": [],
         OPERATOR + "(doctor|flow_control|health_defaults|unreadable_objects)::": [],
         OPERATOR + "(forwarder::failures::without_the_api|listed_pools::permissions::a_list_is_used)": [],
+        OPERATOR + "secret_rollout::after_restarts": [],
         LEASES + "control_plane::(batches|cooldowns|replicas|sessions|troubled_cluster)::": [],
         LEASES + "control_plane::leases::(the_endpoint_shows|leases_survive|without_the_custom|the_process_waits)": [],
         LIBRARY + "(delegated_auth|outage)::": [],

@@ -1,0 +1,307 @@
+//! Tests that a changed Secret replaces the members of a pool by its strategy, and that leases work meanwhile.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::{conditions as c, names};
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
+use kube::{Api, ResourceExt};
+use mock_cloud::faults::{Behaviour, Fault};
+use mock_cloud::model::Labels;
+use serde_json::{Value, json};
+
+use crate::lease_credentials::request_through;
+use crate::support::{
+    Environment, Operator, cluster_with_lease_apiserver, create, kubectl, patch, pool_spec,
+    replaced, start_cluster, start_lease_apiserver_with, wait_for, wait_until, zone_and_id,
+};
+
+const CLOUD_INIT: &str = "#cloud-config\n# {{proxy.usernamePlain}} {{proxy.passwordBase64}}\n";
+const REPLICAS: usize = 3;
+
+fn secrets(env: &Environment) -> Api<Secret> {
+    Api::namespaced(env.client.clone(), env.namespace)
+}
+
+fn shared_password() -> Value {
+    json!({"secretRef": {"name": "login"}})
+}
+
+/// Creates the pool `eu` with `maxSurge: 1` and `maxUnavailable: 0`, and returns its members when they are ready.
+async fn create_pool(env: &Environment, auth: Value) -> Vec<Proxy> {
+    for secret in [
+        json!({
+            "metadata": {"name": "squid", "labels": {names::LABEL_CLOUD_INIT: "true"}},
+            "stringData": {"cloud-init": CLOUD_INIT},
+        }),
+        json!({
+            "metadata": {"name": "login", "annotations": {names::ANNOTATION_ALLOWED_HOSTS: "*"}},
+            "stringData": {"username": "me", "password": "first"},
+        }),
+    ] {
+        create(&secrets(env), &serde_json::from_value(secret).unwrap()).await;
+    }
+    let mut pool = pool_spec(REPLICAS.try_into().unwrap());
+    pool.strategy.max_surge = IntOrString::Int(1);
+    pool.strategy.max_unavailable = IntOrString::Int(0);
+    let spec = &mut pool.template.spec;
+    spec.auth = serde_json::from_value(auth).unwrap();
+    spec.cloud_init = serde_json::from_value(json!({"secretRef": {"name": "squid"}})).unwrap();
+    spec.max_leases = 1;
+    // On a busy machine, slow probes must not make members unhealthy.
+    spec.health_check.failure_threshold = 100;
+    create(&env.pools(), &ProxyPool::new("eu", pool)).await;
+    wait_for("the members", async || settled_members(env).await).await
+}
+
+async fn change_secret(env: &Environment, name: &str, key: &str, value: &str) {
+    patch(&secrets(env), name, json!({"stringData": {key: value}})).await;
+}
+
+/// The mock cloud does not run a cloud-init. Its next instances behave as if theirs had failed.
+async fn break_new_instances(env: &Environment) {
+    let behaviour = Behaviour::RejectAuth;
+    let client = &env.cloud.client;
+    let faults = client.add_create_faults(100, Fault::Misbehave { behaviour });
+    faults.await.unwrap();
+}
+
+/// Waits until the rollout has halted, with each of the `old` members counted as outdated.
+async fn wait_for_halt(env: &Environment, old: &[Proxy]) {
+    let new = wait_for("a new member", async || {
+        let all = env.proxies().list(&ListParams::default()).await.unwrap();
+        let all = names_of(&all.items);
+        all.difference(&names_of(old)).next().cloned()
+    })
+    .await;
+    let impatient =
+        json!({"provisioningTimeoutSeconds": 5, "healthCheck": {"failureThreshold": 3}});
+    env.patch(&new, json!({"spec": impatient})).await;
+    wait_until(&env.pools(), "eu", "the halt", |pool| {
+        let status = pool?.status.as_ref()?;
+        let reason = &c::find(&status.conditions, c::PROGRESSING)?.reason;
+        let counts = (status.replicas, status.updated_replicas);
+        (reason == c::REASON_ROLLOUT_HALTED && counts == (4, 1)).then_some(())
+    })
+    .await;
+}
+
+fn is_serving(proxy: &Proxy) -> bool {
+    proxy.accepts_leases().is_ok()
+}
+
+fn names_of(members: &[Proxy]) -> BTreeSet<String> {
+    members.iter().map(ResourceExt::name_any).collect()
+}
+
+/// The members, if there are as many as the pool asks for, and all are ready and up to date.
+async fn settled_members(env: &Environment) -> Option<Vec<Proxy>> {
+    let members = env.proxies().list(&ListParams::default()).await.unwrap();
+    let is_settled = |member| is_serving(member) && member.drifted_since().is_none();
+    (members.items.len() == REPLICAS && members.iter().all(is_settled)).then_some(members.items)
+}
+
+/// Counts the lowest number of members that accept leases, over all changes from now on.
+async fn record_fewest_serving(env: &Environment) -> Arc<AtomicUsize> {
+    let proxies = env.proxies();
+    let list = proxies.list(&ListParams::default()).await.unwrap();
+    let mut version = list.metadata.resource_version.unwrap();
+    let mut serving = names_of(&list.items);
+    let fewest = Arc::new(AtomicUsize::new(serving.len()));
+    let recorded = Arc::clone(&fewest);
+    tokio::spawn(async move {
+        while let Ok(events) = proxies.watch(&WatchParams::default(), &version).await {
+            let mut events = pin!(events);
+            while let Some(Ok(event)) = events.next().await {
+                if let WatchEvent::Added(proxy) | WatchEvent::Modified(proxy) = event {
+                    version = proxy.resource_version().unwrap();
+                    serving.remove(&proxy.name_any());
+                    serving.extend(is_serving(&proxy).then(|| proxy.name_any()));
+                    recorded.fetch_min(serving.len(), Ordering::Relaxed);
+                }
+            }
+        }
+    });
+    fewest
+}
+
+/// Leases `count` proxies at the same time, sends a request through each, and releases them.
+async fn use_leases(env: &Environment, count: usize) {
+    let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
+    let mut wanted = ProxyLease::new("", ProxyLeaseSpec::default());
+    wanted.metadata.name = None;
+    wanted.metadata.generate_name = Some("crawler-".into());
+    let mut held = Vec::new();
+    for _ in 0..count {
+        let lease = wait_for("a lease", async || {
+            leases.create(&PostParams::default(), &wanted).await.ok()
+        })
+        .await;
+        held.push(lease.name_any());
+        let url = lease.status.unwrap().proxy_url.unwrap();
+        assert_eq!(request_through(env, &url).await.err(), None, "{url}");
+    }
+    for name in held {
+        leases
+            .delete(&name, &DeleteParams::default())
+            .await
+            .unwrap();
+    }
+}
+
+/// Uses leases until all of the `old` members are replaced. Returns the new ones.
+async fn crawl_until_replaced(env: &Environment, old: &[Proxy]) -> Vec<Proxy> {
+    let (old_names, mut new) = (names_of(old), Vec::new());
+    // Each step has its own timeout.
+    for left in (0..REPLICAS).rev() {
+        wait_for(&format!("at most {left} old members"), async || {
+            use_leases(env, 1).await;
+            let all = env.proxies().list(&ListParams::default()).await.unwrap();
+            new = all.items;
+            (names_of(&new).intersection(&old_names).count() <= left).then_some(())
+        })
+        .await;
+    }
+    for member in old {
+        let instances = env.instances_of(member).await;
+        let (_, id) = zone_and_id(member);
+        let last = instances.last().unwrap();
+        assert_eq!(last.id, id, "it has not replaced its own instance");
+    }
+    new
+}
+
+/// Checks that the cloud has only the instances of the members, and never had more than one beyond them.
+async fn check_instances(env: &Environment) {
+    let all = env.cloud.client.created_instances(&Labels::new()).await;
+    let all = all.unwrap();
+    for time in all.iter().map(|instance| instance.created_at) {
+        let created = all.iter().filter(|other| other.created_at <= time);
+        let existing = created.filter(|other| other.deleted_at.is_none_or(|end| end > time));
+        assert!(existing.count() <= REPLICAS + 1, "{all:?}");
+    }
+    let left = all.iter().filter(|instance| instance.deleted_at.is_none());
+    assert_eq!(left.count(), REPLICAS, "{all:?}");
+}
+
+async fn wait_for_good_probes(operator: &Operator, members: &[Proxy]) {
+    for member in members {
+        let (name, namespace) = (member.name_any(), member.namespace().unwrap());
+        let metric = format!(
+            r#"proxy_operator_probes_total{{name="{name}",namespace="{namespace}",result="ProbeSucceeded"}}"#
+        );
+        operator.wait_for_increase(&metric, 1.0).await;
+    }
+}
+
+async fn shared_env(namespace: &'static str) -> Environment {
+    let env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
+    env.allow_secrets();
+    env.allow_secrets_for_leases();
+    env
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() {
+    let env = shared_env("secret-cloud-init").await;
+    let _operator = env.operator();
+    let old = create_pool(&env, json!({"generate": true})).await;
+    let fewest = record_fewest_serving(&env).await;
+
+    let break_cloud_init = async || {
+        change_secret(&env, "squid", "cloud-init", &format!("{CLOUD_INIT}broken")).await;
+        wait_for_halt(&env, &old).await;
+        use_leases(&env, REPLICAS).await;
+    };
+    break_new_instances(&env).await;
+    break_cloud_init().await;
+
+    // With the old content, only the failed member has to go.
+    change_secret(&env, "squid", "cloud-init", CLOUD_INIT).await;
+    let kept = wait_for("the old members", async || settled_members(&env).await).await;
+    assert_eq!(names_of(&kept), names_of(&old));
+
+    break_cloud_init().await;
+    env.cloud.client.clear_faults().await.unwrap();
+    change_secret(&env, "squid", "cloud-init", &format!("{CLOUD_INIT}# new")).await;
+    crawl_until_replaced(&env, &old).await;
+    assert_eq!(fewest.load(Ordering::Relaxed), REPLICAS);
+    check_instances(&env).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_others() {
+    let env = shared_env("secret-edited").await;
+    let _operator = env.operator();
+    let mut old = create_pool(&env, shared_password()).await;
+    let name = old[0].name_any();
+    env.patch(&name, json!({"spec": {"port": 3300}})).await;
+    old[0] = wait_until(&env.proxies(), &name, "another instance", replaced(&old[0])).await;
+
+    let fewest = record_fewest_serving(&env).await;
+    change_secret(&env, "login", "password", "second").await;
+    crawl_until_replaced(&env, &old).await;
+    assert_eq!(fewest.load(Ordering::Relaxed), REPLICAS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_accepts() {
+    let cluster = Box::leak(Box::new(start_cluster().await));
+    let server = start_lease_apiserver_with(cluster, "first", "memory").await;
+    let env = Environment::on(cluster, "secret-password").await;
+    env.allow_secrets();
+    // At first, lease-apiserver may read only this Secret, and none of the copies.
+    for command in [
+        "create role login --verb=get --resource=secrets --resource-name=login",
+        "create rolebinding login --role=login --serviceaccount=proxy-operator:lease-apiserver",
+    ] {
+        let args = command.split(' ').chain(["-n", env.namespace]);
+        kubectl(cluster, &args.collect::<Vec<_>>());
+    }
+    let operator = env.operator();
+    let old = create_pool(&env, shared_password()).await;
+    use_leases(&env, REPLICAS).await;
+    let fewest = record_fewest_serving(&env).await;
+
+    // The halt keeps the old members for as long as the test needs them.
+    break_new_instances(&env).await;
+    operator.process.kill9().unwrap();
+    change_secret(&env, "login", "password", "second").await;
+    let operator = env.operator();
+    wait_for_halt(&env, &old).await;
+    wait_for_good_probes(&operator, &old).await;
+    use_leases(&env, REPLICAS).await;
+
+    server.kill9().unwrap();
+    let _server = start_lease_apiserver_with(cluster, "second", "memory").await;
+    let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), env.namespace);
+    let wanted = ProxyLease::new("refused", ProxyLeaseSpec::default());
+    wait_for("a refusal instead of the wrong password", async || {
+        let refusal = leases.create(&PostParams::default(), &wanted).await;
+        let refusal = refusal.unwrap_err().to_string();
+        refusal.contains("kubectl create rolebinding").then_some(())
+    })
+    .await;
+    env.allow_secrets_for_leases();
+    use_leases(&env, REPLICAS).await;
+
+    env.cloud.client.clear_faults().await.unwrap();
+    change_secret(&env, "login", "password", "third").await;
+    let new = crawl_until_replaced(&env, &old).await;
+    use_leases(&env, REPLICAS).await;
+    for member in &new {
+        let endpoint = member.endpoint().unwrap();
+        let url = format!("http://me:third@{}:{}", endpoint.host, endpoint.port);
+        request_through(&env, &url).await.unwrap();
+    }
+    assert_eq!(fewest.load(Ordering::Relaxed), REPLICAS);
+    check_instances(&env).await;
+}

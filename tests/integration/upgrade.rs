@@ -1,0 +1,235 @@
+//! Tests that an upgrade replaces no instance and changes no address.
+//!
+//! `tests/released/0.5.0/fleet.json` has the objects that the operator of that release left behind. The test creates them
+//! again, each Proxy with an instance, and then starts today's operator.
+
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::{conditions as c, names};
+use http::Method;
+use k8s_openapi::api::core::v1::{Namespace, Secret};
+use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::{Api, ResourceExt};
+use mock_cloud::model::{CreateInstance, Labels, ProxyAuth};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::support::fake_gce::FakeGce;
+use crate::support::{
+    Environment, Operator, create, deleted, patch, repository, wait_for, wait_until,
+};
+
+const ZONE: &str = "europe-west1-b";
+
+#[derive(Deserialize)]
+struct Fleet {
+    pools: Vec<ProxyPool>,
+    proxies: Vec<Proxy>,
+    secrets: Vec<Secret>,
+}
+
+/// Gives an object the UID that its owner has now.
+fn link(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
+    for reference in metadata.owner_references.iter_mut().flatten() {
+        let mut owners = owners.iter();
+        let owner = owners.find(|owner| owner.name_any() == reference.name);
+        reference.uid = owner.unwrap().uid().unwrap();
+        let annotations = metadata.annotations.get_or_insert_default();
+        if let Some(uid) = annotations.get_mut(names::ANNOTATION_GENERATED_FOR) {
+            uid.clone_from(&reference.uid);
+        }
+    }
+}
+
+/// Creates the recorded objects and their instances. Returns the Proxies.
+async fn restore_fleet(env: &Environment, gce: &FakeGce) -> Vec<Proxy> {
+    let fleet = std::fs::read(repository().join("tests/released/0.5.0/fleet.json")).unwrap();
+    let mut fleet: Fleet = serde_json::from_slice(&fleet).unwrap();
+    let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
+    for pool in &mut fleet.pools {
+        *pool = create(&env.pools(), pool).await;
+    }
+    for proxy in &mut fleet.proxies {
+        link(&mut proxy.metadata, &fleet.pools);
+        proxy.metadata = create(&env.proxies(), proxy).await.metadata;
+    }
+    for secret in &mut fleet.secrets {
+        link(&mut secret.metadata, &fleet.proxies);
+        *secret = create(&secrets, secret).await;
+    }
+    let namespaces: Api<Namespace> = Api::all(env.client.clone());
+    let cluster_id = namespaces.get("kube-system").await.unwrap().uid().unwrap();
+    for proxy in &mut fleet.proxies {
+        let hash = proxy.annotations()[names::ANNOTATION_SPEC_HASH].replace(':', "-");
+        let labels = Labels::from([
+            (names::TAG_CLUSTER.into(), cluster_id.clone()),
+            (names::TAG_PROXY_UID.into(), proxy.uid().unwrap()),
+            (names::TAG_SPEC_HASH.into(), hash),
+        ]);
+        let login = proxy.credentials_secret().unwrap();
+        let login = secrets.get(&login).await.unwrap();
+        let (id, ip) = if proxy.spec.provider.as_deref() == Some("gcp") {
+            create_at_gce(gce, &proxy.name_any(), labels).await
+        } else {
+            create_at_mock(env, proxy, labels, &login).await
+        };
+        let status = proxy.status.as_mut().unwrap();
+        status.provider_id = Some(id);
+        status.endpoint.as_mut().unwrap().host.clone_from(&ip);
+        (status.ip, status.exit_ip) = (Some(ip.clone()), Some(ip));
+        let accepted = status.credentials_secret.as_mut().unwrap();
+        accepted.resource_version = login.resource_version().unwrap();
+        let (proxies, name) = (env.proxies(), proxy.name_any());
+        let written = proxies
+            .replace_status(&name, &PostParams::default(), proxy)
+            .await;
+        *proxy = written.unwrap();
+    }
+    fleet.proxies
+}
+
+/// Returns the providerID and the address.
+async fn create_at_mock(
+    env: &Environment,
+    proxy: &Proxy,
+    labels: Labels,
+    login: &Secret,
+) -> (String, String) {
+    let text = |key| String::from_utf8(login.data.as_ref().unwrap()[key].0.clone()).unwrap();
+    let request = CreateInstance {
+        name: proxy.name_any(),
+        labels,
+        metadata: Labels::new(),
+        cloud_init: None,
+        port: proxy.spec.port,
+        auth: Some(ProxyAuth {
+            username: text("username"),
+            password: text("password"),
+        }),
+    };
+    let zone = proxy.status.as_ref().unwrap().zone.as_ref().unwrap();
+    let client = &env.cloud.client;
+    let id = client.create(zone, &request).await.unwrap().instance.id;
+    let ip = wait_for("an address", async || {
+        client.get(zone, &id).await.unwrap().ip
+    })
+    .await;
+    (format!("mock://{zone}/{id}"), ip.to_string())
+}
+
+/// The same at Compute Engine, with the machine type, image and disk that were the defaults of 0.5.0.
+async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> (String, String) {
+    let body = json!({
+        "name": name,
+        "labels": labels,
+        "machineType": format!("zones/{ZONE}/machineTypes/e2-micro"),
+        "disks": [{"boot": true, "autoDelete": true, "initializeParams": {
+            "sourceImage": "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64",
+            "diskType": format!("zones/{ZONE}/diskTypes/pd-standard"),
+            "diskSizeGb": "10",
+        }}],
+        "networkInterfaces": [{
+            "network": "global/networks/default",
+            "accessConfigs": [{"type": "ONE_TO_ONE_NAT", "name": "External NAT"}],
+        }],
+    });
+    let path = format!("compute/v1/projects/p-1/zones/{ZONE}/instances");
+    gce.send(Method::POST, &path, body.to_string()).await;
+    wait_for("an address", async || {
+        let path = format!("{path}/{name}");
+        let found = gce.send(Method::GET, &path, String::new()).await;
+        let ip = found["networkInterfaces"][0]["accessConfigs"][0]["natIP"].as_str()?;
+        let id = format!("gce://p-1/{ZONE}/{}", found["id"].as_str()?);
+        (found["status"] == "RUNNING").then(|| (id, ip.to_owned()))
+    })
+    .await
+}
+
+fn start_operator(env: &mut Environment, gce: &FakeGce) -> Operator {
+    let credentials = env.cluster.dir().join("upgrade-credentials.json");
+    std::fs::write(&credentials, gce.user_credentials()).unwrap();
+    let providers = json!({"providers": [
+        {"name": "local", "type": "mock", "mock": {"url": format!("http://{}", env.cloud.address)}},
+        {"name": "gcp", "type": "gcp", "gcp": {
+            "project": "p-1", "zones": [ZONE], "credentialsFile": credentials, "endpoint": gce.url}},
+    ]});
+    let file = env.cluster.dir().join("upgrade-providers.yaml");
+    std::fs::write(&file, providers.to_string()).unwrap();
+    env.set_flag("--providers-config", file.to_str().unwrap());
+    env.operator()
+}
+
+/// What an upgrade must not change.
+fn identity(proxy: &Proxy) -> Value {
+    let status = proxy.status.as_ref().unwrap();
+    let hashes = [names::ANNOTATION_SPEC_HASH, names::ANNOTATION_TEMPLATE_HASH];
+    json!({
+        "uid": proxy.uid(),
+        "providerID": status.provider_id,
+        "endpoint": status.endpoint,
+        "credentials": status.credentials_secret,
+        "hashes": hashes.map(|key| &proxy.annotations()[key]),
+        "acceptsLeases": proxy.accepts_leases().is_ok(),
+        "drifted": proxy.condition(c::DRIFTED),
+        "withheld": proxy.condition(c::WITHHELD),
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pools_of_the_last_release_keep_their_instances_until_a_secret_changes() {
+    let mut env = Environment::new("upgrade").await;
+    env.allow_secrets();
+    let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
+    let before = restore_fleet(&env, &gce).await;
+    let operator = start_operator(&mut env, &gce);
+
+    let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
+    for proxy in &before {
+        let name = proxy.name_any();
+        let copy = format!("{name}-instance-auth");
+        wait_until(&secrets, &copy, "the copy", |copy| copy.map(drop)).await;
+        let probes = format!(
+            r#"proxy_operator_probes_total{{name="{name}",namespace="upgrade",result="ProbeSucceeded"}}"#
+        );
+        operator.wait_for_increase(&probes, 1.0).await;
+    }
+    for name in ["gce", "generated", "shared"] {
+        wait_until(&env.pools(), name, "a pool that is up to date", |pool| {
+            let (replicas, status) = (pool?.spec.replicas, pool?.status.as_ref()?);
+            let counts = [
+                status.replicas,
+                status.updated_replicas,
+                status.ready_replicas,
+            ];
+            (counts == [replicas; 3]).then_some(())
+        })
+        .await;
+    }
+    let after = env.proxies().list(&ListParams::default()).await.unwrap();
+    let identities = |proxies: &[Proxy]| proxies.iter().map(identity).collect::<Vec<_>>();
+    assert_eq!(identities(&after.items), identities(&before));
+    let at_mock = env.cloud.client.created_instances(&Labels::new()).await;
+    assert_eq!(at_mock.unwrap().len(), 3);
+
+    // An old member rolls too, even one in a placement whose spec the pool has changed in place.
+    let change = json!({"spec": {"template": {"spec": {"maxLeases": 7}}}});
+    patch(&env.pools(), "shared", change).await;
+    let is_shared = |proxy: &Proxy| proxy.pool().unwrap().name == "shared";
+    let (shared, others): (Vec<_>, Vec<_>) = before.into_iter().partition(is_shared);
+    for name in shared.iter().map(ResourceExt::name_any) {
+        let is_changed = |proxy: Option<&Proxy>| (proxy?.spec.max_leases == 7).then_some(());
+        wait_until(&env.proxies(), &name, "the change", is_changed).await;
+    }
+    let change = json!({"stringData": {"password": "second"}});
+    patch(&secrets, "login", change).await;
+    for proxy in &shared {
+        wait_until(&env.proxies(), &proxy.name_any(), "its deletion", deleted).await;
+        assert_eq!(env.instances_of(proxy).await.len(), 1);
+    }
+    for proxy in &others {
+        let now = env.proxies().get(&proxy.name_any()).await.unwrap();
+        assert_eq!(identity(&now), identity(proxy));
+    }
+    let at_gce = gce.instances().await;
+    assert_eq!((at_gce.len(), at_gce[0].deleted), (1, None));
+}
