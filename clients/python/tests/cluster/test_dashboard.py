@@ -201,7 +201,8 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
 
 @pytest.mark.alone
 def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
-    create(*(site(f"idle-{n}.example") for n in range(3)), lease("busy", "eu", target="busy.example", keepsPace=True))
+    create(*(site(f"idle-{n}.example") for n in range(3)), site("busy.example", maxRequestsPerSecond=2))
+    create(lease("busy", "eu", target="busy.example", keepsPace=True))
     with crawl("busy"), dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
         page.goto(process.url)
         expect(site_row(page, "busy.example")).to_be_visible()
