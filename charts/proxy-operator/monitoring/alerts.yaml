@@ -32,14 +32,19 @@ groups:
       summary: No replica of lease-apiserver grants leases, or Prometheus cannot scrape it.
       runbook_url: docs/operations.md#leaseapidown
   - alert: LeaseAPIErrors
-    # kube-apiserver has a metric of the same name.
+    # kube-apiserver has a metric apiserver_request_total too. A batch succeeds even if its items fail. Requests, renewals and
+    # reports each have their own ratio, so that many good reports cannot hide the failures of the others.
     expr: |
       sum(rate(apiserver_request_total{resource="proxyleases", code=~"5.."}[5m]) and on (job, instance) lease_apiserver_leader)
         / sum(rate(apiserver_request_total{resource="proxyleases"}[5m]) and on (job, instance) lease_apiserver_leader) > 0.05
+      or max(
+        sum by (subresource) (rate(apiserver_batch_items_total{resource="proxyleases", code=~"5.."}[5m]))
+          / sum by (subresource) (rate(apiserver_batch_items_total{resource="proxyleases"}[5m]))
+      ) > 0.05
     for: 10m
     labels: {severity: critical}
     annotations:
-      summary: More than 5 % of the requests for leases fail with a server error.
+      summary: More than 5 % of the requests for leases, or of the renewals or reports in batches, fail with a server error.
       runbook_url: docs/operations.md#leaseapierrors
   - alert: LeaseStoreNearlyFull
     expr: max(lease_apiserver_store_bytes / lease_apiserver_store_capacity_bytes) > 0.8

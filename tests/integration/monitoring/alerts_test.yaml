@@ -53,6 +53,42 @@ tests:
     exp_samples:
     - {labels: '{alertname="LeaseAPIErrors"}', value: 1}
 
+- name: renewals begin to fail in batches that succeed; denied items do not count, and good reports hide nothing
+  interval: 1m
+  input_series:
+  - *operator
+  - *lease-api
+  - {series: 'apiserver_request_total{job="l", instance="1", verb="create", resource="proxyleases", subresource="report", code="201"}', values: 0+100x60}
+  - {series: 'apiserver_batch_items_total{job="l", instance="1", resource="proxyleases", subresource="report", code="201"}', values: 0+5000x60}
+  - {series: 'apiserver_batch_items_total{job="l", instance="1", resource="proxyleases", subresource="report", code="403"}', values: 0+1000x60}
+  - {series: 'apiserver_batch_items_total{job="l", instance="1", resource="proxyleases", subresource="renew", code="201"}', values: 0+100x30 3000x29}
+  - {series: 'apiserver_batch_items_total{job="l", instance="1", resource="proxyleases", subresource="renew", code="500"}', values: 0+1x30 130+100x29}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 30m, exp_samples: []}
+  - expr: *firing
+    eval_time: 50m
+    exp_samples:
+    - {labels: '{alertname="LeaseAPIErrors"}', value: 1}
+
+- name: creates fail while many items succeed, and later the items fail too
+  interval: 1m
+  input_series:
+  - *operator
+  - *lease-api
+  - {series: 'apiserver_request_total{job="l", instance="1", verb="create", resource="proxyleases", subresource="", code="500"}', values: 0+10x60}
+  - {series: 'apiserver_request_total{job="l", instance="1", verb="create", resource="proxyleases", subresource="report", code="201"}', values: 0+100x60}
+  - {series: 'apiserver_batch_items_total{job="l", instance="1", resource="proxyleases", subresource="report", code="201"}', values: 0+5000x60}
+  - {series: 'apiserver_batch_items_total{job="l", instance="1", resource="proxyleases", subresource="report", code="500"}', values: 0x30 5000+5000x29}
+  promql_expr_test:
+  - expr: *firing
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="LeaseAPIErrors"}', value: 1}
+  - expr: *firing
+    eval_time: 50m
+    exp_samples:
+    - {labels: '{alertname="LeaseAPIErrors"}', value: 1}
+
 - name: the store fills up
   interval: 1m
   input_series:

@@ -79,4 +79,19 @@ async fn each_item_of_a_batch_is_authorized_and_admitted_by_itself() {
     cluster
         .until("the narrow role", || is([201, 403, 422, 403]))
         .await;
+
+    // The audit log shows only the batch, so the server's own log has to name the denied items.
+    let log = cluster.log();
+    let user = format!("user=\"system:serviceaccount:{namespace}:crawler\"");
+    for (name, subresource, code) in [
+        ("a", "report", 422),
+        ("b", "report", 403),
+        ("a", "renew", 403),
+    ] {
+        let line = format!(
+            "request denied in a batch {user} namespace={namespace:?} resource=\"proxyleases\" name={name:?} \
+             subresource={subresource:?} code={code} audit_id="
+        );
+        assert!(log.contains(&line), "{line} in {log}");
+    }
 }

@@ -95,6 +95,16 @@ impl Server {
         next
     }
 
+    #[track_caller]
+    fn assert_counted(&self, metric: &str, subresource: &str, code: &str, count: u32) {
+        let labels = [("subresource", subresource), ("code", code)];
+        let counted = self.counted(metric, &labels);
+        assert!(
+            (counted - f64::from(count)).abs() < 0.1,
+            "{metric} {labels:?}: {counted}"
+        );
+    }
+
     async fn keys(&self, prefix: &str) -> usize {
         let listed = self.context.store.list(prefix, None, None, None).await;
         listed.unwrap().records.len()
@@ -139,9 +149,42 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     assert_eq!(answers[11]["body"]["status"]["sequence"], 2);
     assert_eq!(answers[11]["body"]["status"]["binding"], own.1);
     assert_eq!(server.pages().await, 5);
+    for (subresource, code, count) in [
+        ("report", "201", 3),
+        ("renew", "201", 1),
+        ("report", "403", 1),
+        ("renew", "403", 1),
+        ("renew", "404", 1),
+        ("report", "422", 2),
+        ("", "400", 3),
+    ] {
+        server.assert_counted("apiserver_batch_items_total", subresource, code, count);
+    }
+    server.assert_counted("apiserver_request_total", "report", "201", 1);
+    server.assert_counted("apiserver_request_total", "renew", "403", 0);
 
     let too_many = vec![item("own", "renew"); 257];
     assert_eq!(server.batch(&CRAWLER, &too_many).await.0, 400);
+}
+
+#[tokio::test]
+async fn a_dry_run_beside_the_items_is_refused_and_one_in_the_url_changes_nothing() {
+    let server = Server::start().await;
+    server.exits(1);
+    let item = server.held("a").await.counts(1, 3);
+    let post = async |query: &str, body: Value| {
+        let path = format!("{BASE}/proxyleases/_batch/report{query}");
+        let sent = server.call(&CRAWLER, "POST", &path, "application/json", Some(&body));
+        sent.await
+    };
+    let (code, refused) = post("", json!({"dryRun": true, "items": [item]})).await;
+    assert_eq!(code, 400, "{refused}");
+    let message = refused["message"].as_str().unwrap();
+    assert!(message.contains("unknown field \"dryRun\""), "{message}");
+    let typed = json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": [item]});
+    let (_, answer) = post("?dryRun=All", typed).await;
+    assert_eq!(answer["items"][0]["code"], 201, "{answer}");
+    assert_eq!(server.pages().await, 0);
 }
 
 #[tokio::test]
@@ -179,6 +222,8 @@ async fn a_repeated_refusal_counts_once_even_if_its_cooldown_could_not_be_stored
     store.set_loses_responses(true);
     let (_, failed) = server.batch(&CRAWLER, std::slice::from_ref(&ban)).await;
     assert!(failed["items"][0]["code"].as_u64() >= Some(500), "{failed}");
+    let code = failed["items"][0]["code"].to_string();
+    server.assert_counted("apiserver_batch_items_total", "report", &code, 1);
     store.set_loses_responses(false);
     server.send(held.counts(3, 0)).await;
     for _ in 0..2 {

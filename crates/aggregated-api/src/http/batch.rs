@@ -1,6 +1,7 @@
 //! Batches: many creates on subresources in one request, which spares kube-apiserver the single ones.
 //!
 //! A batch is only a transport. Each item is authorized, admitted and validated like its single request, and fails alone.
+//! The audit log and `apiserver_request_total` see only the whole batch, so this module counts the items and logs their failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,15 +9,18 @@ use std::sync::Arc;
 use futures::StreamExt;
 use http::StatusCode;
 use parking_lot::Mutex;
+use prometheus::{IntCounterVec, Opts, Registry};
 use runtime_kit::names::path_segment_errors;
+use runtime_kit::shortened;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::admission::validation_with;
 use super::body::check_subresource_body;
+use super::filters::audit_id::AUDIT_ID;
 use super::request::ResourceRequest;
 use super::response::{HandlerResult, value};
-use super::router::{AuthorizedRequest, RegisteredKind, Router};
+use super::router::{AuthorizedRequest, Kinds, RegisteredKind, Router};
 use crate::auth::require_for_item;
 use crate::codec::decode::{Decoded, decode};
 use crate::codec::negotiate::body_format;
@@ -24,10 +28,44 @@ use crate::error::ApiError;
 use crate::options::{WriteOptions, field_manager};
 use crate::registry::context::{RequestCtx, Warnings};
 use crate::registry::write::{WriteRequest, WriteResponse};
+use crate::schema::discovery::ServedSubresource;
 
 const MAX_ITEMS: usize = 256;
 /// So many objects of a batch are written at the same time, so that the store can commit them together.
 const CONCURRENT_OBJECTS: usize = 32;
+/// Clients may add the last three to every body, and they have no effect.
+const FIELDS: [&str; 4] = ["items", "apiVersion", "kind", "metadata"];
+/// The log and the errors quote at most this much of a text that the client has chosen.
+const MAX_QUOTED_BYTES: usize = 1024;
+
+/// The metric `apiserver_batch_items_total`. The replica that carries out a batch counts its items.
+pub(super) struct ItemCounter(IntCounterVec);
+
+impl ItemCounter {
+    /// # Errors
+    /// A metric of the same name is already registered.
+    pub(super) fn register(kinds: &Kinds, registry: &Registry) -> Result<Self, prometheus::Error> {
+        let items = IntCounterVec::new(
+            Opts::new(
+                "apiserver_batch_items_total",
+                "Items of batches, by the status code that each would get as a single request. In apiserver_request_total, a \
+                 batch is one request.",
+            ),
+            &["resource", "subresource", "code"],
+        )?;
+        registry.register(Box::new(items.clone()))?;
+        for RegisteredKind { kind, description } in kinds.iter() {
+            let resource = kind.info().resource.resource.as_str();
+            for subresource in description.batched {
+                // Prometheus sees the first increase only of a series that already exists.
+                for code in ["201", "500"] {
+                    items.get_metric_with_label_values(&[resource, subresource, code])?;
+                }
+            }
+        }
+        Ok(Self(items))
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -64,6 +102,7 @@ impl Router {
             options: WriteOptions::parse(&authorized.info.query, "CreateOptions", false)?,
         };
         let mut body = decode(&authorized.body, body_format(&authorized.parts.headers)?)?.value;
+        check_fields(&body)?;
         let items = match body.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) if items.len() <= MAX_ITEMS => items,
             Some(_) | None => {
@@ -89,39 +128,90 @@ impl Router {
     }
 }
 
+/// Refuses a field beside `items`, because a batch with an ignored `dryRun` would take effect.
+fn check_fields(body: &Value) -> Result<(), ApiError> {
+    let mut fields = body.as_object().into_iter().flat_map(Map::keys);
+    let Some(unknown) = fields.find(|field| !FIELDS.contains(&field.as_str())) else {
+        return Ok(());
+    };
+    Err(ApiError::bad_request(format!(
+        "unknown field {:?}: a batch has only items. For a dry run, set dryRun in each item, or add ?dryRun=All to the URL",
+        shortened(unknown, MAX_QUOTED_BYTES)
+    )))
+}
+
 impl Batch<'_> {
     async fn in_order(&self, items: Vec<(usize, Value)>) -> Vec<(usize, Value)> {
         let mut answers = Vec::new();
         for (index, item) in items {
-            let warnings = Warnings::default();
-            let (code, body) = match self.write(item, warnings.clone()).await {
-                Ok(body) => (StatusCode::CREATED, body),
-                Err(error) => {
-                    let resource = &self.served.kind.info().resource;
-                    let error = error.interpret_store_error("create", resource);
-                    if error.code() == StatusCode::INTERNAL_SERVER_ERROR {
-                        tracing::error!(%error, "an item of a batch has failed");
-                    }
-                    let status = serde_json::from_slice(&error.to_json());
-                    (error.code(), status.unwrap_or_default())
-                },
-            };
-            let mut answer = json!({"code": code.as_u16()});
-            answer["body"] = body;
-            let warnings = warnings.take();
-            if !warnings.is_empty() {
-                answer["warnings"] = warnings.into();
-            }
-            answers.push((index, answer));
+            answers.push((index, self.answer(item).await));
         }
         answers
     }
 
-    async fn write(&self, item: Value, warnings: Warnings) -> Result<Value, ApiError> {
-        let Self {
-            router, authorized, ..
-        } = self;
-        let RegisteredKind { kind, description } = self.served;
+    /// Carries out one item, and counts it. A malformed item counts without a subresource.
+    async fn answer(&self, item: Value) -> Value {
+        let (resource, warnings) = (&self.served.kind.info().resource, Warnings::default());
+        let (subresource, result) = match self.parse(item) {
+            Ok((item, subresource)) => {
+                let name = item.name.clone();
+                let result = self.write(item, subresource, warnings.clone()).await;
+                let result = result
+                    .map_err(|error| error.interpret_store_error("create", resource))
+                    .inspect_err(|error| self.log_failure(&name, subresource.name, error));
+                (subresource.name, result)
+            },
+            Err(error) => ("", Err(error)),
+        };
+        let (code, body) = match result {
+            Ok(body) => (StatusCode::CREATED, body),
+            Err(error) => {
+                let status = serde_json::from_slice(&error.to_json());
+                (error.code(), status.unwrap_or_default())
+            },
+        };
+        let labels = [resource.resource.as_str(), subresource, code.as_str()];
+        self.router.batch_items.0.with_label_values(&labels).inc();
+        let mut answer = json!({"code": code.as_u16()});
+        answer["body"] = body;
+        let warnings = warnings.take();
+        if !warnings.is_empty() {
+            answer["warnings"] = warnings.into();
+        }
+        answer
+    }
+
+    /// Logs what the audit log would show of a single request. An object that is gone or has changed is routine. Any other
+    /// code can be a denial, because admission policies and webhooks choose their own.
+    fn log_failure(&self, name: &str, subresource: &str, error: &ApiError) {
+        if matches!(error.code(), StatusCode::NOT_FOUND | StatusCode::CONFLICT) {
+            return;
+        }
+        let audit_id = self.authorized.parts.headers.get(AUDIT_ID);
+        macro_rules! log {
+            ($level:ident, $message:literal) => {
+                tracing::$level!(
+                    user = self.authorized.user.name,
+                    namespace = self.request.namespace,
+                    resource = self.request.resource,
+                    name = shortened(name, MAX_QUOTED_BYTES),
+                    subresource,
+                    code = error.code().as_u16(),
+                    audit_id = audit_id.and_then(|id| id.to_str().ok()),
+                    error = shortened(&error.to_string(), MAX_QUOTED_BYTES),
+                    $message
+                )
+            };
+        }
+        if error.code().is_server_error() {
+            log!(error, "request failed in a batch");
+        } else {
+            log!(warn, "request denied in a batch");
+        }
+    }
+
+    fn parse(&self, item: Value) -> Result<(Item, &ServedSubresource), ApiError> {
+        let description = &self.served.description;
         let item: Item = serde_json::from_value(item)
             .map_err(|error| ApiError::bad_request(format!("the item is invalid: {error}")))?;
         if item.name.is_empty() || !path_segment_errors(&item.name).is_empty() {
@@ -133,6 +223,19 @@ impl Batch<'_> {
             let why = format!("subresource: must be one of {:?}", description.batched);
             return Err(ApiError::bad_request(why));
         };
+        Ok((item, subresource))
+    }
+
+    async fn write(
+        &self,
+        item: Item,
+        subresource: &ServedSubresource,
+        warnings: Warnings,
+    ) -> Result<Value, ApiError> {
+        let Self {
+            router, authorized, ..
+        } = self;
+        let kind = &self.served.kind;
         let request = ResourceRequest {
             name: item.name,
             subresource: item.subresource,

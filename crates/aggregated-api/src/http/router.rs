@@ -16,6 +16,7 @@ use runtime_kit::admin::metrics_text;
 use runtime_kit::clock::Clock;
 use serde_json::json;
 
+use super::batch::ItemCounter;
 use super::documents::{Documents, only_get};
 use super::filters::deadline::Deadline;
 use super::health::Health;
@@ -39,6 +40,7 @@ pub(super) struct Router {
     /// Whether the server has been able to handle requests.
     pub(super) started: AtomicBool,
     pub(super) metrics: Registry,
+    pub(super) batch_items: ItemCounter,
     pub(super) authorizer: Arc<dyn Authorizer>,
     pub(super) namespaces: Arc<dyn NamespaceLifecycle>,
     pub(super) admission: Option<Arc<ValidatingAdmission>>,
@@ -57,6 +59,10 @@ pub(super) struct RegisteredKind {
 impl Kinds {
     pub(super) fn new(kinds: impl IntoIterator<Item = RegisteredKind>) -> Self {
         Self(kinds.into_iter().collect())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &RegisteredKind> {
+        self.0.iter()
     }
 
     pub(super) fn get(&self, request: &ResourceRequest) -> Option<&RegisteredKind> {

@@ -18,6 +18,7 @@ use runtime_kit::clock::Clock;
 use tower::util::BoxCloneSyncService;
 use tower::{Service, ServiceBuilder};
 
+use super::batch::ItemCounter;
 use super::documents::Documents;
 use super::filters::audit_id::add_audit_id;
 use super::filters::authentication::authenticate;
@@ -140,6 +141,7 @@ impl ApiServiceBuilder {
         let counter =
             RequestCounter::register(Arc::clone(&kinds), self.forwarder.is_some(), registry)?;
         let router = Arc::new(Router {
+            batch_items: ItemCounter::register(&kinds, registry)?,
             kinds,
             documents,
             health,

@@ -6,7 +6,7 @@ use axum::response::Response;
 use http::header::{HeaderName, HeaderValue};
 use uuid::Uuid;
 
-const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+pub(in crate::http) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// Longer ones are replaced. kube-apiserver sends 36 bytes.
 const MAX_BYTES: usize = 256;
