@@ -13,7 +13,8 @@ providers:
     machineType: e2-micro
     # It must have cloud-init. Google's Debian images do not.
     image: projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64
-    disk: {type: pd-standard, sizeGigabytes: 10}
+    # Without a type, Compute Engine chooses one that fits the machine type.
+    disk: {sizeGigabytes: 10}
     network: default
     # The firewall rule for the proxies' port applies to this tag.
     networkTags: [crawl-proxy]

@@ -1,16 +1,18 @@
 //! Tests the operator with the fake Compute Engine, whose instances are real proxies.
 
+use std::process::Command;
+
 use crawl_api::conditions as c;
 use crawl_api::proxy::{Proxy, ProxySpec};
 use serde_json::json;
 
 use crate::support::fake_gce::FakeGce;
-use crate::support::{Environment, create, provider_id, proxy, reason, wait_until};
+use crate::support::{Environment, create, provider_id, proxy, reason, wait_for, wait_until};
 
 const DEBIAN: &str = "projects/debian-cloud/global/images/family/debian-12";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_default_image_runs_cloud_init_and_replaces_no_instance_of_another_image() {
+async fn the_default_image_runs_cloud_init_and_other_defaults_replace_no_instance() {
     let mut env = Environment::new("gcp").await;
     let fake = FakeGce::start(&["--proxy-port", "3128"]).await;
     let credentials = env.cluster.dir().join("gcp-credentials.json");
@@ -26,6 +28,8 @@ async fn the_default_image_runs_cloud_init_and_replaces_no_instance_of_another_i
         });
         if let Some(image) = image {
             config["image"] = image.into();
+            // Version 0.5.0 sent this type by default.
+            config["disk"] = json!({"type": "pd-standard"});
         }
         let text = json!({"providers": [{"name": "gcp", "type": "gcp", "gcp": config}]});
         std::fs::write(&providers, text.to_string()).unwrap();
@@ -61,4 +65,39 @@ async fn the_default_image_runs_cloud_init_and_replaces_no_instance_of_another_i
     assert_eq!(reason(&kept, c::WITHHELD), "");
     assert_eq!(fake.created().await.len(), 3);
     assert_eq!(fake.violations().await, json!([]));
+}
+
+/// As in `make gcp-smoke`, the operator runs on a workstation, where it finds both logins through its environment.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operator_works_with_the_login_of_gcloud_and_a_missing_file_in_kubeconfig() {
+    let env = Environment::new("gcp-login").await;
+    let fake = FakeGce::start(&[]).await;
+    let [login, providers, missing] =
+        ["json", "yaml", "missing"].map(|end| env.cluster.dir().join(format!("gcp-login.{end}")));
+    std::fs::write(&login, fake.user_credentials()).unwrap();
+    let config = json!({"project": "p-1", "zones": ["europe-west1-b"], "endpoint": fake.url});
+    let text = json!({"providers": [{"name": "gcp", "type": "gcp", "gcp": config}]});
+    std::fs::write(&providers, text.to_string()).unwrap();
+    let kubeconfigs = std::env::join_paths([missing.as_path(), env.cluster.kubeconfig_path()]);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_proxy-operator"));
+    command
+        .args([
+            "--no-leader-elect",
+            "--controllers=proxies",
+            "--bind-address=127.0.0.1:0",
+        ])
+        .args(["--namespaces", env.namespace, "--providers-config"])
+        .arg(&providers)
+        .env("GOOGLE_APPLICATION_CREDENTIALS", &login)
+        .env("KUBECONFIG", kubeconfigs.unwrap());
+    let _operator = env.cluster.spawn("gcp-login-operator", command).unwrap();
+    let mut spec = ProxySpec::managed("gcp");
+    spec.health_check.probe_url.clone_from(&fake.url);
+    fake.apply(json!({"settings": {"bootMilliseconds": 3_600_000}}))
+        .await;
+    create(&env.proxies(), &proxy("a", spec)).await;
+    wait_for("an instance", async || {
+        (fake.created().await.len() == 1).then_some(())
+    })
+    .await;
 }

@@ -20,7 +20,8 @@ use super::config::GcpConfig;
 use crate::providers::Error;
 use crate::providers::credentials_file::CredentialsFile;
 
-/// The OAuth scope of tokens.
+/// The OAuth scope of a service account's tokens. A user's token names none, because a refresh may ask only for the scopes of
+/// the login (RFC 6749, section 6), and gcloud logs in with `cloud-platform`.
 const SCOPE: &str = "https://www.googleapis.com/auth/compute";
 
 #[derive(Clone, Debug)]
@@ -130,9 +131,9 @@ impl ClientFactory {
     }
 }
 
+/// These can be a user's credentials, so they keep their default scopes.
 fn application_default() -> Result<Credentials, Error> {
-    let built = DefaultCredentials::default().with_scopes([SCOPE]).build();
-    built.map_err(|error| {
+    DefaultCredentials::default().build().map_err(|error| {
         let message = "there are no application default credentials: set gcp.credentialsFile, or \
             give the pod an identity (see docs/providers/gcp.md)";
         Error::new(ErrorClass::Unauthenticated, message).caused_by(error)
@@ -162,9 +163,7 @@ fn parse(file: &Path, text: &str) -> Result<Credentials, Error> {
         "impersonated_service_account" => impersonated::Builder::new(json)
             .with_scopes([SCOPE])
             .build(),
-        "authorized_user" => user_account::Builder::new(json)
-            .with_scopes([SCOPE])
-            .build(),
+        "authorized_user" => user_account::Builder::new(json).build(),
         other => {
             let what = format!("is of the type {other:?}, which is not one of {TYPES}");
             return Err(unusable(&what));

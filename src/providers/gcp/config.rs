@@ -53,8 +53,9 @@ pub(in crate::providers) struct GcpConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub(super) struct Disk {
+    /// `None`: Compute Engine chooses a type that the machine series supports.
     #[serde(rename = "type")]
-    pub(super) type_: String,
+    pub(super) type_: Option<String>,
     pub(super) size_gigabytes: u16,
 }
 
@@ -91,7 +92,7 @@ fn default_scopes() -> Vec<String> {
 impl Default for Disk {
     fn default() -> Self {
         Self {
-            type_: "pd-standard".into(),
+            type_: None,
             size_gigabytes: 10,
         }
     }
@@ -163,7 +164,7 @@ impl ProviderConfig for GcpConfig {
         let texts = [
             ("machineType", Some(machine_type)),
             ("image", Some(image)),
-            ("disk.type", Some(&disk.type_)),
+            ("disk.type", disk.type_.as_ref()),
             ("network", Some(network)),
             ("subnetwork", subnetwork.as_ref()),
             ("serviceAccount.email", email),

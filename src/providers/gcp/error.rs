@@ -11,6 +11,11 @@ use runtime_kit::{Classify, ErrorClass};
 use crate::providers::Error;
 use crate::providers::error::{class_of_gateway_response, parse_retry_after};
 
+/// The status with which Compute Engine refuses what an organisation policy forbids. Its own advice is to exempt the instance
+/// by name, which does not help, because each new proxy has another name.
+const POLICY_STATUS: u16 = 412;
+const POLICY_HINT: &str = " (check the project's organisation policies, see docs/providers/gcp.md)";
+
 pub(super) fn call_error(what: &str, error: ApiError, now: Timestamp) -> Error {
     let class = class(&error);
     let wait = error
@@ -18,7 +23,9 @@ pub(super) fn call_error(what: &str, error: ApiError, now: Timestamp) -> Error {
         .and_then(|headers| headers.get(http::header::RETRY_AFTER))
         .and_then(|value| value.to_str().ok())
         .and_then(|value| parse_retry_after(value, now));
-    Error::new(class, format!("cannot {what}"))
+    let is_policy = class == ErrorClass::Invalid && error.http_status_code() == Some(POLICY_STATUS);
+    let hint = if is_policy { POLICY_HINT } else { "" };
+    Error::new(class, format!("cannot {what}{hint}"))
         .with_retry_after(wait)
         .caused_by(error)
 }
@@ -81,7 +88,7 @@ fn class_of_response(code: u16, reason: &str) -> ErrorClass {
         (409, "alreadyExists") => ErrorClass::AlreadyExists,
         // The resource is still being created or deleted.
         (400, "resourceNotReady") => ErrorClass::Transient,
-        (400, _) => ErrorClass::Invalid,
+        (400 | POLICY_STATUS, _) => ErrorClass::Invalid,
         (401, _) => ErrorClass::Unauthenticated,
         (403, _) => ErrorClass::Forbidden,
         (404, _) => ErrorClass::NotFound,
@@ -101,9 +108,11 @@ pub(super) fn operation_error(operation: &Operation, zone: &str) -> Option<Error
     let code = first.and_then(|error| error.code.as_deref());
     let code = code.unwrap_or_default();
     let status = operation.http_error_status_code.unwrap_or_default();
+    let is_policy = code == "CONDITION_NOT_MET" || status == i32::from(POLICY_STATUS);
     let class = match (code, status) {
         (code, _) if is_stockout(code) || code == "QUOTA_EXCEEDED" => ErrorClass::Quota,
         ("RATE_LIMIT_EXCEEDED", _) | (_, 429) => ErrorClass::RateLimited,
+        (_, _) if is_policy => ErrorClass::Invalid,
         // A 404 means that something in the request does not exist, for example the image.
         (_, 400 | 404) => ErrorClass::Invalid,
         (_, 401) => ErrorClass::Unauthenticated,
@@ -114,7 +123,8 @@ pub(super) fn operation_error(operation: &Operation, zone: &str) -> Option<Error
     let message = message
         .or(operation.http_error_message.as_deref())
         .unwrap_or("no reason is given");
-    let message = format!("Compute Engine did not create it: {code}: {message}");
+    let hint = if is_policy { POLICY_HINT } else { "" };
+    let message = format!("Compute Engine did not create it{hint}: {code}: {message}");
     Some(Error::new(class, message).exhausted_in(zone))
 }
 
@@ -155,7 +165,7 @@ mod tests {
             (408, "requestTimeout", ErrorClass::Transient),
             (409, "alreadyExists", ErrorClass::AlreadyExists),
             (409, "resourceInUse", ErrorClass::Transient),
-            (412, "conditionNotMet", ErrorClass::Transient),
+            (412, "conditionNotMet", ErrorClass::Invalid),
             (429, "rateLimitExceeded", ErrorClass::RateLimited),
             (500, "internalError", ErrorClass::Transient),
             (503, "backendError", ErrorClass::Transient),
@@ -246,6 +256,7 @@ mod tests {
             ("RATE_LIMIT_EXCEEDED", 403, ErrorClass::RateLimited, None),
             ("PERMISSIONS_ERROR", 403, ErrorClass::Forbidden, None),
             ("RESOURCE_NOT_FOUND", 404, ErrorClass::Invalid, None),
+            ("CONDITION_NOT_MET", 412, ErrorClass::Invalid, None),
             ("INVALID_USAGE", 400, ErrorClass::Invalid, None),
             ("RESOURCE_ALREADY_EXISTS", 409, ErrorClass::Transient, None),
             ("INTERNAL_ERROR", 500, ErrorClass::Transient, None),

@@ -65,11 +65,11 @@ pub(super) fn build(config: &GcpConfig, request: &InstanceRequest) -> Result<Ins
 
     let mut all_labels = labels.clone();
     all_labels.extend(tags.clone());
+    let disk_type = (disk.type_.as_ref())
+        .map(|name| complete_path(name, || format!("zones/{zone}/diskTypes/{name}")));
     let boot = AttachedDiskInitializeParams::new()
         .set_source_image(complete_path(image, || format!("global/images/{image}")))
-        .set_disk_type(complete_path(&disk.type_, || {
-            format!("zones/{zone}/diskTypes/{}", disk.type_)
-        }))
+        .set_or_clear_disk_type(disk_type)
         .set_disk_size_gb(i64::from(disk.size_gigabytes));
     let mut interface = NetworkInterface::new()
         .set_network(complete_path(network, || {

@@ -45,7 +45,6 @@ fn a_request_without_options_has_the_required_fields_only() {
                 "autoDelete": true,
                 "initializeParams": {
                     "sourceImage": "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64",
-                    "diskType": "zones/europe-west1-b/diskTypes/pd-standard",
                     "diskSizeGb": "10",
                 },
             }],

@@ -24,6 +24,13 @@ pub(crate) struct GcpFixture {
 }
 
 impl GcpFixture {
+    /// Another provider for the same project, whose settings name a disk type.
+    async fn with_disk_type(&self, disk_type: &str) -> Arc<dyn Provider> {
+        let config = config(&self.fake, &self.key());
+        let config = format!("{config}    disk: {{type: {disk_type}}}\n");
+        build(&config).await.unwrap()
+    }
+
     fn key(&self) -> PathBuf {
         self.dir.path().join("key.json")
     }
@@ -134,6 +141,7 @@ async fn every_error_of_a_create_has_its_class() {
         ("forbidden", ErrorClass::Forbidden),
         ("api-disabled", ErrorClass::Forbidden),
         ("invalid", ErrorClass::Invalid),
+        ("policy-at-once", ErrorClass::Invalid),
         ("not-ready", ErrorClass::Transient),
         ("error-page", ErrorClass::Transient),
         ("request-timeout", ErrorClass::Transient),
@@ -333,5 +341,52 @@ async fn a_retired_image_family_is_an_invalid_spec() {
     assert_eq!(error.reason(), "InvalidSpec");
     let text = runtime_kit::chain(&error).to_string();
     assert!(text.contains(image), "{text}");
+    fixture.finish().await;
+}
+
+#[tokio::test]
+async fn an_organisation_policy_is_an_invalid_spec_whose_message_names_the_constraint() {
+    let fixture = GcpFixture::start().await;
+    let provider = &fixture.provider;
+    fixture.fake.run_script("policy-at-once").await;
+    let at_once = provider.create(&request("a")).await.unwrap_err();
+    fixture.fake.run_script("policy-in-operation").await;
+    let operation = provider.create(&request("b")).await.unwrap().operation;
+    let operation = operation.unwrap();
+    let failed = async || provider.operation_error(&operation).await.unwrap();
+    for error in [at_once, wait_for("the end of the operation", failed).await] {
+        let text = runtime_kit::chain(&error).to_string();
+        assert_eq!(error.reason(), "InvalidSpec", "{text}");
+        for part in ["compute.vmExternalIpAccess", "organisation policies"] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+    assert_eq!(fixture.count_created().await, 0);
+    fixture.finish().await;
+}
+
+#[tokio::test]
+async fn every_machine_series_gets_a_disk_unless_the_settings_name_one_that_does_not_fit() {
+    let fixture = GcpFixture::start().await;
+    let standard = fixture.with_disk_type("pd-standard").await;
+    for machine_type in ["c3-standard-4", "c4a-standard-1", "n4-standard-2"] {
+        let mut request = request(machine_type);
+        request.placement.machine_type = Some(machine_type.into());
+        let error = standard.create(&request).await.unwrap_err();
+        assert_eq!(error.reason(), "InvalidSpec", "{machine_type}");
+        fixture.provider.create(&request).await.unwrap();
+    }
+    fixture.finish().await;
+}
+
+/// Version 0.5.0 always sent `pd-standard`. Without it the request has another ID, so only the name shows the repetition.
+#[tokio::test]
+async fn a_create_that_is_repeated_after_an_upgrade_finds_the_instance_with_the_old_disk() {
+    let fixture = GcpFixture::start().await;
+    let old = fixture.with_disk_type("pd-standard").await;
+    let first = old.create(&request("a")).await.unwrap();
+    let second = fixture.provider.create(&request("a")).await.unwrap();
+    assert_eq!(second.instance.id, first.instance.id);
+    assert_eq!(fixture.count_created().await, 1);
     fixture.finish().await;
 }

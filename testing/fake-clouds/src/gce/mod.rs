@@ -15,6 +15,7 @@
 
 mod answers;
 mod checks;
+mod disks;
 mod filter;
 mod images;
 mod state;
@@ -40,6 +41,13 @@ use crate::serve::{Answer, Fake, Outcome, Request};
 
 /// Upper limit of the page size.
 const MAX_RESULTS: u32 = 500;
+/// The scopes that `gcloud auth application-default login` grants.
+const LOGIN_SCOPES: [&str; 4] = [
+    "openid",
+    "https://www.googleapis.com/auth/userinfo.email",
+    "https://www.googleapis.com/auth/cloud-platform",
+    "https://www.googleapis.com/auth/sqlservice.login",
+];
 
 #[derive(Debug)]
 pub struct Gce {
@@ -153,6 +161,7 @@ impl Gce {
         }
         checks::check(zone, &body).map_err(ApiError::invalid)?;
         images::check_exists(&body)?;
+        disks::check_fits_machine(&body)?;
         let has_no_proxy = images::ignores_user_data(&body);
         let name = body.get("name").and_then(Value::as_str).unwrap_or_default();
         let name = name.to_owned();
@@ -289,9 +298,14 @@ impl Gce {
         }
     }
 
-    /// The responses of RFC 6749, sections 5.1 and 5.2.
-    fn token(&self) -> Answer {
+    /// The responses of RFC 6749, sections 5.1 and 5.2. By section 6, a refresh cannot add a scope to those of the login.
+    fn token(&self, request: &Request) -> Answer {
         self.journal.record_call("token");
+        let scopes = request.body.as_ref().and_then(|it| it["scope"].as_str());
+        let mut scopes = scopes.unwrap_or_default().split_whitespace();
+        if scopes.any(|scope| !LOGIN_SCOPES.contains(&scope)) {
+            return Answer::json(400, &json!({"error": "invalid_scope"}));
+        }
         let status = self.state.lock().token_status;
         let body = match status {
             200 => json!({"access_token": "token", "token_type": "Bearer", "expires_in": 3600}),
@@ -322,7 +336,7 @@ impl Gce {
                 },
                 Err(error) => wrong(error.to_string()),
             },
-            (&Verb::POST, "/fake/token") => self.token(),
+            (&Verb::POST, "/fake/token") => self.token(request),
             (&Verb::PUT, "/fake/token-status") => match serde_json::from_str(&request.text) {
                 Ok(status) => {
                     self.state.lock().token_status = status;
