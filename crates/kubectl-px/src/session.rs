@@ -13,8 +13,8 @@ use kube::config::{AuthInfo, InClusterError, KubeConfigOptions, Kubeconfig, Kube
 use kube::{Api, Client, Config, Resource};
 use lease_client::{is_object_missing, obey_retry_after};
 use runtime_kit::decode::RawObject;
-use runtime_kit::managed_fields;
 use runtime_kit::names::dns_label_errors;
+use runtime_kit::{kubeconfig_files, managed_fields};
 use serde_json::json;
 
 use crate::duration::parse_timeout;
@@ -322,21 +322,11 @@ impl KubeFlags {
     }
 
     fn read_kubeconfig(&self) -> Result<Option<Kubeconfig>, ConfigError> {
-        if let Some(path) = &self.kubeconfig {
-            return Kubeconfig::read_from(path)
-                .map(Some)
-                .map_err(ConfigError::Kubeconfig);
-        }
-        match Kubeconfig::read() {
-            Ok(file) => Ok(Some(file)),
-            Err(KubeconfigError::FindPath) => Ok(None),
-            Err(KubeconfigError::ReadConfig(source, _))
-                if source.kind() == std::io::ErrorKind::NotFound =>
-            {
-                Ok(None)
-            },
-            Err(error) => Err(ConfigError::Kubeconfig(error)),
-        }
+        let file = match &self.kubeconfig {
+            Some(path) => Kubeconfig::read_from(path).map(Some),
+            None => kubeconfig_files::read(),
+        };
+        file.map_err(ConfigError::Kubeconfig)
     }
 
     fn apply_cluster(&self, config: &mut Config) -> Result<(), ConfigError> {

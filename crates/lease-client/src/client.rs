@@ -20,7 +20,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use kube::api::{ApiResource, DynamicObject, PostParams, WatchParams};
 use kube::core::WatchEvent;
-use kube::{Api, Client, Config};
+use kube::{Api, Client};
 use parking_lot::Mutex;
 use runtime_kit::backoff::BackoffPolicy;
 use runtime_kit::{Clock, SystemClock, chain};
@@ -84,7 +84,7 @@ impl LeaseClient {
     /// Uses the kubeconfig and its namespace, or else the ServiceAccount of the pod. Sends nothing.
     pub async fn infer() -> Result<Self, Error> {
         runtime_kit::tls::install_default_provider();
-        let config = Config::infer().await;
+        let config = runtime_kit::kubeconfig_files::infer().await;
         let mut config = config.map_err(|error| Error::Config(chain(&error).to_string()))?;
         config.default_retry = false;
         let namespace = config.default_namespace.clone();

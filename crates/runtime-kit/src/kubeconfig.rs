@@ -8,7 +8,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kube::config::{InferConfigError, KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::config::{InClusterError, KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use tokio_util::sync::CancellationToken;
 
@@ -18,6 +18,7 @@ use crate::backoff::BackoffPolicy;
 use crate::clock::Clock;
 use crate::error_class::{Classify, ErrorClass};
 use crate::error_text::chain;
+use crate::kubeconfig_files;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: BackoffPolicy = BackoffPolicy {
@@ -43,7 +44,7 @@ pub enum Error {
     #[error("the kubeconfig cannot be used: check --kubeconfig, --context and KUBECONFIG")]
     Kubeconfig(#[source] KubeconfigError),
     #[error("no kubeconfig was found and this is not a pod: set --kubeconfig or KUBECONFIG")]
-    NoConfig(#[source] InferConfigError),
+    NoConfig(#[source] InClusterError),
     #[error("the kubeconfig's certificates or credentials cannot be used")]
     BuildClient(#[source] kube::Error),
     #[error(
@@ -78,10 +79,18 @@ impl KubeArgs {
                     .await
                     .map_err(Error::Kubeconfig)?
             },
-            (None, Some(_)) => Config::from_kubeconfig(&options)
+            (None, Some(_)) => {
+                let file = kubeconfig_files::read().map_err(Error::Kubeconfig)?;
+                Config::from_custom_kubeconfig(file.unwrap_or_default(), &options)
+                    .await
+                    .map_err(Error::Kubeconfig)?
+            },
+            (None, None) => kubeconfig_files::infer()
                 .await
-                .map_err(Error::Kubeconfig)?,
-            (None, None) => Config::infer().await.map_err(Error::NoConfig)?,
+                .map_err(|error| match error {
+                    kubeconfig_files::Error::Kubeconfig(source) => Error::Kubeconfig(source),
+                    kubeconfig_files::Error::NoCluster(source) => Error::NoConfig(source),
+                })?,
         };
         config.default_retry = false;
         Ok(config)

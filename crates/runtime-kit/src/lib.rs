@@ -14,6 +14,7 @@ pub mod error_class;
 pub mod error_text;
 #[cfg(feature = "server")]
 pub mod kubeconfig;
+pub mod kubeconfig_files;
 pub mod leader;
 pub mod listen;
 #[cfg(feature = "server")]

@@ -105,4 +105,39 @@ async fn the_plugins_use_the_credentials_of_the_caller() {
         &expired,
         "error: You must be logged in to the server",
     );
+
+    a_list_in_kubeconfig_means_what_it_means_to_kubectl(&cluster, &admin, &jane);
+}
+
+fn a_list_in_kubeconfig_means_what_it_means_to_kubectl(
+    cluster: &Cluster,
+    admin: &Path,
+    jane: &Path,
+) {
+    let [missing, broken] = ["missing", "broken"].map(|name| cluster.dir().join(name));
+    std::fs::write(&broken, "clusters: 7").expect("written");
+    let (missing, broken, empty) = (missing.as_path(), broken.as_path(), Path::new(""));
+    let create = ["create", "lease", "a", "--pool", "eu", "--dry-run=server"];
+    for (files, works) in [
+        (&[missing, admin][..], true),
+        (&[admin, empty, missing], true),
+        (&[missing, admin, jane], true),
+        (&[missing, jane, admin], false),
+        (&[missing, broken, admin], false),
+    ] {
+        let list = std::env::join_paths(files).expect("a list");
+        for args in [
+            &["get", "proxyleases"][..],
+            &create,
+            &["px", "lease", "list"],
+        ] {
+            let output = kubectl(cluster, Path::new(&list), args);
+            assert_eq!(output.status.success(), works, "{files:?}: {output:?}");
+        }
+    }
+    refuses(cluster, missing, &create, "no kubeconfig was found");
+    // A file that a flag names has to exist.
+    let flag = format!("--kubeconfig={}", missing.display());
+    let named = [&create[..], &[&flag]].concat();
+    refuses(cluster, admin, &named, "the kubeconfig cannot be used");
 }
