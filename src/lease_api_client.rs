@@ -83,8 +83,13 @@ impl From<ProxyEndpointStatus> for LeaseView {
 /// What the lease API reports about the bans of a pool's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BanView {
-    /// With the seconds of the first cooldown after a ban, if the lease API names them.
-    Known(Vec<MemberBan>, Option<u32>),
+    Known {
+        bans: Vec<MemberBan>,
+        /// The seconds of the first cooldown after a ban, if the lease API names them.
+        first_cooldown: Option<u32>,
+        /// How many bans come from untrusted namespaces. `None` if the lease API is too old to trust any.
+        ignored: Option<u32>,
+    },
     /// The lease API has not seen `replaceBanned` yet, is too old for it, or is not installed.
     NotListed,
     /// The lease API did not answer. With the error.
@@ -133,13 +138,17 @@ impl LeaseApi {
         }
     }
 
-    /// Reads the bans of a pool's members that were reported from its own namespace.
+    /// Reads the bans that may replace members of a pool.
     pub(crate) async fn read_bans(&self, namespace: &str, pool: &str) -> BanView {
         let demands: Api<LeaseDemand> = Api::namespaced(self.client.clone(), namespace);
         match timeout(READ_TIMEOUT, demands.get(pool)).await {
             Ok(Ok(demand)) => {
                 let status = demand.status.unwrap_or_default();
-                let known = |bans| BanView::Known(bans, status.first_cooldown_seconds);
+                let known = |bans| BanView::Known {
+                    bans,
+                    first_cooldown: status.first_cooldown_seconds,
+                    ignored: status.ignored_bans,
+                };
                 status.bans.map_or(BanView::NotListed, known)
             },
             Ok(Err(error)) if error.class() == ErrorClass::NotFound => BanView::NotListed,

@@ -5,12 +5,15 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crawl_api::ban_replacement::{BanReplacementStatus, BanningSite, KeptFor, MemberBan};
+use crawl_api::ban_replacement::{
+    BanReplacementStatus, BanningSite, KeptFor, MemberBan, ReplaceBanned,
+};
 use crawl_api::conditions::{self as c, ConditionUpdate, api_time};
 use crawl_api::names;
 use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use runtime_kit::plural;
 
 use super::member::{Member, Outdated, Readiness};
 use super::rollout;
@@ -66,7 +69,8 @@ pub(super) fn plan_bans(
     view: &BanView,
     now: Timestamp,
 ) -> Option<BanPlan> {
-    let threshold = pool.spec.replace_banned.as_ref()?.min_cooldown_seconds;
+    let settings = pool.spec.replace_banned.as_ref()?;
+    let threshold = settings.min_cooldown_seconds;
     let stored = pool.status.as_ref();
     let stored = stored.and_then(|status| status.ban_replacement.clone());
     let mut status = stored.unwrap_or_default();
@@ -81,7 +85,7 @@ pub(super) fn plan_bans(
         (condition, Vec::new())
     };
     let (condition, replaceable) = match view {
-        BanView::Known(bans, first_cooldown) => {
+        BanView::Known { bans, first_cooldown, ignored } => {
             let bans = with_members(bans, members);
             end_stops_for_reissues(&mut status.sites, &bans);
             count_useless_members(&mut status.sites, &bans);
@@ -89,14 +93,9 @@ pub(super) fn plan_bans(
             let replaceable = choose(&mut status, &begun, &due, rollout::width(pool), allowed);
             record_sites(&mut status, &due, &begun, members, now);
             let mut condition = describe(&status, &due, limit.filter(|_| allowed == 0));
-            if let Some(seconds) = first_cooldown.filter(|seconds| *seconds <= threshold) {
-                condition.message = format!(
-                    "{}. The first cooldown after a ban may last only {seconds} s, which is too short for minCooldownSeconds, \
-                     so a member may be replaced only after several bans. Lower minCooldownSeconds, or raise --lease-cooldown \
-                     of lease-apiserver",
-                    condition.message
-                );
-            }
+            let mut sentences = vec![condition.message];
+            sentences.extend(describe_settings(settings, *first_cooldown, *ignored));
+            condition.message = sentences.join(". ");
             (condition, replaceable)
         },
         BanView::NotListed => unknown(
@@ -332,11 +331,44 @@ fn describe(
         (true, false) => (c::REASON_BANNED_MEMBERS_KEPT, list(&kept)),
         (true, true) => (
             c::REASON_NO_BANNED_MEMBERS,
-            "no member has a ban from this namespace that will last longer than minCooldownSeconds"
+            "no member has a ban that counts and will last longer than minCooldownSeconds"
                 .to_owned(),
         ),
     };
     ConditionUpdate::new(c::BAN_REPLACEMENT, true, reason, message)
+}
+
+/// The sentences that say why the settings keep bans from replacing members. They name no other namespace and none of its sites.
+fn describe_settings(
+    settings: &ReplaceBanned,
+    first_cooldown: Option<u32>,
+    ignored: Option<u32>,
+) -> Vec<String> {
+    let mut sentences = Vec::new();
+    if let Some(count) = ignored.filter(|count| *count > 0) {
+        sentences.push(format!(
+            "{} ignored. To let the bans of another namespace replace members, add it to replaceBanned.trustedNamespaces",
+            plural::count_with(count, "ban from another namespace is", "bans from other namespaces are")
+        ));
+    }
+    if !settings.trusted_namespaces.is_empty() {
+        let sentence = match ignored {
+            Some(_) => {
+                "The bans of each trusted namespace count for at most 20 % of the members within an hour, but at least for one"
+            },
+            None => {
+                "replaceBanned.trustedNamespaces has no effect until you upgrade lease-apiserver to 0.6.0 or later"
+            },
+        };
+        sentences.push(sentence.to_owned());
+    }
+    if let Some(seconds) = first_cooldown.filter(|it| *it <= settings.min_cooldown_seconds) {
+        sentences.push(format!(
+            "The first cooldown after a ban may last only {seconds} s, which is too short for minCooldownSeconds, so a member \
+             may be replaced only after several bans. Lower minCooldownSeconds, or raise --lease-cooldown of lease-apiserver"
+        ));
+    }
+    sentences
 }
 
 /// The condition if replacing has stopped for a site.

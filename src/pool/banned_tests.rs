@@ -24,6 +24,7 @@ struct World {
     proxies: BTreeMap<String, Proxy>,
     bans: Vec<MemberBan>,
     first_cooldown: Option<u32>,
+    ignored: Option<u32>,
     api_is_down: bool,
     second: i64,
     created: usize,
@@ -40,6 +41,7 @@ impl World {
             proxies: BTreeMap::new(),
             bans: Vec::new(),
             first_cooldown: Some(600),
+            ignored: Some(0),
             api_is_down: false,
             second: 0,
             created: 0,
@@ -73,7 +75,11 @@ impl World {
         let view = if self.api_is_down {
             BanView::Unavailable("503".into())
         } else {
-            BanView::Known(self.bans.clone(), self.first_cooldown)
+            BanView::Known {
+                bans: self.bans.clone(),
+                first_cooldown: self.first_cooldown,
+                ignored: self.ignored,
+            }
         };
         let bans = banned::plan_bans(&self.pool, &state.members, &view, now);
         if let Some(bans) = &bans {
@@ -151,6 +157,35 @@ fn a_pool_says_when_the_first_cooldown_is_too_short_for_a_replacement() {
         c::REASON_NO_BANNED_MEMBERS,
         "may last only 120 s, which is too short",
     );
+}
+
+#[test]
+fn a_pool_says_how_many_bans_it_ignores_and_replaces_nothing_for_them() {
+    let mut world = World::new(2);
+    for (ignored, text) in [
+        (1, ". 1 ban from another namespace is ignored"),
+        (2, ". 2 bans from other namespaces are ignored"),
+    ] {
+        world.ignored = Some(ignored);
+        world.settle();
+        world.assert_says(c::REASON_NO_BANNED_MEMBERS, text);
+        world.assert_says(c::REASON_NO_BANNED_MEMBERS, "trustedNamespaces");
+    }
+    assert_eq!(world.names(), ["m0", "m1"]);
+}
+
+#[test]
+fn with_an_older_lease_api_own_bans_count_and_trusted_namespaces_get_a_warning() {
+    let mut world = World::new(1);
+    world.ignored = None;
+    world.settle();
+    let condition = world.pool.condition(c::BAN_REPLACEMENT).unwrap();
+    assert!(!condition.message.contains("trusted"), "{condition:?}");
+    let settings = world.pool.spec.replace_banned.as_mut().unwrap();
+    settings.trusted_namespaces = vec!["shop-team".into()];
+    world.ban_newest(|_| {});
+    assert_eq!(world.names(), ["m1"]);
+    world.assert_says(c::REASON_NO_BANNED_MEMBERS, "upgrade lease-apiserver");
 }
 
 #[test]

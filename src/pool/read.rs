@@ -66,7 +66,7 @@ pub(super) async fn read_bans(ctx: &Context, pool: &ProxyPool) -> Option<BanView
     pool.spec.replace_banned.as_ref()?;
     let namespace = pool.namespace().unwrap_or_default();
     let mut view = ctx.lease_api.read_bans(&namespace, &pool.name_any()).await;
-    if let BanView::Known(bans, _) = &mut view {
+    if let BanView::Known { bans, .. } = &mut view {
         bans.retain(|ban| {
             let member = ctx
                 .proxies

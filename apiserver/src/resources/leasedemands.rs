@@ -61,11 +61,14 @@ impl LeaseDemands {
         demand.metadata.namespace = Some(key.namespace.to_string());
         demand.metadata.labels.clone_from(&pool.metadata.labels);
         let first_cooldown = self.allocator.ban_times().first_cooldown.as_secs();
+        let bans = (pool.spec.replace_banned.as_ref()).map(|_| self.allocator.member_bans(key));
+        let (bans, ignored) = bans.unzip();
         demand.status = Some(LeaseDemandStatus {
             first_cooldown_seconds: (pool.spec.replace_banned.as_ref())
                 .and_then(|_| first_cooldown.try_into().ok()),
             as_of: Some(api_time(ctx.now)),
-            bans: (pool.spec.replace_banned.as_ref()).map(|_| self.allocator.member_bans(key)),
+            bans,
+            ignored_bans: ignored.map(|count| count.try_into().unwrap_or(u32::MAX)),
             ..status(&self.allocator.demand(key), &pool)
         });
         Some(demand)
@@ -112,5 +115,6 @@ fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
         spare: unless_zero(demand.spare),
         for_scaling: Some(for_scaling),
         bans: None,
+        ignored_bans: None,
     }
 }

@@ -14,6 +14,7 @@ pub(super) struct PoolHandler(pub(super) ControllerContext);
 impl PoolHandler {
     fn remove(&self, key: &PoolKey) {
         self.0.allocator.observe_pool(key, None);
+        self.0.allocator.set_trusted_namespaces(key, &[]);
         self.0.cluster.remove_pool(key);
         self.0.usage.enforce_budgets();
     }
@@ -34,6 +35,9 @@ impl WatchHandler for PoolHandler {
     fn applied(&self, key: &PoolKey, pool: PoolFields) {
         let pool = pool.into_pool();
         let info = PoolInfo::of(&pool);
+        let replace_banned = pool.spec.replace_banned.as_ref();
+        let trusted = replace_banned.map_or(&[][..], |it| &it.trusted_namespaces);
+        self.0.allocator.set_trusted_namespaces(key, trusted);
         self.0.allocator.observe_pool(key, Some(info));
         self.0.cluster.insert_pool(key.clone(), pool);
         self.0.usage.enforce_budgets();

@@ -4,11 +4,12 @@
 //! status.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// When a member is replaced because a site has banned its address.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ReplaceBanned {
@@ -17,6 +18,16 @@ pub struct ReplaceBanned {
     #[serde(default = "default_min_cooldown_seconds")]
     #[schemars(range(min = 0, max = 86_000))]
     pub min_cooldown_seconds: u32,
+    /// Other namespaces whose bans may replace members. Those of the pool's own namespace always may. This list gives nobody
+    /// the permission to lease. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256), inner(length(min = 1, max = 63)))]
+    #[x_kube(
+        merge_strategy = ListMerge::Set,
+        validation = Rule::new("self.all(a, a.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))")
+            .message("trustedNamespaces takes only names of namespaces: write each name in lower case, and without *")
+    )]
+    pub trusted_namespaces: Vec<String>,
 }
 
 fn default_min_cooldown_seconds() -> u32 {
@@ -27,6 +38,7 @@ impl Default for ReplaceBanned {
     fn default() -> Self {
         Self {
             min_cooldown_seconds: default_min_cooldown_seconds(),
+            trusted_namespaces: Vec::new(),
         }
     }
 }
@@ -83,7 +95,7 @@ impl BanningSite {
     }
 }
 
-/// A ban of a member's address that was reported from the pool's own namespace.
+/// A ban of a member's address that was reported from the pool's own namespace, or from one that it trusts.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -93,7 +105,7 @@ pub struct MemberBan {
     /// The registrable domain. Missing if the ban named no site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
-    /// How much longer the cooldown lasts because of this ban. Rate limits and the reports of other namespaces add nothing.
+    /// How much longer the cooldown lasts because of this ban. Rate limits and the reports of untrusted namespaces add nothing.
     pub seconds_left: u32,
     /// Whether the site refused the address within five minutes of its first lease, and before any reported success.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -137,6 +149,36 @@ impl OwnerBan {
     /// A ban of a proxy that was not refused at once.
     pub fn new(proxy_uid: String, until: Time) -> Self {
         Self {
+            until,
+            proxy_uid,
+            refused_at_once: false,
+        }
+    }
+}
+
+/// The part of a cooldown that is due to a ban reported from another namespace than the cooldown's own.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct TenantBan {
+    /// Namespace of the lease whose holder reported the ban.
+    pub namespace: String,
+    /// When the cooldown would end without rate limits and without the reports of untrusted namespaces.
+    pub until: Time,
+    /// UID of the proxy for which the ban was reported.
+    #[serde(rename = "proxyUID")]
+    pub proxy_uid: String,
+    /// Whether the site refused the proxy within five minutes of its first lease, and before any reported success. This is
+    /// known only if the proxy's pool trusted the namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refused_at_once: bool,
+}
+
+impl TenantBan {
+    /// A ban of a proxy that was not refused at once.
+    pub fn new(namespace: String, proxy_uid: String, until: Time) -> Self {
+        Self {
+            namespace,
             until,
             proxy_uid,
             refused_at_once: false,

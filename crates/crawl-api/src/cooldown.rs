@@ -9,7 +9,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ban_replacement::OwnerBan;
+use crate::ban_replacement::{OwnerBan, TenantBan};
 use crate::target;
 
 /// The length of the IPv6 prefix that can count as one exit.
@@ -151,9 +151,13 @@ pub struct ProxyCooldownStatus {
     /// Registrable domain of `spec.target`, for which the exit rests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// Set if a lease of this object's namespace has reported a ban. Only such a ban can make a pool replace a member.
+    /// Set if a lease of this object's namespace has reported a ban. Such a ban can make a pool replace a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_ban: Option<OwnerBan>,
+    /// Set if the cooldown is shared and a lease of another namespace has reported a ban. Such a ban can make a pool replace
+    /// a member only if the namespace is in the pool's `replaceBanned.trustedNamespaces`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_ban: Option<TenantBan>,
 }
 
 impl ProxyCooldownSpec {

@@ -142,9 +142,14 @@ pub struct LeaseDemandStatus {
     /// The numbers from which an autoscaler should compute the size of the pool. Servers before version 0.3.0 do not send them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_scaling: Option<ScalingDemand>,
-    /// The bans of members that were reported from the pool's own namespace. Missing unless the pool has `replaceBanned`.
+    /// The bans of members that were reported from the pool's own namespace, or from one that it trusts. Missing unless the
+    /// pool has `replaceBanned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bans: Option<Vec<MemberBan>>,
+    /// How many bans are not in `bans`, because their namespaces are not in `replaceBanned.trustedNamespaces`. Missing unless the
+    /// pool has `replaceBanned`. Servers before version 0.6.0 do not send it, and trust no namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_bans: Option<u32>,
     /// The shortest length of the first cooldown after a ban. Missing unless the pool has `replaceBanned`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_cooldown_seconds: Option<u32>,

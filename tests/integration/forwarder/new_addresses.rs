@@ -12,7 +12,7 @@ use mock_cloud::faults::Fault;
 use serde_json::json;
 
 use super::setup::{Fleet, Forwarder, site};
-use crate::support::{ban_member, create, deleted, wait_for, wait_until};
+use crate::support::{ban_member, create, deleted, namespace, patch, wait_for, wait_until};
 
 async fn start_replacing(namespace: &'static str, replicas: i32) -> Fleet {
     Fleet::start(namespace, |pool| {
@@ -126,6 +126,34 @@ async fn a_session_that_reports_a_ban_does_not_keep_its_member() {
     let metric = r#"proxy_operator_replacements_total{cause="Banned",namespace="replace-session",pool="eu"}"#;
     let count = fleet.operator.as_ref().unwrap().metric(metric).await;
     assert!((count - 1.0).abs() < 0.1, "{count}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ban_of_another_namespace_replaces_a_member_once_the_owner_trusts_it() {
+    const TEAM: &str = "replace-trusted-team";
+    let fleet = start_replacing("replace-trusted", 1).await;
+    let (client, pools) = (&fleet.env.client, fleet.env.pools());
+    namespace(client, TEAM).await;
+    let member = ban_member(client, TEAM, "replace-trusted/eu", "shop.example").await;
+    let (reason, message) = wait_for("the ignored ban", async || {
+        let (reason, message) = fleet.ban_replacement().await;
+        message.contains("1 ban from").then_some((reason, message))
+    })
+    .await;
+    assert_eq!(reason, c::REASON_NO_BANNED_MEMBERS);
+    for hidden in [TEAM, "shop.example", &member] {
+        assert!(!message.contains(hidden), "{message}");
+    }
+
+    let trusting = |name| json!({"spec": {"replaceBanned": {"trustedNamespaces": [name]}}});
+    for invalid in ["*", "Team", "team/crawler"] {
+        let (params, change) = (PatchParams::default(), Patch::Merge(trusting(invalid)));
+        let refused = pools.patch("eu", &params, &change).await.unwrap_err();
+        let refused = refused.to_string();
+        assert!(refused.contains("takes only names of"), "{refused}");
+    }
+    patch(&pools, "eu", trusting(TEAM)).await;
+    fleet.wait_until_gone(&member).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

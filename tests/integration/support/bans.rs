@@ -1,4 +1,4 @@
-//! Reports bans as a crawler in the pool's own namespace.
+//! Reports bans as a crawler.
 
 use crawl_api::lease::ProxyLease;
 use crawl_api::lease_report::{AfterReport, LeaseReport, ReportResult};
@@ -8,10 +8,15 @@ use serde_json::json;
 
 use super::wait_for;
 
-/// Leases a member for a site as soon as one is free, and reports a ban. Returns the name of the member.
+/// Leases a member for a site as soon as one is free, and reports a ban. Returns the name of the member. A pool of another
+/// namespace is written as `NAMESPACE/NAME`.
 pub(crate) async fn ban_member(client: &Client, namespace: &str, pool: &str, site: &str) -> String {
     let leases: Api<ProxyLease> = Api::namespaced(client.clone(), namespace);
-    let spec = json!({"poolRef": {"name": pool}, "target": site});
+    let pool = match pool.split_once('/') {
+        Some((namespace, name)) => json!({"namespace": namespace, "name": name}),
+        None => json!({"name": pool}),
+    };
+    let spec = json!({"poolRef": pool, "target": site});
     let mut lease = ProxyLease::new("", serde_json::from_value(spec).unwrap());
     (lease.metadata.name, lease.metadata.generate_name) = (None, Some("ban-".into()));
     let params = PostParams::default();

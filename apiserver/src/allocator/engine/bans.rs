@@ -116,6 +116,7 @@ impl State {
             .and_then(|earlier| earlier.cause);
         let ends_at = earlier.map_or(rest_end, |earlier| earlier.ends_at.max(rest_end));
         let owner_ban = earlier.and_then(|earlier| earlier.owner_ban.clone());
+        let tenant_ban = earlier.and_then(|earlier| earlier.tenant_ban.clone());
         let cooldown = Cooldown {
             ends_at,
             key,
@@ -125,6 +126,9 @@ impl State {
             cause: earlier_cause.or(Some((*refusal, level))),
             reporter: Some(Arc::clone(lease_namespace)),
             owner_ban: self.count_owner_ban(report, owner_ban, is_repeated, random),
+            tenant_ban: shared
+                .then(|| self.count_tenant_ban(report, tenant_ban, is_repeated, random))
+                .flatten(),
         };
         self.start_cooldown(cooldown.clone());
         Some(cooldown)

@@ -72,6 +72,8 @@ pub(crate) struct State {
     exchanges: Exchanges,
     ban_history: BanHistory,
     report_limit: ReportLimit,
+    /// `replaceBanned.trustedNamespaces` of the pools that have any.
+    trusted_namespaces: HashMap<PoolKey, Vec<String>>,
     /// Restored cooldowns that `report_limit` may lack, until the pools of their exits are known.
     uncounted: Vec<CooldownKey>,
     /// Number of writes of each `ProxyCooldown` that have not finished.

@@ -1,7 +1,12 @@
-//! The bans that were reported from a proxy's own namespace. The operator reads them to replace banned members.
+//! The bans that may replace a proxy: those that were reported from its own namespace, or from one that its pool trusts. The
+//! operator reads them.
 //!
 //! An exit has one cooldown for a site, which rate limits and other namespaces can prolong. So the cooldown also records
-//! how long it would last because of the owner's bans alone.
+//! how long it would last because of the owner's bans alone, and because of one tenant's. Whether the pool trusts that tenant
+//! is decided when the bans are read, so a change of the pool also applies to the bans that exist.
+//!
+//! A tenant's ban is recorded only when its report starts or extends a cooldown in the owner's namespace, where the owner sees
+//! the site and the reporter anyway. Beyond the tenant's limit, its cooldowns are private and replace nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +18,21 @@ use super::State;
 use super::bans::RefusalReport;
 use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::limits::ban_history::BanKind;
-use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, OwnerBan};
+use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, ReportedBan};
 use crate::allocator::limits::visits::Visits;
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyId;
 
 impl RefusalReport {
-    /// The uid of the proxy, if its own namespace reports a ban.
-    fn proxy_banned_for_owner(&self) -> Option<&Arc<str>> {
-        let counts =
-            self.refusal == BanKind::Banned && self.lease_namespace == self.proxy_namespace;
-        self.banned_proxy.as_ref().filter(|_| counts)
+    /// The uid of the proxy, if the report is a ban that another address could avoid.
+    fn replaceable_proxy(&self) -> Option<&Arc<str>> {
+        let is_ban = self.refusal == BanKind::Banned;
+        self.banned_proxy.as_ref().filter(|_| is_ban)
+    }
+
+    fn is_from_owner(&self) -> bool {
+        self.lease_namespace == self.proxy_namespace
     }
 
     fn shared_cooldown_key(&self) -> CooldownKey {
@@ -38,27 +46,72 @@ impl State {
     pub(super) fn count_owner_ban(
         &mut self,
         report: &RefusalReport,
-        known: Option<OwnerBan>,
+        known: Option<ReportedBan>,
         is_repeated: bool,
         random: f64,
-    ) -> Option<OwnerBan> {
-        let Some(uid) = report.proxy_banned_for_owner() else {
+    ) -> Option<ReportedBan> {
+        let Some(uid) = report
+            .replaceable_proxy()
+            .filter(|_| report.is_from_owner())
+        else {
             return known;
         };
-        let (now, wanted_end) = (self.now, report.used_until + report.retry_after);
-        if let Some(known) = known.filter(|_| is_repeated) {
-            let ends_at = known.ends_at.max(wanted_end);
-            return Some(OwnerBan { ends_at, ..known });
+        Some(self.count_ban(report, uid, known.filter(|_| is_repeated), random))
+    }
+
+    /// The same for the ban of another namespace, in a shared cooldown. A trusted tenant's ban stays while it lasts, whatever
+    /// other tenants report.
+    pub(super) fn count_tenant_ban(
+        &mut self,
+        report: &RefusalReport,
+        known: Option<(Arc<str>, ReportedBan)>,
+        is_repeated: bool,
+        random: f64,
+    ) -> Option<(Arc<str>, ReportedBan)> {
+        let Some(uid) = report
+            .replaceable_proxy()
+            .filter(|_| !report.is_from_owner())
+        else {
+            return known;
+        };
+        let reporter = &report.lease_namespace;
+        let must_stay = known.as_ref().is_some_and(|(tenant, ban)| {
+            tenant != reporter && ban.ends_at > self.now && self.is_trusted(&ban.proxy_uid, tenant)
+        });
+        if must_stay {
+            return known;
         }
-        let history = report.shared_history();
-        let rest = self.ban_history.add_owner_ban(&history, random);
+        let repeated = known.filter(|(tenant, _)| is_repeated && tenant == reporter);
+        let ban = self.count_ban(report, uid, repeated.map(|(_, ban)| ban), random);
+        Some((Arc::clone(reporter), ban))
+    }
+
+    /// Returns the ban of a report. `repeated` is the same ban, if the report's namespace has already reported it.
+    fn count_ban(
+        &mut self,
+        report: &RefusalReport,
+        uid: &Arc<str>,
+        repeated: Option<ReportedBan>,
+        random: f64,
+    ) -> ReportedBan {
+        let (now, wanted_end) = (self.now, report.used_until + report.retry_after);
+        if let Some(known) = repeated {
+            let ends_at = known.ends_at.max(wanted_end);
+            return ReportedBan { ends_at, ..known };
+        }
+        let rest = if report.is_from_owner() || self.is_trusted(uid, &report.lease_namespace) {
+            let history = report.shared_history();
+            self.ban_history.add_owner_ban(&history, random)
+        } else {
+            self.ban_history.first_ban_rest(random)
+        };
         let id = self.proxies.id(uid);
         let visits = id.and_then(|id| self.visits(id, &report.lease_namespace));
-        Some(OwnerBan {
+        ReportedBan {
             ends_at: wanted_end.max(now + rest),
             proxy_uid: Arc::clone(uid),
             refused_at_once: visits.is_some_and(|visits| visits.add_ban(&report.target, now)),
-        })
+        }
     }
 
     /// Records the owner's report of a ban that another namespace has reported first. Returns the changed cooldown.
@@ -67,7 +120,9 @@ impl State {
         report: &RefusalReport,
         random: f64,
     ) -> Option<Cooldown> {
-        report.proxy_banned_for_owner()?;
+        report
+            .replaceable_proxy()
+            .filter(|_| report.is_from_owner())?;
         let cooldown = self.proxies.cooldowns().get(&report.shared_cooldown_key());
         let mut cooldown = cooldown.filter(|it| it.owner_ban.is_none())?.clone();
         cooldown.owner_ban = self.count_owner_ban(report, None, true, random);
@@ -92,12 +147,31 @@ impl State {
         }
     }
 
-    /// Whether the proxy belongs to this namespace, and its pool replaces banned members.
+    /// Whether the proxy's pool replaces the members for which this namespace reports bans.
     pub(super) fn is_replaced_if_banned(&self, id: ProxyId, namespace: &str) -> bool {
-        let pool = self.proxies.get(id).and_then(|it| it.info()?.pool.as_ref());
-        let own = pool.filter(|pool| *pool.namespace == *namespace);
-        own.and_then(|pool| self.proxies.pool(pool))
+        let key = self.proxies.get(id).and_then(|it| it.info()?.pool.as_ref());
+        let key = key.filter(|key| *key.namespace == *namespace || self.trusts(key, namespace));
+        key.and_then(|key| self.proxies.pool(key))
             .is_some_and(|pool| pool.replaces_banned)
+    }
+
+    /// The same for the proxy with this uid. A proxy that is gone trusts nobody.
+    fn is_trusted(&self, proxy_uid: &str, namespace: &str) -> bool {
+        let id = self.proxies.id(proxy_uid);
+        id.is_some_and(|id| self.is_replaced_if_banned(id, namespace))
+    }
+
+    fn trusts(&self, pool: &PoolKey, tenant: &str) -> bool {
+        let mut trusted = self.trusted_namespaces.get(pool).into_iter().flatten();
+        trusted.any(|name| name == tenant)
+    }
+
+    pub(crate) fn set_trusted_namespaces(&mut self, pool: &PoolKey, names: &[String]) {
+        if names.is_empty() {
+            self.trusted_namespaces.remove(pool);
+        } else {
+            self.trusted_namespaces.insert(pool.clone(), names.to_vec());
+        }
     }
 
     fn visits(&mut self, id: ProxyId, namespace: &str) -> Option<&mut Visits> {
@@ -109,35 +183,52 @@ impl State {
 
 /// What the operator reads.
 impl State {
-    /// The owner's bans of a pool's members, sorted by member and site.
-    pub(crate) fn member_bans(&mut self, pool: &PoolKey) -> Vec<MemberBan> {
+    /// The bans that may replace a pool's members, sorted by member and site, and the number of those that untrusted
+    /// namespaces have reported.
+    pub(crate) fn member_bans(&mut self, pool: &PoolKey) -> (Vec<MemberBan>, usize) {
         let members = self.proxies.candidates(&Candidates::Pool(pool.clone()));
         let blocks_any = self.sites.blocks_any(&pool.namespace);
-        let mut bans: Vec<_> = members
-            .into_iter()
-            .flat_map(|id| self.bans_of(id, blocks_any))
-            .collect();
+        let (mut bans, mut ignored) = (Vec::new(), 0);
+        for id in members {
+            let Some(proxy) = self.proxies.get(id) else {
+                continue;
+            };
+            let mut counted = Vec::new();
+            for cooldown in self.owner_cooldowns(proxy) {
+                let lasts = |ban: &&ReportedBan| !self.time_left(cooldown, ban).is_zero();
+                let of_tenant = cooldown.tenant_ban.as_ref();
+                let trusted = of_tenant.filter(|(tenant, _)| self.trusts(pool, tenant));
+                let candidates = trusted
+                    .map(|(_, ban)| ban)
+                    .into_iter()
+                    .chain(&cooldown.owner_ban);
+                match candidates.filter(lasts).max_by_key(|ban| ban.ends_at) {
+                    Some(ban) => {
+                        counted.push((&*cooldown.target, ban, self.time_left(cooldown, ban)));
+                    },
+                    None => ignored += usize::from(of_tenant.is_some_and(|(_, ban)| lasts(&ban))),
+                }
+            }
+            bans.extend(self.describe_bans(id, proxy, &counted, blocks_any));
+        }
         bans.sort_by(|a, b| (&a.member, &a.site).cmp(&(&b.member, &b.site)));
-        bans
+        (bans, ignored)
     }
 
-    /// `blocks_any` says whether the owner has blocked any site.
-    fn bans_of(&self, id: ProxyId, blocks_any: bool) -> Vec<MemberBan> {
-        let Some(proxy) = self.proxies.get(id) else {
-            return Vec::new();
-        };
-        let time_left = |cooldown: &Cooldown, ban: &OwnerBan| {
-            // A user may have shortened the cooldown.
-            ban.ends_at.min(cooldown.ends_at).saturating_sub(self.now)
-        };
-        let bans: Vec<(&str, &OwnerBan, Duration)> = self
-            .owner_cooldowns(proxy)
-            .filter_map(|cooldown| {
-                let ban = cooldown.owner_ban.as_ref()?;
-                Some((&*cooldown.target, ban, time_left(cooldown, ban)))
-            })
-            .filter(|(_, _, left)| !left.is_zero())
-            .collect();
+    fn time_left(&self, cooldown: &Cooldown, ban: &ReportedBan) -> Duration {
+        // A user may have shortened the cooldown.
+        ban.ends_at.min(cooldown.ends_at).saturating_sub(self.now)
+    }
+
+    /// Each of the proxy's `bans` comes with its site and the time that is left. `blocks_any` says whether the owner has blocked
+    /// any site.
+    fn describe_bans(
+        &self,
+        id: ProxyId,
+        proxy: &TrackedProxy,
+        bans: &[(&str, &ReportedBan, Duration)],
+        blocks_any: bool,
+    ) -> Vec<MemberBan> {
         if bans.is_empty() {
             return Vec::new();
         }

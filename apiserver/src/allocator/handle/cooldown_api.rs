@@ -129,8 +129,14 @@ impl Allocator {
         self.0.update(|state| state.set_ban_times(times));
     }
 
-    /// The bans of a pool's members that were reported from its own namespace.
-    pub(crate) fn member_bans(&self, pool: &PoolKey) -> Vec<MemberBan> {
+    /// Sets the other namespaces whose bans may replace the members of a pool.
+    pub fn set_trusted_namespaces(&self, pool: &PoolKey, names: &[String]) {
+        self.0
+            .update(|state| state.set_trusted_namespaces(pool, names));
+    }
+
+    /// The bans that may replace members of a pool, and the number of those that untrusted namespaces have reported.
+    pub(crate) fn member_bans(&self, pool: &PoolKey) -> (Vec<MemberBan>, usize) {
         self.0.update(|state| state.member_bans(pool))
     }
 
@@ -172,6 +178,7 @@ impl Allocator {
             cause: None,
             reporter: None,
             owner_ban: None,
+            tenant_ban: None,
         });
     }
 

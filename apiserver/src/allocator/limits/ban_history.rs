@@ -82,7 +82,7 @@ pub(crate) struct BanLevels {
 struct Refusals {
     rate_limits: Streak,
     bans: Streak,
-    /// The level that `bans` would have without the reports of other namespaces than that of the proxy.
+    /// The level that `bans` would have with only the reports of the proxy's namespace, and of those that its pool trusts.
     owner_bans: u32,
     forgotten_at: Duration,
 }
@@ -159,8 +159,13 @@ impl BanHistory {
         (level, rest_end)
     }
 
-    /// Counts a ban that the namespace of the proxy has reported, after [`Self::add`] has counted it for everybody. Returns
-    /// how long the exit would rest if no other namespace had ever reported a ban.
+    /// How long an exit rests after its first ban.
+    pub(crate) fn first_ban_rest(&self, random: f64) -> Duration {
+        BanKind::Banned.rest(self.times, 1, random)
+    }
+
+    /// Counts a ban that the namespace of the proxy or a trusted one has reported, after [`Self::add`] has counted it for
+    /// everybody. Returns how long the exit would rest if no other namespace had ever reported a ban.
     pub(crate) fn add_owner_ban(&mut self, key: &HistoryKey, random: f64) -> Duration {
         let mut level = 1;
         if let Some(refusals) = self.exits.get_mut(key) {

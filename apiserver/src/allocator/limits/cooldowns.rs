@@ -45,13 +45,16 @@ pub struct Cooldown {
     pub cause: Option<(BanKind, u32)>,
     /// Namespace of the lease whose holder reported it.
     pub reporter: Option<Arc<str>>,
-    pub owner_ban: Option<OwnerBan>,
+    /// The ban that the namespace of the proxy has reported.
+    pub owner_ban: Option<ReportedBan>,
+    /// A ban that another namespace has reported, with that namespace. Only a shared cooldown has one.
+    pub tenant_ban: Option<(Arc<str>, ReportedBan)>,
 }
 
-/// The part of a cooldown that is due to a ban reported from the namespace of the proxy.
+/// The part of a cooldown that is due to the ban that one namespace has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnerBan {
-    /// Monotonic time at which the cooldown would end without rate limits and the reports of other namespaces.
+pub struct ReportedBan {
+    /// Monotonic time at which the cooldown would end without rate limits and the reports of untrusted namespaces.
     pub ends_at: Duration,
     /// The proxy for which the ban was reported.
     pub proxy_uid: Arc<str>,
@@ -243,6 +246,7 @@ mod tests {
             cause: None,
             reporter: None,
             owner_ban: None,
+            tenant_ban: None,
         }
     }
 

@@ -227,6 +227,7 @@ impl Run {
             cause: None,
             reporter: None,
             owner_ban: None,
+            tenant_ban: None,
         });
     }
 

@@ -34,6 +34,7 @@ fn rest(simulation: &Simulation, exit: &Arc<str>, target: &str) {
         cause: None,
         reporter: None,
         owner_ban: None,
+        tenant_ban: None,
     });
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aggregated_api::error::FieldError;
-use crawl_api::ban_replacement;
+use crawl_api::ban_replacement::{OwnerBan, TenantBan};
 use crawl_api::conditions::api_time;
 use crawl_api::cooldown::{
     CooldownReason, PREFIX_LENGTH, ProxyCooldown, ProxyCooldownSpec, ProxyCooldownStatus,
@@ -15,7 +15,7 @@ use kube::ResourceExt;
 use runtime_kit::clock::Clock;
 
 use crate::allocator::ban_history::BanKind;
-use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, OwnerBan};
+use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, ReportedBan};
 use crate::allocator::proxy_info::{UNKNOWN_EXIT, exit_id};
 
 /// Namespace and name. A missing one is empty, but stored objects have both.
@@ -84,10 +84,18 @@ pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
         shared: status.shared,
         cause: refusal.zip(level),
         reporter: status.reporter_namespace.map(Into::into),
-        owner_ban: status.owner_ban.map(|ban| OwnerBan {
+        owner_ban: status.owner_ban.map(|ban| ReportedBan {
             ends_at: monotonic(&ban.until),
             proxy_uid: ban.proxy_uid.into(),
             refused_at_once: ban.refused_at_once,
+        }),
+        tenant_ban: status.tenant_ban.map(|ban| {
+            let reported = ReportedBan {
+                ends_at: monotonic(&ban.until),
+                proxy_uid: ban.proxy_uid.into(),
+                refused_at_once: ban.refused_at_once,
+            };
+            (ban.namespace.into(), reported)
         }),
     }
 }
@@ -122,7 +130,13 @@ pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
         target: target.map(Into::into),
         owner_ban: cooldown.owner_ban.as_ref().map(|ban| {
             let until = wall_time(ban.ends_at, clock);
-            let mut shown = ban_replacement::OwnerBan::new(ban.proxy_uid.to_string(), until);
+            let mut shown = OwnerBan::new(ban.proxy_uid.to_string(), until);
+            shown.refused_at_once = ban.refused_at_once;
+            shown
+        }),
+        tenant_ban: cooldown.tenant_ban.as_ref().map(|(namespace, ban)| {
+            let until = wall_time(ban.ends_at, clock);
+            let mut shown = TenantBan::new(namespace.to_string(), ban.proxy_uid.to_string(), until);
             shown.refused_at_once = ban.refused_at_once;
             shown
         }),

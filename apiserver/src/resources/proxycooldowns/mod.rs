@@ -36,14 +36,17 @@ pub fn resource(
         .delete(strategy)
 }
 
-/// Combines a stored cooldown with a reported one. Their writes can overtake each other, so the later end and the owner's
-/// ban are kept.
+/// Combines a stored cooldown with a reported one. Their writes can overtake each other, so the later end and the reported
+/// bans are kept.
 fn merge(stored: &ProxyCooldown, new: &ProxyCooldown) -> ProxyCooldown {
     let owner_ban = |cooldown: &ProxyCooldown| cooldown.status.as_ref()?.owner_ban.clone();
+    let tenant_ban = |cooldown: &ProxyCooldown| cooldown.status.as_ref()?.tenant_ban.clone();
     let is_later = stored.spec.until.0 > new.spec.until.0;
     let mut merged = if is_later { stored } else { new }.clone();
     merged.metadata = stored.metadata.clone();
-    merged.status.get_or_insert_default().owner_ban = owner_ban(new).or_else(|| owner_ban(stored));
+    let status = merged.status.get_or_insert_default();
+    status.owner_ban = owner_ban(new).or_else(|| owner_ban(stored));
+    status.tenant_ban = tenant_ban(new).or_else(|| tenant_ban(stored));
     merged
 }
 

@@ -12,6 +12,7 @@ use super::{Caller, Server};
 const CRAWLER: Caller = Caller::named("crawler");
 const OWNER: &str = "fleet";
 const TENANT: &str = "crawlers";
+const STRANGER: &str = "strangers";
 const SHOP: &str = "shop.example";
 const ADDRESS: &str = "203.0.113.7";
 const DAY: u32 = 86_400;
@@ -44,11 +45,20 @@ impl Pool {
 
     fn set_spec(&self, mut spec: Value) {
         spec["template"] = json!({"spec": {"provider": "local"}});
-        spec["allowedNamespaces"] = json!({"names": [TENANT]});
+        spec["allowedNamespaces"] = json!({"names": [TENANT, STRANGER]});
         let mut pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
         pool.metadata.namespace = Some(OWNER.into());
         let context = &self.0.context;
         let info = Some(PoolInfo::of(&pool));
+        let trusted = pool
+            .spec
+            .replace_banned
+            .clone()
+            .unwrap_or_default()
+            .trusted_namespaces;
+        context
+            .allocator
+            .set_trusted_namespaces(&testing::pool(), &trusted);
         context.allocator.observe_pool(&testing::pool(), info);
         context.cluster.insert_pool(testing::pool(), pool);
     }
@@ -110,6 +120,11 @@ impl Pool {
     async fn bans(&self) -> Vec<Value> {
         let demand = self.0.read(&path(OWNER, "leasedemands/eu")).await.unwrap();
         demand["status"]["bans"].as_array().unwrap().clone()
+    }
+
+    async fn ignored(&self) -> u64 {
+        let demand = self.0.read(&path(OWNER, "leasedemands/eu")).await.unwrap();
+        demand["status"]["ignoredBans"].as_u64().unwrap()
     }
 
     async fn only_ban(&self) -> Value {
@@ -286,6 +301,109 @@ async fn only_a_success_of_the_owner_or_a_longer_use_shows_that_an_address_has_w
         pool.report(OWNER, "own", json!({"result": "Banned"})).await;
         assert_eq!(pool.only_ban().await["refusedAtOnce"] == true, at_once);
     }
+}
+
+fn trusting_tenant() -> Value {
+    json!({"replaceBanned": {"trustedNamespaces": [TENANT]}})
+}
+
+#[tokio::test]
+async fn the_ban_of_a_tenant_counts_while_the_pool_trusts_it_and_is_otherwise_only_a_number() {
+    let pool = Pool::replacing().await;
+    assert_eq!(pool.ignored().await, 0);
+    pool.ban(TENANT).await;
+    assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 1));
+    let demand = pool.0.read(&path(OWNER, "leasedemands/eu")).await.unwrap();
+    let demand = demand.to_string();
+    assert!(
+        !demand.contains(SHOP) && !demand.contains(TENANT),
+        "{demand}"
+    );
+    // After a rollback, an older server would take `ownerBan` for a ban of the owner.
+    assert!(pool.cooldowns().await[0]["status"]["ownerBan"].is_null());
+
+    pool.set_spec(trusting_tenant());
+    pool.assert_first_ban().await;
+    assert_eq!(pool.ignored().await, 0);
+    pool.set_spec(json!({"replaceBanned": {"trustedNamespaces": [STRANGER]}}));
+    assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 1));
+    pool.wait_for_end_of_cooldowns().await;
+    assert_eq!(pool.ignored().await, 0);
+}
+
+#[tokio::test]
+async fn a_trusted_ban_outlasts_a_restart_and_passes_to_the_next_proxy_with_the_address() {
+    let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
+    pool.ban(TENANT).await;
+    let restarted = pool.0.restarted(Duration::ZERO).await;
+    let pool = Pool::on(restarted, trusting_tenant(), &[ADDRESS]);
+    pool.assert_first_ban().await;
+    pool.add_member("new", ADDRESS);
+    let [old, new] = pool.bans().await.try_into().unwrap();
+    assert_eq!(old["site"], SHOP);
+    assert_eq!(old["refusedAtOnce"], true);
+    assert_eq!(new["inherited"], true);
+}
+
+#[tokio::test]
+async fn a_stranger_can_neither_prolong_nor_overwrite_a_trusted_ban() {
+    let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
+    for _ in 0..3 {
+        pool.ban(STRANGER).await;
+        assert!(pool.bans().await.is_empty());
+        pool.wait_for_end_of_cooldowns().await;
+    }
+    pool.lease(STRANGER, "other", json!({})).await.unwrap();
+    pool.ban(TENANT).await;
+    pool.assert_first_ban().await;
+    let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": DAY});
+    pool.report(STRANGER, "other", long).await;
+    pool.assert_first_ban().await;
+    assert_eq!(pool.ignored().await, 0);
+}
+
+#[tokio::test]
+async fn the_owner_and_a_trusted_tenant_report_one_ban_that_stays_when_the_trust_ends() {
+    let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
+    pool.lease(OWNER, "own", json!({})).await.unwrap();
+    pool.ban(TENANT).await;
+    let ban = json!({"result": "Banned", "target": SHOP});
+    pool.report(OWNER, "own", ban).await;
+    pool.assert_first_ban().await;
+    pool.set_spec(json!({"replaceBanned": {}}));
+    pool.assert_first_ban().await;
+    assert_eq!(pool.ignored().await, 0);
+}
+
+#[tokio::test]
+async fn a_trusted_tenant_replaces_nothing_with_a_rate_limit_and_its_success_counts() {
+    let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
+    pool.lease_shop(TENANT, "a").await.unwrap();
+    for spec in [
+        json!({"result": "OK"}),
+        json!({"result": "RateLimited", "retryAfterSeconds": 3600}),
+        json!({"result": "Banned", "httpStatus": 429}),
+    ] {
+        pool.report(TENANT, "a", spec).await;
+        assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 0));
+    }
+    let ban = json!({"result": "Banned", "httpStatus": 403});
+    pool.report(TENANT, "a", ban).await;
+    assert_eq!(pool.only_ban().await["refusedAtOnce"], Value::Null);
+}
+
+#[tokio::test]
+async fn trust_does_not_lift_the_limit_of_a_tenant_and_shows_none_of_its_private_bans() {
+    let addresses: Vec<_> = (1..=10).map(|it| format!("203.0.113.{it}")).collect();
+    let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
+    let pool = Pool::on(Server::start().await, trusting_tenant(), &addresses);
+    for _ in 0..4 {
+        pool.ban(TENANT).await;
+    }
+    assert_eq!(pool.cooldowns().await.len(), 2);
+    assert_eq!((pool.bans().await.len(), pool.ignored().await), (2, 0));
+    pool.set_spec(json!({"replaceBanned": {}}));
+    assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 2));
 }
 
 const SAME_NETWORK: [&str; 2] = ["2001:db8::1", "2001:db8::2"];

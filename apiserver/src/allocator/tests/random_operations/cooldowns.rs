@@ -120,6 +120,7 @@ impl Driver {
             cause: None,
             reporter: None,
             owner_ban: None,
+            tenant_ban: None,
         };
         let key = &cooldown.key;
         if self.model.cooldowns.contains_key(key) {
