@@ -349,3 +349,58 @@ fn a_member_that_has_not_noticed_a_changed_secret_yet_is_no_canary() {
     }
     assert!(matches!(plan(&state), Action::Create(1, _)));
 }
+
+#[test]
+fn a_request_for_one_member_is_not_held_up_by_another_that_is_drained() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    let drained = fleet.proxies.get_mut("m001").unwrap();
+    *drained = provisioned(drained.clone(), Phase::Draining);
+    drained.spec.drain = true;
+    fleet.change(json!({"replaceRequests": [{"token": "1", "proxies": ["m000"]}]}));
+    assert!(!fleet.proxies.contains_key("m000") && fleet.proxies.contains_key("m001"));
+    assert_eq!((fleet.created, fleet.extremes.0), (13, 11));
+}
+
+#[test]
+fn only_the_successors_of_a_request_halt_it() {
+    let fail = |proxy: &mut Proxy| {
+        *proxy = provisioned(proxy.clone(), Phase::Unhealthy);
+        let refused = ConditionUpdate::new(c::HEALTHY, false, "ConnectionRefused", "");
+        c::set(
+            &mut proxy.status.as_mut().unwrap().conditions,
+            refused,
+            None,
+            at(0),
+        );
+    };
+    for replicas in [5, 12] {
+        let mut fleet = Fleet::spread(replicas, &[1, 1, 1]);
+        fail(fleet.proxies.get_mut("m001").unwrap());
+        fleet.edit(json!({"replaceRequests": [{"token": "1", "proxies": ["m000"]}]}));
+        assert_eq!(
+            fleet.condition(c::PROGRESSING).unwrap().reason,
+            "RollingOut"
+        );
+        fleet.apply(plan(&fleet.state()));
+        fail(fleet.proxies.values_mut().last().unwrap());
+        assert_eq!(
+            fleet.condition(c::PROGRESSING).unwrap().reason,
+            "RolloutHalted"
+        );
+    }
+}
+
+#[test]
+fn a_password_that_is_due_counts_like_old_age() {
+    let mut fleet = Fleet::spread(1, &[1]);
+    let status = fleet
+        .proxies
+        .get_mut("m000")
+        .unwrap()
+        .status
+        .as_mut()
+        .unwrap();
+    let due = ConditionUpdate::new(c::DRIFTED, true, c::REASON_ROTATION_DUE, "");
+    c::set(&mut status.conditions, due, None, at(0));
+    assert_eq!(fleet.state().members[0].outdated, Some(Outdated::Age));
+}

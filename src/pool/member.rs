@@ -36,9 +36,9 @@ pub(super) enum Outdated {
     Template,
     /// A Secret that its instance was built from has changed. The member found that out at this time.
     Drifted(Timestamp),
-    /// One of the pool's `replaceRequests` applies to it.
-    Requested,
-    /// It is older than `maxAgeSeconds`.
+    /// The entry of the pool's `replaceRequests` with this index applies to it.
+    Requested(usize),
+    /// It is older than `maxAgeSeconds`, or its password is older than `auth.rotateSeconds`.
     Age,
     /// A site has banned its address.
     Banned,
@@ -50,7 +50,7 @@ impl Outdated {
     /// Whether the pool's owner has caused this. The other reasons arise by themselves, and in a large pool they rarely stop.
     pub(super) fn is_by_owner(self) -> bool {
         match self {
-            Self::Template | Self::Drifted(_) | Self::Requested => true,
+            Self::Template | Self::Drifted(_) | Self::Requested(_) => true,
             Self::Age | Self::Banned | Self::BannedButKept => false,
         }
     }
@@ -58,6 +58,10 @@ impl Outdated {
 
 /// A member that is not being deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "they are independent facts about the member"
+)]
 pub(super) struct Member {
     pub name: String,
     pub uid: String,
@@ -71,6 +75,10 @@ pub(super) struct Member {
     pub failure: Option<String>,
     /// Why it has to be replaced.
     pub outdated: Option<Outdated>,
+    /// The indices of the pool's `replaceRequests` that came after it.
+    pub later_requests: Vec<usize>,
+    /// Somebody has set `spec.drain`, so it will not become available.
+    pub is_drained: bool,
     /// What the template changes without another instance.
     pub patch: Option<MemberPatch>,
     /// Its status describes an earlier spec, so it may turn out not to be ready.
@@ -102,14 +110,16 @@ impl Member {
         let until_available = until_available(pool, proxy, now);
         let until_expired = until_expired(pool, &uid, created, now);
         let requests = &pool.spec.replace_requests;
+        let drifted = proxy.condition(c::DRIFTED);
+        let is_rotation_due = drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE);
         let outdated = if replace {
             Some(Outdated::Template)
-        } else if let Some(since) = proxy.drifted_since() {
+        } else if let Some(since) = proxy.drifted_since().filter(|_| !is_rotation_due) {
             Some(Outdated::Drifted(since))
-        } else if requests.iter().any(|request| request.applies_to(proxy)) {
-            Some(Outdated::Requested)
+        } else if let Some(index) = requests.iter().position(|it| it.applies_to(proxy)) {
+            Some(Outdated::Requested(index))
         } else {
-            (until_expired == Some(Duration::ZERO)).then_some(Outdated::Age)
+            (is_rotation_due || until_expired == Some(Duration::ZERO)).then_some(Outdated::Age)
         };
         let failure = match readiness {
             Readiness::Ready => None,
@@ -130,6 +140,10 @@ impl Member {
             available: until_available == Some(Duration::ZERO),
             failure,
             outdated,
+            later_requests: (0..requests.len())
+                .filter(|index| !requests[*index].precedes(proxy))
+                .collect(),
+            is_drained: proxy.spec.drain,
             patch,
             has_outdated_status: proxy
                 .status

@@ -7,6 +7,8 @@
 //! `status.deleteFirst` remembers that until the rollout ends, because trying again for each member would cost a
 //! refused create and a wait.
 
+use std::collections::BTreeSet;
+
 use crawl_api::pool::ProxyPool;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -80,6 +82,7 @@ impl Rollout {
         } else {
             unavailable
         };
+        let successors = successors(&old, &new);
         let mut rollout = Self {
             desired,
             surge,
@@ -87,14 +90,20 @@ impl Rollout {
             updated: new.len(),
             outdated: old.len(),
             delete_first,
-            failures: halting_failures(&new),
+            failures: halting_failures(&successors),
             step: Step::Wait,
         };
-        rollout.step = rollout.next_step(state, &old, &new);
+        rollout.step = rollout.next_step(state, &old, &new, &successors);
         rollout
     }
 
-    fn next_step(&self, state: &PoolState, old: &[&Member], new: &[&Member]) -> Step {
+    fn next_step(
+        &self,
+        state: &PoolState,
+        old: &[&Member],
+        new: &[&Member],
+        successors: &[&Member],
+    ) -> Step {
         if old.is_empty() {
             return Step::Complete;
         }
@@ -113,11 +122,10 @@ impl Rollout {
             .min(state.headroom.members)
             .min(self.desired.saturating_sub(started));
         let deletable = self.deletable(state, old, new);
-        let canaries = canaries(old, new);
-        let (create, delete) = if canaries.iter().any(|member| member.available) {
+        let (create, delete) = if successors.iter().any(|member| member.available) {
             (creatable, deletable)
         } else {
-            self.first_step(state, &canaries, creatable, deletable)
+            self.first_step(state, successors, creatable, deletable)
         };
         match (create, delete) {
             (0, 0) => Step::Wait,
@@ -167,7 +175,10 @@ impl Rollout {
     /// [`Self::min_available`] leaves room beside the new members that are starting.
     fn deletable(&self, state: &PoolState, old: &[&Member], new: &[&Member]) -> usize {
         let members = &state.members;
-        let starting = new.iter().filter(|member| !member.available).count();
+        let starting = new
+            .iter()
+            .filter(|it| !it.available && !it.is_drained)
+            .count();
         let available = members.iter().filter(|member| member.available).count();
         let room = members.len().saturating_sub(self.min_available + starting);
         let ready = old
@@ -175,21 +186,33 @@ impl Rollout {
             .filter(|member| member.readiness == Readiness::Ready)
             .count();
         let not_ready = (old.len() - ready).min(room);
-        let spare = available.saturating_sub(self.min_available);
+        // The rollout cannot make up for members that were drained on purpose, so it would wait for ever.
+        let drained = new
+            .iter()
+            .filter(|it| it.is_drained && !it.available)
+            .count();
+        let spare = (available + drained).saturating_sub(self.min_available);
         not_ready + ready.min(room - not_ready).min(spare)
     }
 }
 
-/// The updated members that can show whether new instances work. Members notice a changed Secret one after the other, so one
-/// that was running before that proves nothing.
-fn canaries<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
-    let drifts = old.iter().filter_map(|member| match member.outdated {
-        Some(Outdated::Drifted(since)) => Some(since),
-        Some(_) | None => None,
-    });
-    let last_drift = drifts.max();
-    let is_canary = |member: &&Member| !member.available || Some(member.created) >= last_drift;
-    new.iter().copied().filter(is_canary).collect()
+/// The updated members that show whether the rollout works. Those that a request has left out show nothing. Neither do those
+/// that were running before a Secret changed, because members notice that one after the other.
+fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
+    let (mut last_drift, mut requests) = (None, BTreeSet::new());
+    for outdated in old.iter().filter_map(|member| member.outdated) {
+        match outdated {
+            Outdated::Drifted(since) => last_drift = last_drift.max(Some(since)),
+            Outdated::Requested(index) => _ = requests.insert(index),
+            Outdated::Template | Outdated::Age | Outdated::Banned | Outdated::BannedButKept => {},
+        }
+    }
+    let is_older = |member: &Member| {
+        member.later_requests.iter().any(|it| requests.contains(it))
+            || (member.available && Some(member.created) < last_drift)
+    };
+    let new = new.iter().copied();
+    new.filter(|it| !it.is_drained && !is_older(it)).collect()
 }
 
 /// How many members the pool's strategy replaces at a time.

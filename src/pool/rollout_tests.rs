@@ -139,6 +139,8 @@ impl Simulation {
             created: Timestamp::from_second(i64::try_from(*id).unwrap()).unwrap(),
             placement: None,
             outside: None,
+            later_requests: Vec::new(),
+            is_drained: false,
             relocatable: *health == Health::NoCapacity,
             lacks_capacity: *health == Health::NoCapacity,
             next_change: None,

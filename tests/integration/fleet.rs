@@ -92,7 +92,9 @@ impl Shell {
             .env("KUBECONFIG", &self.kubeconfig)
             .kill_on_drop(true);
         let output = tokio::time::timeout(PATIENCE, bash.output()).await;
-        let output = output.expect(commands).unwrap();
+        let output = output
+            .unwrap_or_else(|_| panic!("{commands} has not ended"))
+            .unwrap();
         let text = [output.stdout, output.stderr].concat();
         (output.status.success(), String::from_utf8(text).unwrap())
     }

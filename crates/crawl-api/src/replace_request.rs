@@ -45,7 +45,7 @@ impl ReplaceRequest {
     /// Whether the request selects this member, and the member is older than the request.
     pub fn applies_to(&self, member: &Proxy) -> bool {
         let Self {
-            token,
+            token: _,
             provider,
             zone,
             proxies,
@@ -53,7 +53,12 @@ impl ReplaceRequest {
         let is_selected = (provider.is_none() || *provider == member.spec.provider)
             && (zone.is_none() || zone.as_deref() == member.zone())
             && (proxies.is_empty() || proxies.contains(&member.name_any()));
-        is_selected && !recorded_tokens(member).contains(token)
+        is_selected && !self.precedes(member)
+    }
+
+    /// Whether the pool had this request when it created the member.
+    pub fn precedes(&self, member: &Proxy) -> bool {
+        recorded_tokens(member).contains(&self.token)
     }
 }
 

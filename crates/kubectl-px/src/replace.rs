@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use crawl_api::pool::ProxyPool;
-use crawl_api::progress::RECONCILING;
-use crawl_api::proxy::Proxy;
+use crawl_api::progress::STALLED;
+use crawl_api::proxy::{DeletionPolicy, Proxy};
 use crawl_api::replace_request::{MAX_NAMES, ReplaceRequest};
 use crawl_api::text::single_line;
 use crawl_api::{conditions as c, names};
@@ -79,7 +79,13 @@ impl Replace {
                 .await?;
             }
             for member in &replacement.members {
-                print(&format!("{} {note}\n", qualified_name(member)))?;
+                let name = qualified_name(member);
+                print(&format!("{name} {note}\n"))?;
+                if member.spec.deletion_policy == DeletionPolicy::Abandon {
+                    print_to_stderr(&format!(
+                        "Warning: {name} has the deletionPolicy Abandon, so its machine keeps running until you delete it."
+                    ));
+                }
             }
         }
         if self.dry_run != DryRun::None {
@@ -229,8 +235,22 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
         status.ready_replicas,
         status.desired_replicas
     );
+    // Older members may be drained or broken, which this request does not change. A stalled pool gets no further ones.
+    let staying = members
+        .iter()
+        .filter(|it| it.metadata.deletion_timestamp.is_none() && !it.is_surplus());
+    let is_complete = i32::try_from(staying.clone().count())
+        .is_ok_and(|count| count >= status.desired_replicas)
+        || c::is_true(&status.conditions, STALLED);
+    let mut successors = staying.filter(|it| request.precedes(it));
+    let are_ready = successors.all(|it| {
+        it.spec.drain
+            || it
+                .condition(c::READY)
+                .is_some_and(|ready| ready.status == "True")
+    });
     match pool.condition(c::WITHHELD) {
-        _ if left == 0 && !c::is_true(&status.conditions, RECONCILING) => Progress::Done(text),
+        _ if left == 0 && is_complete && are_ready => Progress::Done(text),
         Some(withheld) => Progress::Waiting(format!("{text}; {}", withheld.message)),
         None => Progress::Waiting(text),
     }

@@ -26,6 +26,7 @@ use crate::error::Error;
 use crate::listing::Listing;
 use crate::pool_flags::PoolFlags;
 use crate::probe_cost::{ProbeCost, has_price};
+use crate::selection::members_of;
 use crate::session::{KubeFlags, Session};
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
@@ -176,8 +177,7 @@ impl Top {
         }
         for pool in pools.iter().filter(|pool| has_price(pool)) {
             let owner = session.in_namespace(&pool.namespace().unwrap_or_default());
-            let of_pool = format!("{LABEL_POOL}={}", pool.name_any());
-            let members = owner.list::<Proxy>(&all.clone().labels(&of_pool)).await?;
+            let members = owner.list::<Proxy>(&members_of(&pool.name_any())).await?;
             ProbeCost::new(pool, &members.readable, 0).print();
         }
         Ok(())

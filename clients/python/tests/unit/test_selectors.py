@@ -21,15 +21,16 @@ def wanted(selector: dict[str, str]) -> Wanted:
     return wanted_for(source_of(None, selector), "example.com", None, 300)
 
 
-@pytest.mark.parametrize("create", [lease, LeaseSession])
 @pytest.mark.parametrize(
-    ("pool", "selector", "problem"),
+    ("create", "pool", "selector", "problem"),
     [
-        ("eu", EU, "exclude each other"),
-        (EU, None, "For labels, use selector"),
-        (None, "geo=eu", "must map labels to strings"),
-        (None, {"asn": 64496}, "must map labels to strings"),
-        (None, {"matchLabels": EU}, "must map labels to strings"),
+        (LeaseSession, "eu", EU, "exclude each other"),
+        (LeaseSession, EU, None, "For labels, use selector"),
+        *[
+            (create, None, selector, "must map labels to strings")
+            for create in (lease, LeaseSession)
+            for selector in ("geo=eu", {"asn": 64496}, {"matchLabels": EU})
+        ],
     ],
 )
 def test_a_wrong_selector_is_refused_at_once(create: Any, pool: Any, selector: Any, problem: str) -> None:

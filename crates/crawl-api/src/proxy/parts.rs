@@ -263,7 +263,7 @@ pub struct Auth {
     #[serde(default)]
     pub generate: bool,
     /// Maximum age of generated credentials, in seconds. After that the operator replaces the instance and its
-    /// credentials.
+    /// credentials. A pool replaces the whole member, as its `strategy` says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 300, max = 31_536_000))]
     pub rotate_seconds: Option<u32>,

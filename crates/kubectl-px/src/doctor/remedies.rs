@@ -7,7 +7,8 @@ use super::finding::Remedy;
 use super::scope::Scope;
 
 /// The remedy for `Progressing=False`.
-pub(crate) const ROLLOUT_REMEDY: &str = "correct the template or its Secret, or restore the old one";
+pub(crate) const ROLLOUT_REMEDY: &str =
+    "correct the template, its Secret or the placements, or restore the old ones";
 
 /// The remedy for `PlacementsMet=False`.
 pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {

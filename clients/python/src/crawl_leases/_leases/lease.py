@@ -141,7 +141,7 @@ class _Lease:
         self._client = client or _default_client
         ttl, wait = whole_seconds("ttl", ttl), whole_seconds("wait", wait)
         pace = self._PACES_BY_DEFAULT if pace is None else switch("pace", pace)
-        pool, labels = split_source(source_of(pool, selector))
+        _, labels = split_source(source_of(None, selector or None))  # The server refuses it together with a pool.
         self._wanted = Wanted(pool, target, labels, tuple(schemes), ttl, wait, name, session_name(session), pace)
         self._holding: Holding | None = None
         self._process = 0
