@@ -84,7 +84,7 @@ impl State {
             self.add_bad_exit(&exit_key(exit, target, lease_namespace), BadResult::Banned);
         }
         if is_repeated && !extends_rest {
-            return self.confirm_foreign_ban(report, random);
+            return self.confirm_ban(report, random);
         }
         self.count_restored_cooldowns();
         let pools = self.limited_pools(report);

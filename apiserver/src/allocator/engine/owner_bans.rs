@@ -5,8 +5,8 @@
 //! how long it would last because of the owner's bans alone, and because of one tenant's. Whether the pool trusts that tenant
 //! is decided when the bans are read, so a change of the pool also applies to the bans that exist.
 //!
-//! A tenant's ban is recorded only when its report starts or extends a cooldown in the owner's namespace, where the owner sees
-//! the site and the reporter anyway. Beyond the tenant's limit, its cooldowns are private and replace nothing.
+//! A tenant's ban is recorded only in a cooldown of the owner's namespace that names the tenant as its reporter, so the owner
+//! sees the site and the tenant anyway. Beyond the tenant's limit, its cooldowns are private and replace nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,18 +114,20 @@ impl State {
         }
     }
 
-    /// Records the owner's report of a ban that another namespace has reported first. Returns the changed cooldown.
-    pub(super) fn confirm_foreign_ban(
-        &mut self,
-        report: &RefusalReport,
-        random: f64,
-    ) -> Option<Cooldown> {
-        report
-            .replaceable_proxy()
-            .filter(|_| report.is_from_owner())?;
-        let cooldown = self.proxies.cooldowns().get(&report.shared_cooldown_key());
-        let mut cooldown = cooldown.filter(|it| it.owner_ban.is_none())?.clone();
-        cooldown.owner_ban = self.count_owner_ban(report, None, true, random);
+    /// Records a ban whose cooldown an earlier report has started, for example one of another namespace, or one of a 429.
+    /// Returns the changed cooldown.
+    pub(super) fn confirm_ban(&mut self, report: &RefusalReport, random: f64) -> Option<Cooldown> {
+        report.replaceable_proxy()?;
+        let key = report.shared_cooldown_key();
+        let known = self.proxies.cooldowns().get(&key)?;
+        let is_missing = if report.is_from_owner() {
+            known.owner_ban.is_none()
+        } else {
+            known.tenant_ban.is_none() && known.reporter.as_ref() == Some(&report.lease_namespace)
+        };
+        let mut cooldown = is_missing.then(|| known.clone())?;
+        cooldown.owner_ban = self.count_owner_ban(report, cooldown.owner_ban, true, random);
+        cooldown.tenant_ban = self.count_tenant_ban(report, cooldown.tenant_ban, true, random);
         self.start_cooldown(cooldown.clone());
         Some(cooldown)
     }
