@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::context::Context;
 use super::error::Error;
-use super::member::{self, Member};
+use super::member::{self, Member, Readiness};
 use super::plan::{Action, DeletionReason};
 use super::template::Template;
 use super::writes::{create_all, write_all};
@@ -237,7 +237,12 @@ async fn delete_all(
         DeletionReason::Unlisted => (false, "their lines were removed from the list"),
     };
     let writes = write_all(ctx, pool, members, |member| {
-        let version = member.version.clone().filter(|_| must_be_unchanged);
+        // Without a precondition, kube-apiserver can miss a finalizer that is added during the delete, and the instance leaks.
+        let is_new = member.readiness == Readiness::NeverProvisioned;
+        let version = member
+            .version
+            .clone()
+            .filter(|_| must_be_unchanged || is_new);
         delete(ctx, pool, api, member, version)
     })
     .await;
