@@ -212,7 +212,7 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
         }
         let message = format!(
             "{progress}, and {} of these fail: {}. The rollout continues when they recover, or when \
-             the template or its Secret changes",
+             the template, its Secret or the placements change",
             failures.len(),
             described.join("; ")
         );

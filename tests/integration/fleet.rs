@@ -354,6 +354,12 @@ async fn a_drain_warns_of_an_empty_pool_and_one_member_can_be_replaced() {
         "{drained}"
     );
 
+    wait_for("the advice for drained members", async || {
+        let (_, text) = shell.try_run("kubectl px doctor --pool eu").await;
+        text.contains("uncordon it or replace it").then_some(())
+    })
+    .await;
+
     shell
         .run(&format!(
             "kubectl px uncordon {second}; kubectl px replace {first} --wait"

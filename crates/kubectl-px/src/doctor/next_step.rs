@@ -135,8 +135,24 @@ impl NextStep {
         }
     }
 
+    /// A pool does not make up for a member that somebody has drained.
+    pub(crate) fn unless_drained(self, members: &[Proxy]) -> Self {
+        let mut members = members
+            .iter()
+            .filter(|it| it.is_managed() && it.metadata.deletion_timestamp.is_none());
+        let drained = members.find(|member| member.spec.drain);
+        match drained.and_then(|member| Scope::of_proxy(member).command("replace")) {
+            Some(command) if self.action.advice == POOL_GROWS => {
+                let advice =
+                    "the pool starts no machine for a drained member, so uncordon it or replace it";
+                next(Remedy::run(advice, command), None)
+            },
+            Some(_) | None => self,
+        }
+    }
+
     fn is_nothing(&self) -> bool {
-        [PROXY_WORKS, POOL_WORKS, POOL_SHRINKS].contains(&self.action.advice.as_str())
+        [PROXY_WORKS, POOL_WORKS, POOL_ROLLS, POOL_SHRINKS].contains(&self.action.advice.as_str())
     }
 }
 
@@ -260,7 +276,10 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     }
     let progressing = pool.condition(c::PROGRESSING);
     let is_rolling = progressing.is_some_and(|it| it.reason != c::REASON_ROLLOUT_COMPLETE);
-    if is_false(c::PLACEMENTS_MET) && !is_rolling {
+    if is_rolling {
+        return next(POOL_ROLLS, None);
+    }
+    if is_false(c::PLACEMENTS_MET) {
         return next(placements_remedy(&Scope::of_pool(pool)), None);
     }
     if pool.condition(c::SHRINKING).is_some() {
@@ -273,6 +292,8 @@ const POOL_GROWS: &str = "the operator continues until all members are ready";
 const POOL_IS_STALLED: &str =
     "the pool is stalled, so waiting will not help: remove the cause that is shown above";
 const POOL_SHRINKS: &str = "the pool deletes its surplus members when their leases have ended";
+const POOL_ROLLS: &str = "the pool continues its rolling update. It waits until new members are ready, and up to \
+    drainTimeoutSeconds for the leases of old ones";
 const POOL_WORKS: &str = "nothing";
 const PROXY_WORKS: &str = "nothing: the proxy works";
 const NO_STATUS: &str =

@@ -57,6 +57,7 @@ pub(crate) async fn read(
     leases.extend(check_probe_costs(std::slice::from_ref(&pool), &members));
     let next = next_pool_step(&pool).or_remedy_of(&leases);
     let next = next.unless_stuck_on(&check_provisioning(&members));
+    let next = next.unless_drained(&members);
     Ok(PoolState {
         members,
         events: read_events(session, &pool).await,

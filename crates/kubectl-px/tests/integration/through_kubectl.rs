@@ -20,6 +20,7 @@ fn kubectl(cluster: &Cluster, kubeconfig: &Path, args: &[&str]) -> Output {
         .args(args)
         .env_clear()
         .env("PATH", format!("{}:/usr/bin:/bin", plugins.display()))
+        .env("KUBECACHEDIR", cluster.dir().join("kubectl-cache"))
         .env("KUBECONFIG", kubeconfig)
         .output()
         .expect("kubectl runs")
