@@ -118,7 +118,8 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
             fetch(f"{shop.http}/captcha")
         shop.proxy_error = lambda exit: None
         assert fetch(f"{shop.http}/crash", b"payment") == 500
-    assert sum(visit.body == b"payment" for visit in shop.visits) == 1
+    # The banned exit may get its turn again after a pause. A POST that it refuses is not carried out, and is retried.
+    assert sum(visit.body == b"payment" and visit.address != shop.addresses()[0] for visit in shop.visits) == 1
     assert cooldowns(shop) <= {shop.addresses()[0], *(shop.broken if pace else ())}
     wait_for_refusal(shop) if pace else wait_for("the cooldown", lambda: cooldowns(shop))
     assert DIRECT not in shop.addresses()
