@@ -942,7 +942,9 @@ spec:
               rule: "!has(self.placementPolicy) || self.placementPolicy != 'Spread' || (has(self.placements) && size(self.placements) > 0)"
             - fieldPath: .placementPolicy
               message: "weights count only in a spread: set placementPolicy to Spread, or remove the weights to keep an order of preference"
-              rule: "!has(self.placements) || self.placements.all(p, !has(p.weight)) || (has(self.placementPolicy) && self.placementPolicy == 'Spread')"
+              rule: >-
+                (has(self.placementPolicy) && self.placementPolicy == 'Spread') ||
+                !has(self.placements) || self.placements.all(p, !has(p.weight))
             - fieldPath: .ipv6PrefixLength
               message: >-
                 ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128,

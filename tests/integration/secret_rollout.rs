@@ -110,6 +110,10 @@ async fn settled_members(env: &Environment) -> Option<Vec<Proxy>> {
 }
 
 /// Counts the lowest number of members that accept leases, over all changes from now on.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test writes these objects itself"
+)]
 async fn record_fewest_serving(env: &Environment) -> Arc<AtomicUsize> {
     let proxies = env.proxies();
     let list = proxies.list(&ListParams::default()).await.unwrap();

@@ -163,7 +163,7 @@ pub enum PlacementPolicy {
         .message("placementPolicy Spread needs placements: list the zones or providers to spread the members over")
         .reason(Reason::FieldValueRequired)
         .field_path(".placements"),
-    validation = Rule::new("!has(self.placements) || self.placements.all(p, !has(p.weight)) || (has(self.placementPolicy) && self.placementPolicy == 'Spread')")
+    validation = Rule::new("(has(self.placementPolicy) && self.placementPolicy == 'Spread') || !has(self.placements) || self.placements.all(p, !has(p.weight))")
         .message("weights count only in a spread: set placementPolicy to Spread, or remove the weights to keep an order of preference")
         .field_path(".placementPolicy"),
     validation = Rule::new("!has(self.ipv6PrefixLength) || self.ipv6PrefixLength in [64, 128]")
