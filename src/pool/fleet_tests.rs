@@ -80,10 +80,11 @@ impl Fleet {
                 .filter(|it| it.phase() == Phase::Ready);
             let (fewest, most) = self.extremes;
             self.extremes = (fewest.min(ready.count()), most.max(self.proxies.len()));
-            match plan(&self.state()) {
-                Action::Nothing if !self.boot() => return,
-                action => self.apply(action),
+            let action = plan(&self.state());
+            if action == Action::Nothing && !self.boot() {
+                return;
             }
+            self.apply(action);
         }
         panic!("the passes do not end");
     }
