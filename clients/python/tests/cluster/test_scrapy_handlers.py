@@ -109,6 +109,8 @@ def test_a_missing_private_name_causes_one_warning_and_changes_no_verdict(vendor
         assert run.parsed and set(re.findall(r"the proxy answered (\d+)", run.log)) == {"407", "502"}
         return len(warnings_about_names(run)), re.findall(r"'crawl_leases/verdict/.*", run.log)
 
+    # A 502 has another verdict once the server knows that the host has worked, so both crawls must begin with that.
+    outcome()
     warnings, verdicts = outcome()
     assert warnings == 0 and verdicts
     lose_name(tmp_path, name)
