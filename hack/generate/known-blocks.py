@@ -147,7 +147,7 @@ def rust_row(block: Json, sign: Json) -> str:
 
 
 COPIES = [
-    ("clients/python/src/crawl_leases/_crawling/block_table.py", PYTHON, python_row),
+    ("clients/python/src/crawl_leases/_blocks/table.py", PYTHON, python_row),
     ("clients/js/src/block-table.ts", TYPESCRIPT, typescript_row),
     ("crates/forwarder/src/block_table.rs", RUST, rust_row),
 ]

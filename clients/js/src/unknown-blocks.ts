@@ -1,5 +1,5 @@
 // Notices a block that neither the table nor the user's rule knows: some exits keep getting the same status, redirect or
-// body, while other exits get pages. It is a port of `_crawling/unknown_blocks.py` of the Python client.
+// body, while other exits get pages. It is a port of `_blocks/unknown.py` of the Python client.
 import { createHash } from "node:crypto";
 import { MAX_BODY_BYTES } from "./block-table.js";
 import { type Head, smallBody } from "./blocks.js";

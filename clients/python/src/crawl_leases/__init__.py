@@ -8,8 +8,8 @@ with lease("eu", target="shop.example.com") as proxy:
         proxy.banned()  # The next request uses another exit.
 """
 
-from ._leases.exit import Exit
-from ._leases.lease import AsyncProxy, Client, Proxy, alease, lease
+from ._lease.exit import Exit
+from ._lease.lease import AsyncProxy, Client, Proxy, alease, lease
 from .errors import ApiError, ApiUnreachable, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
 
 __all__ = [

@@ -14,8 +14,8 @@ from crawlee.http_clients import HttpClient, HttpResponse
 from crawlee.sessions import Session
 from yarl import URL
 
-from ._crawling.outcome import REDIRECTS
-from ._leases.login import LOGIN_HEADERS
+from ._pool.login import LOGIN_HEADERS
+from ._responses.outcome import REDIRECTS
 
 BODY_HEADERS = ("content-encoding", "content-language", "content-length", "content-location", "content-type")
 #: These are not sent on to another scheme, host or port.

@@ -10,7 +10,7 @@ from weakref import WeakSet
 from requests import PreparedRequest, Response
 from requests.adapters import HTTPAdapter
 
-from ._crawling.proxy_errors import TunnelFailure, record_failure
+from ._responses.proxy_errors import TunnelFailure, record_failure
 
 
 @dataclass

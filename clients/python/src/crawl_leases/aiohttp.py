@@ -21,16 +21,16 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from ._crawling.adapter import Adapter, Library, Options
-from ._crawling.blocks import MAX_BODY_BYTES
-from ._crawling.crawl import SAFE_METHODS
-from ._crawling.meter import Meter, content_length
-from ._crawling.outcome import REDIRECTS
-from ._crawling.proxy_errors import TunnelFailure, record_failure
-from ._leases.exit import Exit
-from ._leases.lease_set import Use
-from ._leases.login import LOGIN_HEADERS
+from ._adapter.adapter import Adapter, Library, Options
+from ._blocks.known import MAX_BODY_BYTES
+from ._lease.exit import Exit
+from ._page.crawl import SAFE_METHODS
+from ._pool.login import LOGIN_HEADERS
+from ._pool.site import Use
 from ._private import aiohttp as private
+from ._responses.meter import Meter, content_length
+from ._responses.outcome import REDIRECTS
+from ._responses.proxy_errors import TunnelFailure, record_failure
 from .errors import ConfigurationError
 
 #: A total timeout would include the wait for a proxy. Only `connect` ends a CONNECT that hangs.

@@ -22,13 +22,13 @@ from crawlee.errors import ProxyError
 from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, ImpitHttpClient
 from crawlee.proxy_configuration import ProxyInfo
 
+from ._adapter.adapter import Adapter, Library, Options
 from ._crawlee_request import Hop
 from ._crawlee_robots import except_robots_txt, obey_robots_txt
-from ._crawling.adapter import Adapter, Library, Options
-from ._crawling.crawl import IDEMPOTENT
-from ._crawling.meter import Meter, content_length
-from ._leases.exit import Secret
-from ._leases.lease_set import Use
+from ._lease.exit import Secret
+from ._page.crawl import IDEMPOTENT
+from ._pool.site import Use
+from ._responses.meter import Meter, content_length
 from .errors import ConfigurationError
 
 C = TypeVar("C", bound=AbstractHttpCrawler[Any, Any, Any])

@@ -16,7 +16,7 @@ from curl_cffi import AsyncSession, CurlInfo, Response, Session
 from curl_cffi.requests.exceptions import SessionClosed
 from curl_cffi.requests.session import BaseSession
 
-from ._crawling.adapter import Adapter, Options, run_blocking
+from ._adapter.adapter import Adapter, Options, run_blocking
 from ._curl.library import Async, Blocking, CurlLibrary
 from ._curl.request import Request, check_arguments
 from .errors import ConfigurationError

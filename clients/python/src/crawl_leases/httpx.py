@@ -18,15 +18,15 @@ _versions.require("httpx")
 
 import httpx
 
-from ._crawling.adapter import Adapter, Library, Options, run_blocking, twin_of
-from ._crawling.blocks import decompress
-from ._crawling.crawl import SAFE_METHODS
-from ._crawling.meter import Meter
-from ._crawling.proxy_errors import TunnelFailure, record_failure
-from ._crawling.uploads import position_in
-from ._leases.lease_set import Use
-from ._leases.login import LOGIN_HEADERS
+from ._adapter.adapter import Adapter, Library, Options, run_blocking, twin_of
+from ._adapter.uploads import position_in
+from ._blocks.known import decompress
+from ._page.crawl import SAFE_METHODS
+from ._pool.login import LOGIN_HEADERS
+from ._pool.site import Use
 from ._private import httpx as private
+from ._responses.meter import Meter
+from ._responses.proxy_errors import TunnelFailure, record_failure
 from .errors import ConfigurationError
 
 T = TypeVar("T")

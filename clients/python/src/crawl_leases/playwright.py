@@ -11,9 +11,9 @@ from . import _versions
 
 _versions.require("playwright")
 
+from ._adapter.adapter import run_blocking
 from ._browser.context import LeasedContext
 from ._browser.navigation import SiteResponse
-from ._crawling.adapter import run_blocking
 from .errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -19,14 +19,14 @@ import urllib3
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
-from ._crawling.adapter import Adapter, Library, Options, run_blocking, twin_of
-from ._crawling.crawl import SAFE_METHODS
-from ._crawling.meter import Meter
-from ._crawling.uploads import position_in
-from ._leases.exit import Exit
-from ._leases.lease_set import Use
-from ._leases.login import LOGIN_HEADERS
+from ._adapter.adapter import Adapter, Library, Options, run_blocking, twin_of
+from ._adapter.uploads import position_in
+from ._lease.exit import Exit
+from ._page.crawl import SAFE_METHODS
+from ._pool.login import LOGIN_HEADERS
+from ._pool.site import Use
 from ._requests_connections import ExitAdapter
+from ._responses.meter import Meter
 from .errors import ConfigurationError
 
 #: Seconds for a request without a timeout. Otherwise a proxy that never responds would stop the crawl.

@@ -34,19 +34,19 @@ from scrapy.utils.misc import load_object
 from twisted.internet.defer import Deferred
 
 from . import _background
-from ._crawling.challenges import ChallengeCheck
-from ._crawling.crawl import IDEMPOTENT, Crawl, at_least
-from ._crawling.crawl_log import CrawlLog
-from ._crawling.outcome import REFUSALS, Evidence, Outcome, Result
-from ._crawling.page import Page
-from ._leases.exit import hide_password
-from ._leases.lease import Client
-from ._leases.lease_manager import LeaseManager
-from ._leases.lease_set import Use
-from ._leases.login import LoginSign
-from ._leases.rotation import Policy
-from ._leases.wanted import Source, Wanted, session_name, source_of
+from ._lease.exit import hide_password
+from ._lease.lease import Client
+from ._lease.wanted import Source, Wanted, session_name, source_of
+from ._log.crawl_log import CrawlLog
+from ._page.challenges import ChallengeCheck
+from ._page.crawl import IDEMPOTENT, Crawl, at_least
+from ._page.page import Page
+from ._pool.login import LoginSign
+from ._pool.pool import LeaseManager
+from ._pool.rotation import Policy
+from ._pool.site import Use
 from ._private import scrapy as private
+from ._responses.outcome import REFUSALS, Evidence, Outcome, Result
 from ._scrapy import scheduling
 from ._scrapy.advice import Advice
 from ._scrapy.browser import is_navigation_error, without_actions

@@ -25,7 +25,7 @@ from crawling.usage import usage
 from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
 
 from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
-from crawl_leases._crawling import crawl_log
+from crawl_leases._log import crawl_log
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 from crawl_leases.curl_cffi import AsyncLeaseSession
@@ -198,7 +198,7 @@ def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
     with ThreadPoolExecutor(32) as threads, LeaseSession("six", wait=0) as session:
         # On a busy machine, the first lease can take any time.
         with monkeypatch.context() as patient:
-            patient.setattr("crawl_leases._crawling.adapter.MIN_REPLACE_SECONDS", 120)
+            patient.setattr("crawl_leases._adapter.adapter.MIN_REPLACE_SECONDS", 120)
             assert session.get(shop.http).ok
         caplog.clear()
         assert all(response.ok for response in threads.map(session.get, pages(shop.http, 32)))

@@ -19,7 +19,7 @@ from test_adapters import each_library
 from test_fallback import CHEAP, paid_paths, two_pools
 
 from crawl_leases import PageRefused
-from crawl_leases._crawling import crawl_log
+from crawl_leases._log import crawl_log
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.crawlee import LeaseHttpClient
 from crawl_leases.curl_cffi import AsyncLeaseSession

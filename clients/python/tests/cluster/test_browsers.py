@@ -26,7 +26,7 @@ from test_forwarder import installed_chromium, with_installed_chromium
 from test_nodejs import CRAWLEE, launch_options, requests_for, run
 
 from crawl_leases import ConfigurationError, PageRefused, lease
-from crawl_leases._leases import lease_manager
+from crawl_leases._pool import pool as lease_manager
 from crawl_leases.playwright import alease_context, lease_context
 
 #: For the figure in docs/benchmarks.md, this variable is 200, and the pages load only one script.

@@ -132,8 +132,8 @@ def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
 
 
 def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch):
-    monkeypatch.setattr("crawl_leases._crawling.fallback.WAIT_SECONDS", 4)
-    monkeypatch.setattr("crawl_leases._crawling.crawl_log.LINE_SECONDS", 3)
+    monkeypatch.setattr("crawl_leases._page.fallback.WAIT_SECONDS", 4)
+    monkeypatch.setattr("crawl_leases._log.crawl_log.LINE_SECONDS", 3)
     close(shop)
     with two_pools(web, budgetPerDay="0.01") as pool:
         with LeaseSession(pool.dear) as session:
@@ -149,7 +149,7 @@ def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch
 
 
 def test_a_forbidden_page_stops_waiting_when_its_fallback_pool_is_cordoned(shop, pool, monkeypatch):
-    monkeypatch.setattr("crawl_leases._crawling.fallback.WAIT_SECONDS", 2)
+    monkeypatch.setattr("crawl_leases._page.fallback.WAIT_SECONDS", 2)
     shop.policy = lambda visit: FORBIDDEN if visit.path == "/forbidden" else None
     with LeaseSession(pool.cheap, ttl=15, wait=60) as session:
         assert session.get(shop.http).ok

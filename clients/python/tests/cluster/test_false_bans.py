@@ -68,7 +68,7 @@ def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
     ("kind", "status", "pace"), [("forbidden", 403, True), ("limited", 429, True), ("limited", 429, False)]
 )
 def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace):
-    monkeypatch.setattr("crawl_leases._crawling.rule.retry.RETRY_DEADLINE", 5)
+    monkeypatch.setattr("crawl_leases._rule.retry.RETRY_DEADLINE", 5)
     with ThreadPoolExecutor(20) as threads, LeaseSession("six", pace=pace, retries=2, wait=20) as session:
         responses = threads.map(session.get, pages(shop.http, 20, kind) + pages(shop.http, 20))
         assert [response.status_code for response in responses] == [status] * 20 + [200] * 20

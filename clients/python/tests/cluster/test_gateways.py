@@ -17,7 +17,7 @@ from crawling.run import Run, crawl, pages
 from crawling.system import objects, pools, wait_for
 from crawling.web import FORBIDDEN, PASSWORD, Site, Web, _copy
 
-from crawl_leases._crawling import dead_peer
+from crawl_leases._pool import dead_peer
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")

@@ -14,7 +14,8 @@ from crawling.system import administer, cooldowns, kubectl, objects, wait_for
 from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
-from crawl_leases._leases import lease_manager, login, rotation
+from crawl_leases._pool import login, rotation
+from crawl_leases._pool import pool as lease_manager
 from crawl_leases.requests import LeaseSession
 
 

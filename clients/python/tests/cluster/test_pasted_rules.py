@@ -8,7 +8,7 @@ import test_adapters
 from crawling.run import crawl, pages
 from test_adapters import client, each_library
 
-from crawl_leases._crawling.unknown_blocks import UnknownBlocks
+from crawl_leases._blocks.unknown import UnknownBlocks
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 each_block = pytest.mark.parametrize("block", ["body", "json", "redirect"])

@@ -10,8 +10,9 @@ from crawling.system import cooldowns, objects, pools, wait_for
 from crawling.web import FORBIDDEN, WORKER
 
 from crawl_leases import ConfigurationError
-from crawl_leases._crawling import adapter
-from crawl_leases._leases import lease_set, rotation, speed
+from crawl_leases._adapter import adapter
+from crawl_leases._pool import rotation, speed
+from crawl_leases._pool import site as lease_set
 from crawl_leases.requests import LeaseSession
 
 POOL = "turning"

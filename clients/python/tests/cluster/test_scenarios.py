@@ -14,8 +14,8 @@ from crawling.web import EXITS
 from test_forwarder import Forwarder
 
 from crawl_leases import ApiError, Client, NoProxyAvailable, _background, lease
-from crawl_leases._leases.lease_manager import LeaseManager
-from crawl_leases._leases.wanted import Wanted
+from crawl_leases._lease.wanted import Wanted
+from crawl_leases._pool.pool import LeaseManager
 
 #: Seconds that a request waits for a proxy. This is the forwarder's default, and an idle lease is kept for longer.
 WAIT = 20

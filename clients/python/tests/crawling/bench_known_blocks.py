@@ -14,8 +14,8 @@ import tempfile
 from pathlib import Path
 from time import thread_time
 
-from crawl_leases._crawling.blocks import MAX_BODY_BYTES, decompress, find_block, needs_body
-from crawl_leases._crawling.unknown_blocks import UnknownBlocks, look_of
+from crawl_leases._blocks.known import MAX_BODY_BYTES, decompress, find_block, needs_body
+from crawl_leases._blocks.unknown import UnknownBlocks, look_of
 
 from .bench import RESULTS
 from .run import crawl, pages

@@ -157,7 +157,7 @@ def _with_scrapy(url, pool, headers, options):
 
 
 if __name__ == "__main__":
-    from crawl_leases._leases import rotation
+    from crawl_leases._pool import rotation
 
     # A crawl that did not keep its exit would lose it after a few pages.
     rotation.SHORTEST_VISIT = rotation.ASK_SECONDS = 0.3

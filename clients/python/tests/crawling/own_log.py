@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from crawl_leases._crawling import crawl_log
+from crawl_leases._log import crawl_log
 
 
 @pytest.fixture(autouse=True)

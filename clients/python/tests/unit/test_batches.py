@@ -12,9 +12,9 @@ from fake_server import BOUND, fake_server
 from crawl_leases import ApiError, ApiUnreachable, Client, _background, lease
 from crawl_leases._kube.api import Api
 from crawl_leases._kube.cluster import Cluster, Credentials
-from crawl_leases._leases.holding import Holding
-from crawl_leases._leases.pace import Refusal
-from crawl_leases._leases.wanted import Wanted
+from crawl_leases._lease.holding import Holding
+from crawl_leases._lease.pace import Refusal
+from crawl_leases._lease.wanted import Wanted
 
 WANTED = Wanted(None, "batches.test", None, ("http",), 300, 0, None, pace=True, crawl="a")
 _exits = itertools.count()
@@ -207,7 +207,7 @@ def test_a_lease_doubts_its_share_of_a_ceiling_if_its_offer_may_have_arrived(lim
         assert (holding.pacer.keeper.turn == math.inf) == waits
         assert await holding.next_turn() == first
 
-    monkeypatch.setattr("crawl_leases._leases.holding.OFFER_SECONDS", 0)
+    monkeypatch.setattr("crawl_leases._lease.holding.OFFER_SECONDS", 0)
     hold(server := Server(limit=limit), steps)
 
 
@@ -218,7 +218,7 @@ def test_an_offer_that_was_never_sent_leaves_the_lease_its_share(monkeypatch):
         assert holding.pacer.keeper.turn < math.inf
         server.not_before = 0
 
-    monkeypatch.setattr("crawl_leases._leases.holding.UNSENT_OFFER_SECONDS", 0)
+    monkeypatch.setattr("crawl_leases._lease.holding.UNSENT_OFFER_SECONDS", 0)
     hold(server := Server(limit="Ceiling"), steps)
     assert "exchange" not in server.acted
 
@@ -272,8 +272,8 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
         server.answers_reports.set()
         assert holding.state is bound
 
-    monkeypatch.setattr("crawl_leases._leases.holding.RENEW_AFTER", 0.001)
-    monkeypatch.setattr("crawl_leases._leases.holding.LATE_RENEWAL_SECONDS", 0.1)
+    monkeypatch.setattr("crawl_leases._lease.holding.RENEW_AFTER", 0.001)
+    monkeypatch.setattr("crawl_leases._lease.holding.LATE_RENEWAL_SECONDS", 0.1)
     hold(server := Server(kind), steps)
     assert server.usage == Counter(ok=1, bytes=700)
 
@@ -320,7 +320,7 @@ def test_a_role_without_reports_releases_its_lease_soon_after_an_outage(pages, m
         server._last_outage = monotonic()
         holding.add_counts(holding.exit, {"ok": pages})
 
-    monkeypatch.setattr("crawl_leases._leases.holding.SLOW_RELEASE_PATIENCE", 0)
+    monkeypatch.setattr("crawl_leases._lease.holding.SLOW_RELEASE_PATIENCE", 0)
     hold(server := Server("no reports"), steps)
     assert server.usage == Counter(ok=pages) and server.acted[-1:] == ["delete"]
 

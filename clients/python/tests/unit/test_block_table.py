@@ -12,7 +12,7 @@ from pathlib import Path
 import brotli
 import pytest
 
-from crawl_leases._crawling.blocks import MAX_BODY_BYTES, decompress, find_block, needs_body
+from crawl_leases._blocks.known import MAX_BODY_BYTES, decompress, find_block, needs_body
 
 if sys.version_info >= (3, 14):
     from compression import zstd

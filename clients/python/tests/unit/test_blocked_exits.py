@@ -8,8 +8,8 @@ from test_verdicts import SITE, pages, simulate  # noqa: F401
 
 from crawl_leases import ConfigurationError
 from crawl_leases._browser.documents import may_pass
-from crawl_leases._crawling.outcome import Outcome, Result, StatusCodes
-from crawl_leases._leases.exit import Exit
+from crawl_leases._lease.exit import Exit
+from crawl_leases._responses.outcome import Outcome, Result, StatusCodes
 
 AWS = 202, {"x-amzn-waf-action": "challenge"}
 CLOUDFLARE = 403, {"cf-mitigated": "challenge"}

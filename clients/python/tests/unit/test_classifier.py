@@ -2,9 +2,9 @@
 
 import pytest
 
-from crawl_leases._crawling.outcome import Evidence, StatusCodes
-from crawl_leases._crawling.unpaced import classify, needs_control
-from crawl_leases._leases.exit import Exit
+from crawl_leases._lease.exit import Exit
+from crawl_leases._page.unpaced import classify, needs_control
+from crawl_leases._responses.outcome import Evidence, StatusCodes
 
 CODES = StatusCodes([403], [429])
 AGAIN = {"attempt": 2, "page_was_refused": True}

@@ -11,14 +11,14 @@ import pytest
 from test_blocked_exits import warnings
 from test_verdicts import pages, simulate  # noqa: F401
 
-from crawl_leases._crawling import crawl_log
-from crawl_leases._crawling.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
-from crawl_leases._crawling.crawl_log import CrawlLog
-from crawl_leases._crawling.outcome import Outcome, Result
-from crawl_leases._crawling.page import Page
-from crawl_leases._crawling.rule.attempt import Kind
-from crawl_leases._crawling.site_log import Failure
-from crawl_leases._leases.pace import Limit
+from crawl_leases._lease.pace import Limit
+from crawl_leases._log import crawl_log
+from crawl_leases._log.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
+from crawl_leases._log.crawl_log import CrawlLog
+from crawl_leases._log.site_log import Failure
+from crawl_leases._page.page import Page
+from crawl_leases._responses.outcome import Outcome, Result
+from crawl_leases._rule.attempt import Kind
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/log-cases.json").read_text())["cases"]
 CAPTCHA = Outcome(Result.BANNED, 202, block="aws-waf")
@@ -135,7 +135,7 @@ def test_a_redirect_to_a_refusal_does_not_show_that_the_site_works(simulate, cap
 )
 def test_a_program_gets_one_summary_unless_it_is_small_or_wants_none(setup, adapters, count, lines):
     program = f"""import logging, time
-from crawl_leases._crawling.crawl_log import CrawlLog
+from crawl_leases._log.crawl_log import CrawlLog
 {setup}
 for _ in range({adapters}):
     log = CrawlLog.open_shared()

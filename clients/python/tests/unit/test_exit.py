@@ -4,7 +4,7 @@ from email.utils import format_datetime
 import pytest
 
 from crawl_leases import Exit
-from crawl_leases._crawling.outcome import retry_after_seconds
+from crawl_leases._lease.retry_after import retry_after_seconds
 
 
 def test_an_exit_has_the_forms_that_libraries_want() -> None:

@@ -6,7 +6,7 @@ import pytest
 from test_pacing import Server, short_pauses  # noqa: F401
 
 from crawl_leases import ApiError
-from crawl_leases._crawling.adapter import Adapter, Library, run_blocking
+from crawl_leases._adapter.adapter import Adapter, Library, run_blocking
 
 
 class Pools(Server):
@@ -94,7 +94,7 @@ def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed)
 
 
 def test_a_page_that_waits_for_a_silent_pool_makes_an_early_fallback(monkeypatch):
-    monkeypatch.setattr("crawl_leases._crawling.rule.host.MAX_PAUSE", 0)
+    monkeypatch.setattr("crawl_leases._rule.host.MAX_PAUSE", 0)
     with crawler(Pools()) as fetch:
         assert fetch(a=200) == (200, "a")
         # The fourth request is the control request.

@@ -14,7 +14,7 @@ from crawling.system import wait_for
 from fake_server import BOUND, fake_server
 
 from crawl_leases import Client, Exit, LeaseError, _background, lease
-from crawl_leases._leases.holding import Bound, Holding, Wanted
+from crawl_leases._lease.holding import Bound, Holding, Wanted
 
 WANTED = Wanted("eu", "shop.example.com", None, ("http",), 300, 0, None)
 #: The same lease with another proxy.
@@ -65,7 +65,7 @@ def test_other_threads_wait_while_the_exit_changes(tmp_path: Path) -> None:
 
 
 def test_renewals_continue_after_a_response_that_makes_no_sense(tmp_path, monkeypatch):
-    monkeypatch.setattr("crawl_leases._leases.holding.RETRY_SECONDS", 0.5)
+    monkeypatch.setattr("crawl_leases._lease.holding.RETRY_SECONDS", 0.5)
     with fake_server((201, BOUND)) as server:
         server.batch_answers = [(200, {})]
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))

@@ -10,10 +10,10 @@ from fake_server import SingleRequests
 
 from crawl_leases import ApiError, LeaseError, NoProxyAvailable, _background
 from crawl_leases._kube.api import Lease
-from crawl_leases._leases import lease_manager as _lease_manager
-from crawl_leases._leases.lease_manager import LeaseManager
-from crawl_leases._leases.lease_set import HANDOVER_SECONDS, Tried
-from crawl_leases._leases.wanted import Wanted
+from crawl_leases._lease.wanted import Wanted
+from crawl_leases._pool import pool as _lease_manager
+from crawl_leases._pool.pool import LeaseManager
+from crawl_leases._pool.site import HANDOVER_SECONDS, Tried
 
 WANTED = Wanted(None, "shop.example.com", None, ("http",), 300, 60, None)
 QUOTA = ApiError(403, "Forbidden", "exceeded quota")

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from crawl_leases._leases.pace import Gate, Pace, Refusal, Timekeeper
-from crawl_leases._leases.turns import MAX_HOSTS, Turns
+from crawl_leases._lease.pace import Gate, Pace, Refusal, Timekeeper
+from crawl_leases._lease.turns import MAX_HOSTS, Turns
 
 #: The Rust client runs the same cases. Their times are milliseconds.
 CASES = json.loads((Path(__file__).resolve().parents[4] / "testing/pace-cases.json").read_text())

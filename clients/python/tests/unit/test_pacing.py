@@ -13,11 +13,11 @@ from fake_server import SingleRequests
 
 from crawl_leases import ApiError, ConfigurationError, NoProxyAvailable, _background, alease, lease
 from crawl_leases._kube.api import Lease
-from crawl_leases._leases import lease as _lease
-from crawl_leases._leases import lease_set as _lease_set
-from crawl_leases._leases.lease_manager import LeaseManager
-from crawl_leases._leases.pace import Refusal, Timekeeper
-from crawl_leases._leases.wanted import Wanted
+from crawl_leases._lease import lease as _lease
+from crawl_leases._lease.pace import Refusal, Timekeeper
+from crawl_leases._lease.wanted import Wanted
+from crawl_leases._pool import site as _lease_set
+from crawl_leases._pool.pool import LeaseManager
 
 _numbers = itertools.count()
 
@@ -86,7 +86,7 @@ class Server(SingleRequests):
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("crawl_leases._leases.pace.pause_after", lambda in_a_row, asked: max(0.1, asked or 0))
+    monkeypatch.setattr("crawl_leases._lease.pace.pause_after", lambda in_a_row, asked: max(0.1, asked or 0))
 
 
 @pytest.fixture
@@ -375,7 +375,7 @@ def test_a_broken_proxy_does_not_make_a_retry_wait_for_a_long_pause():
 
 
 def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplog):
-    monkeypatch.setattr("crawl_leases._leases.pacer.NO_SHARE_SECONDS", 0.1)
+    monkeypatch.setattr("crawl_leases._lease.pacer.NO_SHARE_SECONDS", 0.1)
     with crawler_of(Server(pace(0, "Ceiling") | {"heldBy": "crawler-dead"})) as crawler:
         crawler.ask()
         wait_for("the warning", lambda: "most of which lease crawler-dead has" in caplog.text)
@@ -431,8 +431,8 @@ def test_a_block_ends_all_leases_and_fails_the_waiting_requests():
 
 @pytest.mark.parametrize("is_down", [False, True])
 def test_the_end_of_a_crawl_waits_for_a_slow_server_but_not_for_one_that_is_down(is_down, monkeypatch):
-    monkeypatch.setattr("crawl_leases._leases.holding.RELEASE_PATIENCE", 0)
-    monkeypatch.setattr("crawl_leases._leases.holding.SLOW_RELEASE_PATIENCE", 3600)
+    monkeypatch.setattr("crawl_leases._lease.holding.RELEASE_PATIENCE", 0)
+    monkeypatch.setattr("crawl_leases._lease.holding.SLOW_RELEASE_PATIENCE", 3600)
     server, may_answer = Server(), asyncio.Event()
 
     async def delete(name, patience):

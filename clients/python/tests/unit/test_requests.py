@@ -9,7 +9,7 @@ from fake_server import BOUND, LOST, fake_server
 
 from crawl_leases import ApiError, ApiUnreachable, Client, NoProxyAvailable, lease
 from crawl_leases._kube.api import exceeds_quota
-from crawl_leases._leases.holding import Holding, Wanted
+from crawl_leases._lease.holding import Holding, Wanted
 
 
 def refusal(status: int, reason: str, **details: Any) -> tuple[int, dict[str, Any]]:
@@ -111,7 +111,7 @@ def test_a_quota_is_recognised_by_its_cause_and_for_old_servers_by_their_words(t
 def test_a_release_is_repeated_after_an_outage_of_any_length(tmp_path, monkeypatch):
     down = refusal(503, "ServiceUnavailable")
     # With this, the time for which other requests are repeated is over at once.
-    monkeypatch.setattr("crawl_leases._leases.holding.REPORT_SECONDS", -300)
+    monkeypatch.setattr("crawl_leases._lease.holding.REPORT_SECONDS", -300)
     with fake_server((201, BOUND), down, down) as server:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
         with lease("eu", ttl=300, client=client):

@@ -10,8 +10,8 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from crawl_leases._crawling.rule import attempt, host, retry
-from crawl_leases._leases.backoff import LeaseBackoff
+from crawl_leases._rule import attempt, host, retry
+from crawl_leases._rule.backoff import LeaseBackoff
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
 RULE = SimpleNamespace(**{**vars(attempt), **vars(host), **vars(retry)})

@@ -13,10 +13,10 @@ from scrapy.http.request import NO_CALLBACK
 from scrapy.utils.test import get_crawler
 
 from crawl_leases import ConfigurationError, _versions, errors
-from crawl_leases._crawling.outcome import Outcome
-from crawl_leases._leases.exit import Exit
-from crawl_leases._leases.lease_set import Use
-from crawl_leases._leases.member import ExitHistory
+from crawl_leases._lease.exit import Exit
+from crawl_leases._pool.member import ExitHistory
+from crawl_leases._pool.site import Use
+from crawl_leases._responses.outcome import Outcome
 from crawl_leases._scrapy.refused import RefusedPages
 from crawl_leases._scrapy.slots import Slots
 from crawl_leases.scrapy import LeaseMiddleware

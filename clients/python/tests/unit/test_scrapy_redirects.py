@@ -8,7 +8,7 @@ from scrapy.downloadermiddlewares.redirect import RedirectMiddleware
 from scrapy.http import Response
 from scrapy.utils.test import get_crawler
 
-from crawl_leases._crawling.outcome import Outcome
+from crawl_leases._responses.outcome import Outcome
 from crawl_leases._scrapy.redirects import Redirects
 
 PAGE, TARGET = "https://shop.example.com/page#top", "https://shop.example.com/target"

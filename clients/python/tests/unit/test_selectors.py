@@ -8,10 +8,10 @@ from scrapy import Request
 from test_scrapy_middleware import URL, middleware
 
 from crawl_leases import ConfigurationError, lease
-from crawl_leases._crawling.crawl import wanted_for
-from crawl_leases._leases import request_ids
-from crawl_leases._leases.lease_manager import _compete
-from crawl_leases._leases.wanted import Wanted, source_of
+from crawl_leases._lease import request_ids
+from crawl_leases._lease.wanted import Wanted, source_of
+from crawl_leases._page.crawl import wanted_for
+from crawl_leases._pool.pool import _compete
 from crawl_leases.requests import LeaseSession
 
 EU, US = {"geo": "eu"}, {"geo": "us"}

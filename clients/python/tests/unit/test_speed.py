@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from crawl_leases._leases.speed import PageTimes, VisitTimes
+from crawl_leases._pool.speed import PageTimes, VisitTimes
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/speed-cases.json").read_text())
 

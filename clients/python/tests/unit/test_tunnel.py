@@ -17,12 +17,12 @@ import pytest
 import requests
 
 from crawl_leases._crawlee_request import Hop
-from crawl_leases._crawling.meter import Meter
-from crawl_leases._crawling.outcome import StatusCodes
-from crawl_leases._crawling.tunnel import NetworkError, control_connect
 from crawl_leases._curl import library as curl
 from crawl_leases._curl.request import Request
-from crawl_leases._leases.exit import Exit
+from crawl_leases._lease.exit import Exit
+from crawl_leases._responses.meter import Meter
+from crawl_leases._responses.outcome import StatusCodes
+from crawl_leases._responses.tunnel import NetworkError, control_connect
 from crawl_leases.aiohttp import _Aiohttp
 from crawl_leases.crawlee import _Crawlee
 from crawl_leases.httpx import _Async, _Blocking

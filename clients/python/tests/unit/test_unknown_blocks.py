@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from crawl_leases._crawling.unknown_blocks import Suspicion, UnknownBlocks, look_of
+from crawl_leases._blocks.unknown import Suspicion, UnknownBlocks, look_of
 
 WORDS = ["green", "tiny", "iron", "royal", "plain", "sturdy", "round", "smooth", "shiny", "lively"]
 BLOCKED = {0, 3, 6}

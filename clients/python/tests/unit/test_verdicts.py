@@ -8,17 +8,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from crawl_leases._crawling import block_news, crawl, crawl_log, fallback, paced, page, unpaced
-from crawl_leases._crawling.crawl import Crawl, wanted_for
-from crawl_leases._crawling.outcome import Outcome, StatusCodes
-from crawl_leases._crawling.page import Page
-from crawl_leases._leases.backoff import LeaseBackoff
-from crawl_leases._leases.exit import Exit
-from crawl_leases._leases.lease_set import ExitHistory, Use
-from crawl_leases._leases.login import Login, LoginSign
-from crawl_leases._leases.pace import MAX_PAUSE, Gate, Timekeeper
-from crawl_leases._leases.speed import PageTimes
-from crawl_leases._leases.turns import Turns
+from crawl_leases._lease.exit import Exit
+from crawl_leases._lease.pace import MAX_PAUSE, Gate, Timekeeper
+from crawl_leases._lease.turns import Turns
+from crawl_leases._log import block_news, crawl_log
+from crawl_leases._page import crawl, fallback, paced, page, unpaced
+from crawl_leases._page.crawl import Crawl, wanted_for
+from crawl_leases._page.page import Page
+from crawl_leases._pool.login import Login, LoginSign
+from crawl_leases._pool.site import ExitHistory, Use
+from crawl_leases._pool.speed import PageTimes
+from crawl_leases._responses.outcome import Outcome, StatusCodes
+from crawl_leases._rule.backoff import LeaseBackoff
 
 SITE = "https://shop.example.com"
 LATENCY = 0.1

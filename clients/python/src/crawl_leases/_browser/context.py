@@ -10,13 +10,13 @@ from typing import Any
 from urllib.parse import urldefrag, urljoin, urlsplit
 
 from .. import _background
-from .._crawling.adapter import Adapter, Options, run_blocking
-from .._crawling.crawl import Crawl, wanted_for
-from .._crawling.outcome import Outcome, Result
-from .._crawling.page import Page
-from .._leases.lease_set import MAX_PACED, Use
-from .._leases.wanted import session_name
+from .._adapter.adapter import Adapter, Options, run_blocking
+from .._lease.wanted import session_name
+from .._page.crawl import Crawl, wanted_for
+from .._page.page import Page
+from .._pool.site import MAX_PACED, Use
 from .._private.playwright import connection_of
+from .._responses.outcome import Outcome, Result
 from ..errors import ConfigurationError
 from .documents import MAX_RELOADS, POLL_MILLISECONDS, Documents, may_pass, result_of
 from .navigation import BlockingBrowser, Browser, Navigation, NoResponse, SiteResponse, Tab, running_tab

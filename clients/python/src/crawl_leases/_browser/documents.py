@@ -9,8 +9,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Any
 
-from .._crawling.blocks import BLOCKS, Helps
-from .._crawling.outcome import Outcome, Result
+from .._blocks.known import BLOCKS, Helps
+from .._responses.outcome import Outcome, Result
 
 POLL_MILLISECONDS = 20
 #: A refused page with a script gets so many seconds to ask for its next document, and that gets so many to come.

@@ -9,10 +9,10 @@ from time import monotonic
 from typing import Any
 from urllib.parse import urlsplit
 
-from .._crawling.adapter import Library
-from .._crawling.blocks import needs_body
-from .._crawling.meter import Meter
-from .._leases.lease_set import Use
+from .._adapter.adapter import Library
+from .._blocks.known import needs_body
+from .._pool.site import Use
+from .._responses.meter import Meter
 from ..errors import ConfigurationError, LeaseError
 from .documents import POLL_MILLISECONDS, Documents, result_of
 

@@ -12,9 +12,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from urllib.parse import urlsplit
 
-from .._crawling.proxy_errors import TunnelFailure
-from .._crawling.tunnel import connect_to_proxy
-from .._leases.lease_set import Use
+from .._pool.site import Use
+from .._responses.proxy_errors import TunnelFailure
+from .._responses.tunnel import connect_to_proxy
 from ..errors import LeaseError
 
 log = logging.getLogger("crawl_leases")

@@ -13,11 +13,11 @@ from weakref import WeakSet
 from curl_cffi import AsyncCurl, AsyncSession, Curl, CurlECode, CurlInfo, CurlOpt, CurlShare, Response, Session
 from curl_cffi.requests import exceptions
 
-from .._crawling.adapter import Library, twin_of
-from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, Meter
-from .._crawling.proxy_errors import is_unsent_by_curl
-from .._leases.exit import Exit
-from .._leases.lease_set import Use
+from .._adapter.adapter import Library, twin_of
+from .._lease.exit import Exit
+from .._pool.site import Use
+from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, Meter
+from .._responses.proxy_errors import is_unsent_by_curl
 from .request import Request
 
 T = TypeVar("T")

@@ -10,8 +10,8 @@ from scrapy import Request, signals
 from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 
-from .._crawling.crawl_log import FEW_LINES
-from .._leases.lease_set import Use
+from .._log.crawl_log import FEW_LINES
+from .._pool.site import Use
 from .slots import SLOT
 
 log = logging.getLogger("crawl_leases")

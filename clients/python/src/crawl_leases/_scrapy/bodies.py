@@ -11,7 +11,7 @@ from scrapy.http import Response
 from scrapy.responsetypes import responsetypes
 
 from .. import _background
-from .._crawling.blocks import MAX_BODY_BYTES
+from .._blocks.known import MAX_BODY_BYTES
 
 #: Key in `meta`, and the attribute of its response.
 BODY_FILE = "body_file"

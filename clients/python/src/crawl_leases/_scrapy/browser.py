@@ -10,8 +10,8 @@ from scrapy import Request
 from scrapy.http import Response
 from scrapy.settings import BaseSettings
 
-from .._leases.exit import Secret
-from .._leases.lease_set import Use
+from .._lease.exit import Secret
+from .._pool.site import Use
 from .._private import scrapy_playwright as private
 from ..errors import ConfigurationError
 from .reloads import follow_reloads

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 from scrapy import Request
 from scrapy.utils.httpobj import urlparse_cached
 
-from .._crawling.tunnel import IDLE_SECONDS
 from .._private.twisted import idle_timeouts
+from .._responses.tunnel import IDLE_SECONDS
 from .handlers import Handlers
 from .tunnels import ProxyConnection
 

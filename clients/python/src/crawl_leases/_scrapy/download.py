@@ -17,15 +17,15 @@ from scrapy.exceptions import NotSupported
 from scrapy.http import Headers, Response
 from scrapy.utils.misc import load_object
 
+from .._blocks.known import decompress
 from .._browser.documents import may_pass
-from .._crawling.blocks import decompress
-from .._crawling.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
-from .._crawling.outcome import Evidence, Outcome, Result, StatusCodes
-from .._crawling.page import Page
-from .._crawling.tunnel import NetworkError
-from .._leases.exit import Exit
-from .._leases.lease_set import Use
-from .._leases.login import LOGIN_HEADERS
+from .._lease.exit import Exit
+from .._page.page import Page
+from .._pool.login import LOGIN_HEADERS
+from .._pool.site import Use
+from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
+from .._responses.outcome import Evidence, Outcome, Result, StatusCodes
+from .._responses.tunnel import NetworkError
 from ..errors import ConfigurationError
 from .bodies import BODY_FILE, decompressed, file_of, with_small_file_loaded
 from .browser import BrowserContexts

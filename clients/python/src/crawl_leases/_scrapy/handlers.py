@@ -10,7 +10,7 @@ from scrapy.http import Response
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
 
-from .._leases.exit import Exit, Secret
+from .._lease.exit import Exit, Secret
 from .._private import scrapy as private
 from ..errors import ConfigurationError
 

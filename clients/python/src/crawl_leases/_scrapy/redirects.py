@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
 
-from .._crawling.crawl import REFUSED_PAGES, SAFE_METHODS
-from .._crawling.outcome import REFUSALS, Outcome
-from .._crawling.page import Page
-from .._crawling.redirects import RedirectChain
-from .._crawling.unknown_blocks import host_and_path
-from .._leases.lease_set import Use
+from .._blocks.unknown import host_and_path
+from .._page.crawl import REFUSED_PAGES, SAFE_METHODS
+from .._page.page import Page
+from .._page.redirects import RedirectChain
+from .._pool.site import Use
+from .._responses.outcome import REFUSALS, Outcome
 from .download import REFRESH
 from .scheduling import allow_redirects
 

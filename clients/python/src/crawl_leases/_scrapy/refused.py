@@ -11,7 +11,7 @@ from scrapy import Request
 from scrapy.crawler import Crawler
 from scrapy.http.request import NO_CALLBACK
 
-from .._crawling.outcome import Outcome
+from .._responses.outcome import Outcome
 from ..errors import PageRefused
 
 log = logging.getLogger("crawl_leases")

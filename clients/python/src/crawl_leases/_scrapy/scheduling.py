@@ -9,7 +9,7 @@ from functools import cache
 from scrapy import Request, signals
 from scrapy.crawler import Crawler
 
-from .._crawling.unknown_blocks import host_and_path
+from .._blocks.unknown import host_and_path
 
 #: Key in `meta` of a request that we have sent back: the ID of its earlier attempts.
 ATTEMPTS = "lease_attempts"

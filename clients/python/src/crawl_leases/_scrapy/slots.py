@@ -7,9 +7,9 @@ from scrapy import Request, signals
 from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 
-from .._leases.exit import Exit
-from .._leases.lease_set import Use
-from .._leases.member import ExitHistory
+from .._lease.exit import Exit
+from .._pool.member import ExitHistory
+from .._pool.site import Use
 from .._private import scrapy as private
 
 #: Key in `meta`.

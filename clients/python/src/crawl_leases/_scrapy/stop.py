@@ -15,8 +15,8 @@ from scrapy.http.request import NO_CALLBACK
 from scrapy.utils.httpobj import urlparse_cached
 from twisted.internet.defer import Deferred
 
-from .._crawling.crawl import at_least
-from .._crawling.crawl_log import CrawlLog
+from .._log.crawl_log import CrawlLog
+from .._page.crawl import at_least
 from .._private import scrapy as private
 from . import scheduling
 from .download import Downloads

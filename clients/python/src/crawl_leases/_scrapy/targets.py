@@ -15,9 +15,9 @@ from scrapy.exceptions import IgnoreRequest
 from scrapy.utils.httpobj import urlparse_cached
 from tldextract import TLDExtract
 
-from .._crawling.crawl import wanted_for
-from .._leases.exit import Exit
-from .._leases.wanted import Source, Wanted
+from .._lease.exit import Exit
+from .._lease.wanted import Source, Wanted
+from .._page.crawl import wanted_for
 from ..errors import ConfigurationError, LeaseError, NoProxyAvailable
 from .handlers import Handlers
 

@@ -5,9 +5,9 @@ from typing import Any, NoReturn
 
 from twisted.internet import error
 
-from .._crawling.proxy_errors import TunnelFailure, record_failure
 from .._private.scrapy import is_from_aiohttp_connector
 from .._private.twisted import connect_timeout, on_tunnel_request
+from .._responses.proxy_errors import TunnelFailure, record_failure
 
 #: How Scrapy's TunnelError quotes the proxy's status line.
 STATUS = re.compile(r"""'status': (\d{3}), 'reason': (?:bytearray\()?b(['"])(.*)\2""")

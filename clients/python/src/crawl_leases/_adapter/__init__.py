@@ -1,0 +1,1 @@
+"""What the adapters for requests, httpx, aiohttp, curl_cffi, Crawlee and Playwright have in common."""

@@ -1,0 +1,123 @@
+"""Recognises the block pages of known defences, as docs/blocks.md describes. No I/O and no state.
+
+The names of `headers` are in lower case or ignore it.
+"""
+
+import zlib
+from collections.abc import Mapping
+from contextlib import suppress
+from enum import StrEnum
+from functools import cache
+from importlib import import_module
+from typing import Any, NamedTuple
+
+from .table import MAX_BODY_BYTES as MAX_BODY_BYTES
+from .table import ROWS
+
+#: The values of zlib's `wbits` for these formats.
+GZIP_OR_ZLIB, RAW_DEFLATE = 32 + zlib.MAX_WBITS, -zlib.MAX_WBITS
+
+
+class Helps(StrEnum):
+    """What gets a crawl past a block."""
+
+    EXIT = "exit"
+    BROWSER = "browser"
+    EITHER = "either"
+    NEITHER = "neither"
+
+
+class Block(NamedTuple):
+    name: str
+    #: The words that complete "the site answers with".
+    title: str
+    helps: Helps
+
+
+class _Sign(NamedTuple):
+    block: Block
+    header: str
+    value: str
+    #: The start of an opening tag, without its `<`.
+    tag: bytes
+    attribute: bytes
+    #: What that tag must not contain.
+    unless: list[bytes]
+    #: What the body must contain, including the attribute.
+    texts: list[bytes]
+
+
+BLOCKS = {name: Block(name, title, Helps(helps)) for name, title, helps, *_ in ROWS}
+
+
+@cache
+def _signs(status: int) -> list[_Sign]:
+    signs = []
+    for name, _, _, statuses, header, value, tag, attribute, unless, texts in ROWS:
+        if status in statuses:
+            needed = [text.encode() for text in (*texts, attribute) if text]
+            excluded = [text.encode() for text in unless]
+            signs.append(_Sign(BLOCKS[name], header, value, f"{tag} ".encode(), attribute.encode(), excluded, needed))
+    return signs
+
+
+def needs_body(status: int, headers: Mapping[str, str]) -> bool:
+    """Whether the body of this response could show a block."""
+    length = headers.get("content-length", "")
+    if length.isdecimal() and not 0 < float(length) <= MAX_BODY_BYTES:
+        return False
+    return any(sign.texts for sign in _signs(status)) and _may_be_block_page(status, headers)
+
+
+def find_block(status: int, headers: Mapping[str, str], body: bytes | None = None) -> Block | None:
+    """`body` is whole and decompressed. Without it, only the status and the headers can match."""
+    html = body if body and len(body) <= MAX_BODY_BYTES and _may_be_block_page(status, headers) else b""
+    for block, header, value, tag, attribute, unless, texts in _signs(status):
+        if header and ((found := headers.get(header)) is None or value not in found.lower()):
+            continue
+        if all(map(html.__contains__, texts)) and (not attribute or _has_tag(html, tag, attribute, unless)):
+            return block
+    return None
+
+
+def _may_be_block_page(status: int, headers: Mapping[str, str]) -> bool:
+    return status >= 400 or headers.get("content-type", "text/html").lower().startswith("text/html")
+
+
+def _has_tag(html: bytes, tag: bytes, attribute: bytes, unless: list[bytes]) -> bool:
+    """An article that quotes the tag does not match, because it has to write `<` as `&lt;`."""
+    tags = (piece.partition(b">")[0] for piece in html.split(b"<")[1:] if piece.startswith(tag))
+    return any(attribute in found and not any(text in found for text in unless) for found in tags)
+
+
+def decompress(body: bytes, content_encoding: str | None) -> bytes | None:
+    """Returns None if the result would be too large for a block page, or if we cannot decompress the body."""
+    for encoding in reversed((content_encoding or "").lower().split(",")):
+        if len(body) > MAX_BODY_BYTES:
+            return None
+        try:
+            body = _decompress_start(body, encoding.strip(), MAX_BODY_BYTES + 1)
+        except Exception:  # Each module has its own errors. The crawler's library reports a damaged body itself.
+            return None
+    return body if len(body) <= MAX_BODY_BYTES else None
+
+
+def _decompress_start(body: bytes, encoding: str, size: int) -> bytes:
+    """Stops at about this size, so that a small body cannot fill the memory."""
+    if encoding in ("gzip", "x-gzip", "deflate"):
+        with suppress(zlib.error):
+            return zlib.decompressobj(GZIP_OR_ZLIB).decompress(body, size)
+        return zlib.decompressobj(RAW_DEFLATE).decompress(body, size)
+    if encoding == "br":
+        return bytes(_first_installed("brotli", "brotlicffi").Decompressor().process(body, output_buffer_limit=size))
+    if encoding == "zstd":
+        return bytes(_first_installed("compression.zstd", "backports.zstd").ZstdDecompressor().decompress(body, size))
+    return body
+
+
+@cache
+def _first_installed(*modules: str) -> Any:
+    for module in modules:
+        with suppress(ImportError):
+            return import_module(module)
+    return None

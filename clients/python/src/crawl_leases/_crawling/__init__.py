@@ -1,1 +1,0 @@
-"""Fetches pages through leases, and judges their refusals. Begin with page.py."""

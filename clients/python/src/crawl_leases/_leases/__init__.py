@@ -1,1 +1,0 @@
-"""Holds leases, shares them among requests, and keeps their pace."""

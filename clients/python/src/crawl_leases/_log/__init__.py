@@ -1,0 +1,1 @@
+"""Tells the user how each site of a crawl is going."""

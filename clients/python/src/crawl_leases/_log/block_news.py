@@ -1,0 +1,89 @@
+"""Tells the user and the server which known block a site answers with. The caller holds the lock of the crawl."""
+
+import logging
+import math
+from time import monotonic
+
+from .._blocks.known import BLOCKS
+from .._blocks.table import ADVICE
+from .._responses.outcome import BANNED_STATUS
+from .._rule.attempt import LONGEST_GAP
+from .._rule.host import IN_A_ROW, MAX_EXITS, MEMORY
+
+log = logging.getLogger("crawl_leases")
+
+#: Every exit counts as blocked after so many seconds of block pages. They come sooner than good ones.
+BLOCKED_SECONDS = 10.0
+
+#: What the warning can be about.
+EVERY_EXIT = "through every exit that was tried"
+EVERY_EXIT_AFTER_PAGES = (
+    f"{EVERY_EXIT}. It has served pages before, so the crawl may have been too fast, and pages wait for up to five "
+    "minutes"
+)
+SOME_PAGES = f"for some pages, {EVERY_EXIT}"
+KEPT_EXIT = "through the exit that this crawl keeps. It stays there, because a pass is bound to the address"
+#: The usual advice for these blocks is to take a browser.
+BROWSER_ADVICE = {
+    "browser": "Your browser has not passed it, so ask the site for access or for an API.",
+    "either": ADVICE["exit"],
+}
+
+
+def advice_for(name: str, *, in_browser: bool) -> str:
+    return (ADVICE | BROWSER_ADVICE if in_browser else ADVICE)[BLOCKS[name].helps]
+
+
+class BlockNews:
+    """What has been said about the blocks of one site."""
+
+    def __init__(self) -> None:
+        self._warnings: set[tuple[str, str]] = set()
+        self._retried_challenges: set[str] = set()
+        self._reported_at: dict[tuple[str, str], float] = {}
+        #: When the present row of block pages began, when its last one came, and how many it has.
+        self._since = self._last = -math.inf
+        self._in_a_row = 0
+        #: The start of the last good request before that row.
+        self._worked_from = -math.inf
+
+    def extend_row(self, worked_from: float) -> bool:
+        """Counts a block page, and returns whether no page has come for long. An outage does not count as such time."""
+        now = monotonic()
+        if worked_from != self._worked_from or now > self._last + LONGEST_GAP:
+            self._since, self._in_a_row, self._worked_from = now, 0, worked_from
+        self._last, self._in_a_row = now, self._in_a_row + 1
+        return self._in_a_row >= IN_A_ROW and now >= self._since + BLOCKED_SECONDS
+
+    def warn(self, host: str | None, name: str, situation: str, raise_option: str | None, *, in_browser: bool) -> None:
+        """Logs each warning only once. `raise_option` is the setting that would keep block pages from the program."""
+        if (name, situation) in self._warnings:
+            return
+        self._warnings.add((name, situation))
+        title, advice = BLOCKS[name].title, advice_for(name, in_browser=in_browser)
+        if situation == EVERY_EXIT_AFTER_PAGES:
+            advice = f"If the block stays, {advice[0].lower()}{advice[1:]}"
+        hint = f" To get PageRefused instead of the block page, set {raise_option}." if raise_option else ""
+        log.warning("%s answers with %s (%s) %s. %s%s", host, title, name, situation, advice, hint)
+
+    def warn_of_retries(self, host: str, name: str, status: int | None, banned_status_option: str) -> None:
+        """Says once how a crawl that keeps its exit can get this challenge without any further request."""
+        if name in self._retried_challenges:
+            return
+        self._retried_challenges.add(name)
+        remedy = f"set {banned_status_option}=[]" if status == BANNED_STATUS else 'let a rule return "OK" for them'
+        log.warning(
+            "%s challenges the exit that this crawl keeps with status %s (%s). Unless other exits are challenged too, "
+            "the crawl retries, and may lose a login by moving. If your program answers challenges, %s.",
+            *(host, status, name, remedy),
+        )
+
+    def is_due(self, exit: str, name: str) -> bool:
+        """Whether to tell the server that this exit gets this block. That is so once a minute."""
+        now = monotonic()
+        if now < self._reported_at.get((exit, name), -math.inf) + MEMORY:
+            return False
+        if len(self._reported_at) > MAX_EXITS:
+            self._reported_at = {key: at for key, at in self._reported_at.items() if now < at + MEMORY}
+        self._reported_at[exit, name] = now
+        return True

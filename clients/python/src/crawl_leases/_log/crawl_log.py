@@ -1,0 +1,209 @@
+"""Decides when a crawl's log gets which lines: once a minute, when a site begins to fail, and at the end.
+
+The npm package does the same in `crawl-log.ts`. Any thread may call it.
+"""
+
+import asyncio
+import atexit
+import logging
+import math
+import os
+import re
+from collections import OrderedDict
+from time import monotonic
+
+from .. import _background
+from .._lease.pace import Limit
+from .._rule.attempt import Kind
+from .site_log import FEW_REQUESTS, Counts, Failure, SiteLog, State, state_of
+
+log = logging.getLogger("crawl_leases")
+
+LINE_SECONDS = 60.0
+#: With more busy sites than this, the log has their total and so many of the worst. It is also the most problems that
+#: are announced within a minute.
+FEW_LINES = 5
+#: So many sites are remembered. The total also counts those that were forgotten.
+MAX_SITES = 1000
+
+#: The logs whose summary is due when their process ends, with its ID.
+_unfinished: dict["CrawlLog", int] = {}
+_shared: dict[int, "CrawlLog"] = {}
+
+
+class CrawlLog:
+    def __init__(self) -> None:
+        self._lock = _background.lock()
+        #: The open adapters, and the number of requests before the first of them.
+        self._users = self._earlier_requests = 0
+        self._needs_summary = True
+        #: The setting of Scrapy that holds back each host. None stands for all other hosts.
+        self.settings: dict[str | None, str] = {}
+        self._reset()
+
+    def _reset(self) -> None:
+        self._sites: OrderedDict[str, SiteLog] = OrderedDict()
+        self._total, self._minute = Counts(math.inf), Counts(math.inf)
+        self._has_named_proxy = False
+        self._announcements = 0
+        #: When the next lines are written. It is infinite while the crawl is idle.
+        self._due = math.inf
+
+    @classmethod
+    def open_shared(cls, *, was_closed: bool = False) -> "CrawlLog":
+        """All adapters of a process share one log, because a program may have one for each account or page.
+
+        A late request, such as a redirect, opens a closed adapter again. That alone causes no second summary.
+        """
+        shared = _shared.setdefault(os.getpid(), cls())
+        with shared._lock:
+            if not shared._users:
+                shared._earlier_requests = shared._total.requests
+            shared._users += 1
+            shared._needs_summary |= not was_closed
+        return shared
+
+    def close_shared(self) -> None:
+        """An adapter with few requests counts as part of a longer crawl, whose summary comes later."""
+        with self._lock:
+            self._users -= 1
+            if not self._users and self._total.requests >= self._earlier_requests + FEW_REQUESTS:
+                self.end()
+
+    def succeed(self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool) -> None:
+        """`exit` is None at a gateway. Redirects, robots.txt and control requests are no pages."""
+        with self._lock:
+            site, minute = self._site(host, started)
+            site.succeed(exit, started, monotonic())
+            for counts in (minute, site.total, self._minute, self._total):
+                counts.succeed(limit, is_page)
+
+    def fail(self, host: str, started: float, exit: str | None, failure: Failure) -> None:
+        with self._lock:
+            site, minute = self._site(host, started)
+            site.fail(exit, failure, started, monotonic())
+            for counts in (minute, site.total, self._minute, self._total):
+                counts.fail(failure)
+            if site.lasting_failure():
+                self._announce(site, minute)
+            elif failure.kind is Kind.PROXY_ERROR and not self._has_named_proxy:
+                self._has_named_proxy = True
+                log.warning("requests for %s fail at a proxy, such as %s: %s", site.host, failure.proxy, failure.answer)
+
+    def suspect(self, host: str, started: float) -> None:
+        """A response that counts as good may be an unknown block. The line of this minute and the summary say so."""
+        with self._lock:
+            site, minute = self._site(host, started)
+            minute.is_suspect = site.total.is_suspect = True
+
+    def drop(self, host: str) -> None:
+        """A request is lost, because the crawl stops before it has got its page."""
+        with self._lock:
+            site, minute = self._site(host, monotonic())
+            for counts in (minute, site.total, self._minute, self._total):
+                counts.dropped += 1
+
+    def wait(self, host: str, reason: str | None) -> None:
+        """Requests get no proxy for this reason. Without one, they have not ended for a long time."""
+        with self._lock:
+            site, minute = self._site(host, monotonic())
+            site.wait(reason, monotonic())
+            if reason:
+                self._announce(site, minute)
+
+    def is_failing(self, host: str) -> bool:
+        with self._lock:
+            return host in self._sites and self._sites[host].lasting_failure() is not None
+
+    def end_minute(self) -> None:
+        with self._lock:
+            now = monotonic()
+            if now < self._due - 1:
+                return  # This timer is from before a summary.
+            busy = {site: site.minute for site in self._sites.values() if site.minute}
+            for site, state in self._write_sites(busy, self._minute).items():
+                site.minute, site.announced = None, {_problem(site, state)}
+            self._minute, self._due = Counts(now), math.inf
+            self._announcements, self._has_named_proxy = 0, False
+            if busy:
+                self._begin_minute(now)
+
+    def end(self) -> None:
+        """Writes the summary. Later requests belong to a new crawl."""
+        with self._lock:
+            if self._needs_summary or self._total.requests >= FEW_REQUESTS:
+                self._write_sites({site: site.total for site in self._sites.values()}, self._total)
+            self._needs_summary = False
+            self._reset()
+            _unfinished.pop(self, None)
+
+    def _site(self, host: str, started: float) -> tuple[SiteLog, Counts]:
+        if self._due == math.inf:
+            self._total.since = min(self._total.since, started)
+            self._minute.since = started
+            self._begin_minute(monotonic())
+        if (site := self._sites.get(host)) is None:
+            site = self._sites[host] = SiteLog(host, started)
+            if len(self._sites) > MAX_SITES:
+                self._sites.popitem(last=False)
+        self._sites.move_to_end(host)
+        site.minute = site.minute or Counts(max(self._minute.since, site.total.since))
+        return site, site.minute
+
+    def _begin_minute(self, now: float) -> None:
+        self._due = now + LINE_SECONDS
+        self._start_timer()
+
+    def _start_timer(self) -> None:
+        _unfinished[self] = os.getpid()
+        _background.call(lambda: asyncio.get_running_loop().call_later(LINE_SECONDS, self.end_minute))
+
+    def _announce(self, site: SiteLog, minute: Counts) -> None:
+        """A new problem does not wait for the end of the minute. A block has a warning of its own."""
+        state = state_of(failure) if (failure := site.lasting_failure()) else State.NO_PROXY
+        problem = _problem(site, state)
+        if self._announcements < FEW_LINES and state is not State.BLOCK_PAGES and problem not in site.announced:
+            site.announced.add(problem)
+            self._announcements += 1
+            self._write(site.describe(minute, monotonic())[1], is_problem=True)
+
+    def _write_sites(self, sites: dict[SiteLog, Counts], total: Counts) -> dict[SiteLog, State]:
+        now, is_summary, setting = monotonic(), total is self._total, self.settings.get(None, "")
+        lines = {site: site.describe(it, now, self.settings.get(site.host, setting)) for site, it in sites.items()}
+        ranks = {state: rank for rank, state in enumerate(State)}
+        order = sorted(sites, key=lambda it: (ranks[lines[it][0]], -sites[it].requests, it.host))
+        if len(order) > FEW_LINES:
+            problems = sum(state.is_problem for state, _ in lines.values())
+            until = max(site.ended for site in sites) if is_summary else now
+            more = "at least " if len(order) == MAX_SITES else ""
+            figures = ", ".join(total.figures(until, is_summary=is_summary))
+            line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} sites: {figures}. "
+            line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
+            self._write(line + (f" The speed is limited by {setting}." if setting else ""), is_problem=problems > 0)
+            order = [site for site in order[:FEW_LINES] if lines[site][0] is not State.HEALTHY]
+        for state, line in map(lines.__getitem__, order):
+            self._write(line, is_problem=state.is_problem)
+        return {site: state for site, (state, _) in lines.items()}
+
+    def _write(self, line: str, *, is_problem: bool) -> None:
+        """Python shows only warnings to a program that has not set up logging. A real crawl gets all lines there."""
+        is_set_up = log.hasHandlers() or log.level or log.manager.disable or not log.isEnabledFor(logging.WARNING)
+        if is_problem or is_set_up or self._total.requests < FEW_REQUESTS:
+            log.log(logging.WARNING if is_problem else logging.INFO, "%s", line)
+        elif logging.lastResort:
+            record = log.makeRecord(log.name, logging.INFO, __file__, 0, "%s", (line,), None)
+            if log.filter(record):
+                logging.lastResort.handle(record)
+
+
+def _problem(site: SiteLog, state: State) -> tuple[State, str]:
+    """A reason whose numbers have changed is no news."""
+    return state, re.sub(r"\d", "", site.waits_for or "")
+
+
+@atexit.register
+def end_all() -> None:
+    """For programs that do not close their adapter, and for a spider that was interrupted twice."""
+    for unfinished, process in list(_unfinished.items()):
+        if process == os.getpid():
+            unfinished.end()

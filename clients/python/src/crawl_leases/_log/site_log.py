@@ -1,0 +1,304 @@
+"""Counts the requests to one site, and describes its state in a line for the log. No I/O and no clock.
+
+The npm package writes the same lines in `site-log.ts`. Both pass testing/log-cases.json.
+"""
+
+import math
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple, TypeVar
+
+from .._lease.pace import MAX_PAUSE, Limit
+from .._rule.attempt import Kind
+from .._rule.host import IN_A_ROW, MAX_EXITS
+
+T = TypeVar("T")
+
+#: A site fails when no request has worked for so many seconds. If that may be due to the rate, it gets MAX_PAUSE.
+FAILING_SECONDS = 10.0
+#: The log keeps the reason for a wait until requests have been ending for so many seconds without another wait.
+WAIT_SECONDS = 10.0
+#: Fewer requests than this say little.
+FEW_REQUESTS = 10
+#: These shares change the verdict: of pages that fail, of requests that fail, and of pages that wait for a limit.
+MANY_LOST, MANY_FAILED, MANY_HELD_BACK = 0.1, 0.25, 0.2
+#: An exit counts as banned after so many refusals in a row. One is enough if it has never worked.
+BANNED = 2
+MAX_NAMES = 5
+#: How far a failed request has come. Other kinds are responses of the site.
+DEPTH, RESPONSE = {Kind.PROXY_ERROR: 0, Kind.NO_TUNNEL: 1, Kind.NO_RESPONSE: 1}, 2
+
+AT_LIMIT = {
+    "SitePerExit": "The site limits each proxy, so only more proxies make the crawl faster.",
+    "SiteTotal": "The site limits all proxies together, so more proxies would not help.",
+    "CeilingPerExit": "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
+    "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
+}
+SUSPICION = (
+    'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same '
+    "answer."
+)
+
+
+class State(Enum):
+    """The worst comes first. Each value is the verdict."""
+
+    PROXIES_FAIL = (
+        "The proxies are failing, so check your balance and your password at the vendor. The last one to fail was "
+        '{proxy} ("{answer}").'
+    )
+    NO_PROXY = ""
+    HOST_DOWN = (
+        'No proxy gets a page ("{answer}"), so check the host\'s name and whether it is up; more proxies would not '
+        "help."
+    )
+    BLOCK_PAGES = "The site answers every request with {block}"
+    REFUSES_ALL = (
+        "The site refuses every request, so check your headers, cookies and login. If those are right, crawl it more "
+        "gently or use other proxies."
+    )
+    DROPPED = "The crawl has stopped before all of its downloads had ended, so pages or files are missing."
+    STALLED = "No request has ended lately. The site is slow, or requests wait for their turn; see kubectl px why."
+    MOSTLY_BANNED = "The site has banned most proxies{advice}"
+    MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.'
+    MANY_ERRORS = "Many requests have got no response, so check the proxies with kubectl px why."
+    MANY_REFUSALS = "The site has refused many requests{advice}"
+    SUSPECT = SUSPICION
+    AT_LIMIT = "{limit}"
+    HEALTHY = "The crawl is healthy, so there is nothing to do."
+
+    @property
+    def is_problem(self) -> bool:
+        return self not in (State.AT_LIMIT, State.HEALTHY)
+
+
+class Failure(NamedTuple):
+    """A request that has failed."""
+
+    kind: Kind
+    proxy: str
+    #: What the proxy or the site has answered.
+    answer: str
+    #: The name of the block, or else the status.
+    name: str = ""
+    #: The title of the block, and a sentence about what helps.
+    block: str = ""
+    #: Whether its page gets no further attempt.
+    is_lost: bool = False
+    #: Whether its page has failed before. robots.txt always counts as a retry, because many sites forbid only that.
+    is_retry: bool = False
+    #: Whether the site has served no page that a control request could repeat.
+    lacks_control: bool = False
+
+    @property
+    def may_be_page(self) -> bool:
+        """Whether the page itself may be the cause. A control request will then show whether the site is."""
+        return self.is_retry and not (self.lacks_control or self.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL))
+
+
+@dataclass
+class Counts:
+    """The requests of a minute, or of a whole crawl."""
+
+    since: float
+    requests: int = 0
+    pages: int = 0
+    held_back: int = 0
+    refused: int = 0
+    errors: int = 0
+    lost: int = 0
+    #: The requests that a stop of Scrapy could neither finish nor save.
+    dropped: int = 0
+    #: How many of the refusals were known blocks, and the `block` of the last one.
+    blocked: int = 0
+    block: str = ""
+    #: Whether a response has looked like one about which `UnknownBlocks` has warned.
+    is_suspect: bool = False
+    refused_with: list[str] = field(default_factory=list)
+    limit: Limit | None = None
+    last_error: Failure | None = None
+    last_lost: Failure | None = None
+
+    def succeed(self, limit: Limit | None, is_page: bool) -> None:
+        self.requests += 1
+        self.pages += is_page
+        if limit is not None:
+            self.limit = limit
+            self.held_back += limit.holds_back
+
+    def fail(self, failure: Failure) -> None:
+        self.requests += 1
+        if failure.kind in DEPTH:
+            self.errors, self.last_error = self.errors + 1, failure
+        else:
+            self.refused += 1
+            if failure.block:
+                self.blocked, self.block = self.blocked + 1, failure.block
+            if failure.name not in self.refused_with and len(self.refused_with) < MAX_NAMES:
+                self.refused_with.append(failure.name)
+        if failure.is_lost:
+            self.lost, self.last_lost = self.lost + 1, failure
+
+    def is_many(self, failed: int) -> bool:
+        return failed > MANY_FAILED * self.requests and (failed >= FEW_REQUESTS or not self.pages)
+
+    def figures(self, until: float, *, is_summary: bool, quotes_error: bool = False) -> list[str]:
+        seconds = max(1.0, until - self.since)
+        figures = [f"{_pages(self.pages)} in {math.ceil(seconds)} s"] if is_summary else []
+        figures.append(f"{_rounded(self.pages / seconds)} pages/s")
+        if self.lost:
+            figures.append(f"{_pages(self.lost)} failed")
+        if self.dropped:
+            figures.append(f"{_pages(self.dropped)} dropped at the stop")
+        if self.refused:
+            figures.append(f"{math.ceil(100 * self.refused / self.requests)}% refused ({', '.join(self.refused_with)})")
+        if error := self.last_error:
+            quote = f' ("{error.answer}" through {error.proxy})' if quotes_error else ""
+            figures.append(f"{math.ceil(100 * self.errors / self.requests)}% errors{quote}")
+        return figures
+
+
+class Streak(NamedTuple):
+    """Failures in a row that have all come equally far."""
+
+    since: float
+    until: float
+    length: int
+    last: Failure
+
+
+class SiteLog:
+    def __init__(self, host: str, started: float) -> None:
+        self.host = host if host.isprintable() else ascii(host)
+        self.total = Counts(started)
+        #: It is None if the site has not been busy in this minute.
+        self.minute: Counts | None = None
+        self.ended = started
+        #: Why its requests get no proxy, and when that was last so.
+        self.waits_for: str | None = None
+        self._waited_at = started
+        #: The problems that the log has named in this minute.
+        self.announced: set[tuple[State, str]] = set()
+        self._streaks: dict[int, Streak] = {}
+        #: The refusals in a row of each exit, up to BANNED.
+        self._exits: dict[str, list[Failure]] = {}
+        #: When the latest successful request began.
+        self._worked_from = -math.inf
+        #: When each exit first failed after its last success.
+        self._failed_at: dict[str, float] = {}
+
+    def wait(self, reason: str | None, now: float) -> None:
+        self.ended = now
+        if reason:
+            self.waits_for, self._waited_at = reason, now
+
+    def _end_request(self, now: float) -> None:
+        self.ended = now
+        if now > self._waited_at + WAIT_SECONDS:
+            self.waits_for = None
+
+    def succeed(self, exit: str | None, started: float, now: float) -> None:
+        self._end_request(now)
+        self._streaks.clear()
+        self._worked_from = max(self._worked_from, started)
+        if exit:
+            _remember(self._exits, exit, [])
+            self._failed_at.pop(exit, None)
+
+    def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
+        """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
+        self._end_request(now)
+        depth = DEPTH.get(failure.kind, RESPONSE)
+        if any(key < depth and it.length >= IN_A_ROW for key, it in self._streaks.items()):
+            self._streaks.pop(depth, None)
+        self._streaks = {key: it for key, it in self._streaks.items() if key >= depth}
+        if not self.total.pages or self._concerns_site(exit, failure, started):
+            since, _, length, _ = self._streaks.get(depth, (now, now, 0, None))
+            self._streaks[depth] = Streak(since, now, length + 1, failure)
+        if exit and not failure.may_be_page:
+            _remember(self._failed_at, exit, self._failed_at.get(exit, now))
+            if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
+                _remember(self._exits, exit, [*self._exits.get(exit, [failure] * BANNED), failure][-BANNED:])
+
+    def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
+        """At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site."""
+        is_new = min(started, self._failed_at.get(exit or "", started)) >= self._worked_from
+        return failure.kind is Kind.PROXY_ERROR or (is_new and not failure.may_be_page)
+
+    def lasting_failure(self, *, is_over: bool = False) -> Failure | None:
+        """Returns the last failure if the site gets no page any more. `is_over` says that the crawl has ended."""
+        for _, (since, until, length, last) in sorted(self._streaks.items()):
+            # Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
+            seconds = (self.ended if last.kind is Kind.PROXY_ERROR else until) - since
+            is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block)
+            is_limit = is_limit or (last.kind is Kind.FORBIDDEN and self.total.limit is not None)
+            if length >= IN_A_ROW and seconds >= (MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS):
+                return last
+        has_lost = self.total.lost and self.total.requests >= IN_A_ROW
+        if self._streaks and not self.total.pages and (is_over or has_lost):
+            return self._streaks[max(self._streaks)].last
+        return None
+
+    def describe(self, counts: Counts, now: float, setting: str = "") -> tuple[State, str]:
+        """Returns the state and the line. `setting` names a setting of the crawler that holds it back."""
+        is_summary = counts is self.total
+        failure = self.lasting_failure(is_over=is_summary)
+        bans = [refusals[-1] for refusals in self._exits.values() if len(refusals) == BANNED]
+        banned = len(bans)
+        state = state_of(failure) if failure else self._state(counts, banned, has_setting=bool(setting))
+        figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
+        if counts.limit and counts.limit.by.endswith("PerExit"):
+            figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
+        if banned and not failure:
+            figures.append(f"{banned} of {len(self._exits)} banned ({bans[-1].name})")
+        cause = failure or counts.last_lost
+        limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
+        usual_block = counts.block if 2 * counts.blocked > counts.refused else ""
+        block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
+        advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
+        verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
+        suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
+        if state is State.HEALTHY and setting:
+            verdict = f"The crawl is healthy. Its speed is limited by {setting}."
+        verb = "have waited" if self.ended > self._waited_at else "are waiting"
+        wait = f"Requests {verb} for a proxy: {self.waits_for}" if self.waits_for else ""
+        start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
+        return state, " ".join(filter(None, [start, verdict, suspicion, wait]))
+
+    def _state(self, counts: Counts, banned: int, *, has_setting: bool) -> State:
+        is_at_limit = counts.held_back > MANY_HELD_BACK * counts.pages and not has_setting
+        conditions = {
+            State.NO_PROXY: self.waits_for,
+            State.DROPPED: counts.dropped,
+            State.STALLED: not counts.requests,
+            State.MOSTLY_BANNED: banned >= IN_A_ROW and 2 * banned > len(self._exits),
+            State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
+            State.MANY_ERRORS: counts.is_many(counts.errors),
+            State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
+            State.SUSPECT: counts.is_suspect,
+            State.AT_LIMIT: is_at_limit,
+        }
+        return next((state for state, holds in conditions.items() if holds), State.HEALTHY)
+
+
+def state_of(failure: Failure) -> State:
+    if failure.kind is Kind.PROXY_ERROR:
+        return State.PROXIES_FAIL
+    if failure.block:
+        return State.BLOCK_PAGES
+    return State.REFUSES_ALL if failure.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED) else State.HOST_DOWN
+
+
+def _remember(exits: dict[str, T], exit: str, value: T) -> None:
+    exits.pop(exit, None)
+    exits[exit] = value
+    if len(exits) > MAX_EXITS:
+        del exits[next(iter(exits))]
+
+
+def _pages(count: int) -> str:
+    return "1 page" if count == 1 else f"{count} pages"
+
+
+def _rounded(rate: float) -> str:
+    return f"{rate:.0f}" if rate >= 10 else f"{rate:.2g}"

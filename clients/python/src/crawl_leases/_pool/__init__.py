@@ -1,0 +1,1 @@
+"""All leases of one crawler."""

@@ -1,0 +1,98 @@
+"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address.
+
+The threads of the crawler write it, with the lock of the crawl.
+"""
+
+import logging
+import math
+from collections.abc import Mapping
+from enum import Enum, auto
+from time import monotonic
+from typing import Any
+
+from .._lease.exit import Exit
+from .._lease.pace import MAX_PAUSE
+from .member import Member
+
+log = logging.getLogger("crawl_leases")
+
+#: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if another exit
+#: would fail too. The longer time is that after which the server moves a session.
+PATIENCE, LONG_PATIENCE = 5.0, MAX_PAUSE
+#: A program that has got a challenge has so many seconds to answer it through the same exit.
+ANSWER_SECONDS = 120.0
+#: A program that has sent no POST, and has got so many challenges without a success, does not answer them.
+IGNORED_CHALLENGES = 2
+LOGIN_HEADERS = ("cookie", "authorization")
+
+
+class LoginSign(Enum):
+    """What one request shows."""
+
+    NONE = auto()
+    #: The response has set a cookie, or has answered a POST. Only the next request shows whether that was a login.
+    POSSIBLE = auto()
+    #: The request has sent a cookie or an Authorization header.
+    SENT = auto()
+
+    @classmethod
+    def of(cls, method: str, request_headers: Mapping[Any, Any], response_headers: Mapping[Any, Any]) -> "LoginSign":
+        """The names of the headers must ignore case."""
+        if any(map(request_headers.get, LOGIN_HEADERS)):
+            return cls.SENT
+        return cls.POSSIBLE if method == "POST" or response_headers.get("set-cookie") else cls.NONE
+
+
+class Login:
+    def __init__(self) -> None:
+        self.sign = LoginSign.NONE
+        #: Whether the crawl has received a cookie and not sent it back. Later cookies then no longer suggest a login.
+        self._was_ignored = False
+        #: Whether it has sent a POST. Otherwise its cookies are probably just those that every visitor gets.
+        self.has_posted = False
+        self._own: tuple[Member, Exit] | None = None
+        self._failing_since = math.inf
+        self._answers_until = -math.inf
+        self._challenges = 0
+
+    @property
+    def member(self) -> Member | None:
+        """The lease that has the exit of the login."""
+        if (own := self._own) is None or (self.sign is LoginSign.NONE and monotonic() > self._answers_until):
+            return None
+        member, exit = own
+        return member if member.holding.has_exit(exit) else None
+
+    def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
+        if self.member in (None, member):
+            self._own, self._failing_since, self._challenges = (member, exit), math.inf, 0
+        if self.sign is not LoginSign.SENT:
+            self._was_ignored |= self.sign is LoginSign.POSSIBLE
+            self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
+
+    def count_challenge(self, *, is_raised: bool) -> bool:
+        """Returns whether the crawl keeps its exit for this challenge. A mere visitor's cookies are no reason."""
+        self._challenges += 1
+        return self.has_posted or not (is_raised or self._challenges > IGNORED_CHALLENGES)
+
+    def await_answer(self, member: Member, exit: Exit) -> None:
+        """The program gets the challenge of this exit. A pass works like a login, but has no cookie yet."""
+        self._own, self._failing_since, self._answers_until = (member, exit), math.inf, monotonic() + ANSWER_SECONDS
+
+    def fail(self, started: float, *, concerns_all_exits: bool) -> None:
+        """A request through the exit of the login has failed."""
+        self._failing_since = min(self._failing_since, started)
+        if started > self._failing_since + (LONG_PATIENCE if concerns_all_exits else PATIENCE):
+            self.give_up()
+
+    def give_up(self) -> None:
+        """The crawl keeps the exit of its next good page instead."""
+        if self._own is not None and self.sign is not LoginSign.NONE:
+            name = self._own[1].label
+            log.warning(
+                "this crawl leaves %s, which keeps failing. If it has logged in, it may have to log in again", name
+            )
+        self.forget_exit()
+
+    def forget_exit(self) -> None:
+        self._own, self._answers_until = None, -math.inf

@@ -1,0 +1,202 @@
+"""When the leases of a crawl offer their exits. The server decides what they get for them. Runs in the background loop.
+
+A lease can leave its exit only between two requests. So it first asks in a dry run, and stops taking requests only if
+that would lead somewhere.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from time import monotonic
+
+from .. import _background
+from .._lease.holding import Answer
+from .._lease.sender import ROUTINE, SOON
+from .member import ExitHistory, Member
+
+log = logging.getLogger("crawl_leases")
+
+#: A lease keeps its exit for so many seconds at least. It wants another one after so many requests, or seconds.
+SHORTEST_VISIT, VISIT_REQUESTS, LONGEST_VISIT = 5.0, 10, 60.0
+#: It also wants another one if requests wait, and its next turn is so many seconds away.
+LONG_WAIT = 0.5
+#: Seconds between two dry runs of a crawl that lead nowhere, and between two rounds of exchanges.
+ASK_SECONDS = 2.0
+#: The leases of a round wait so many seconds for each other, so that their offers share a batch.
+GATHER_SECONDS = 0.15
+#: While exchanges succeed, so many leases offer their exits for each request that waits. Otherwise only one does.
+MAX_OFFERS = 4
+#: If more leases skip their waits together, their exits become ready in bursts, and stand idle in between.
+MAX_OFFERS_IN_BATCH = 8
+#: A lease that is leaving waits so many seconds for the program to read a body. Then it stays.
+STREAM_SECONDS = 1.0
+#: With its extra leases, a crawl has at most so many. Each needs open files.
+MAX_WITH_EXTRAS = 128
+#: For so many seconds after giving way, requests wait for the crawl's next exit, however short their patience is.
+GIVE_WAY_SECONDS = 300.0
+
+
+@dataclass(frozen=True)
+class Policy:
+    """What the settings of a crawler allow."""
+
+    #: Whether a crawl rotates although it has needed only one exit, through which it may have logged in.
+    from_start: bool = False
+    #: Whether a crawl that waits for a rate may leave an exit early, and whether it may take extra leases.
+    skips_waits: bool = True
+    takes_extras: bool = True
+
+
+class Rotation:
+    def __init__(self, policy: Policy, max_leases: int, on_change: Callable[[], None]) -> None:
+        self._policy = policy
+        self._max_leases = max_leases
+        self._on_change = on_change
+        #: The leases that wait for the server's answer.
+        self._offering: set[Member] = set()
+        #: Before these times, there is no dry run, and no lease asks for an exchange.
+        self._ask_at = self._exchange_at = -math.inf
+        #: Whether the last wish for another exit was met, so that the next one needs no dry run.
+        self._finds_exits = False
+        #: Whether the last dry run has led somewhere, so that the next one does not wait for a routine batch.
+        self._is_needed = False
+        #: The leases that end their visits together, and when the next round may begin.
+        self._round: list[Member] = []
+        self._round_at = -math.inf
+        #: How many leases the crawl may have, with the extra ones.
+        self.most_leases = max_leases
+        self.gave_way_at = -math.inf
+        self._spreads = self._has_warned = False
+
+    @property
+    def takes_extras(self) -> bool:
+        return self._policy.takes_extras and self._max_leases > 1
+
+    def update(
+        self,
+        ready: list[Member],
+        waits_for: Callable[[Member], float] | None,
+        waiting: int,
+        *,
+        spreads: bool,
+        kept: Member | None,
+    ) -> None:
+        """`waits_for` returns the turn that a lease has for a `waiting` request, if more leases cannot be had.
+
+        Only a crawl that `spreads` asks for other exits. The lease `kept` does not even offer its exit.
+        """
+        now, self._spreads = monotonic(), spreads
+        if kept is not None and kept not in self._offering:
+            # The login may have come after a dry run.
+            kept.history.is_leaving = False
+        may_exchange = spreads and now >= self._exchange_at
+        movable = [it for it in ready if it.can_rotate and it is not kept and it not in self._offering]
+        done = [member for member in movable if may_exchange and _is_done(member, now)]
+        if self._finds_exits and done and now >= self._round_at and not self._offers:
+            # The others go on with the crawl, however long the answer takes.
+            self._round = sorted(done, key=lambda it: it.history.began)[: max(MAX_OFFERS, len(ready) // 2)]
+            self._round_at = now + ASK_SECONDS
+            for member in self._round:
+                member.history.is_leaving = True
+        idle = [it for it in ready if it.history.is_leaving and not it.requests and it not in self._offering]
+        for member in () if self._gathers(idle, now) else idle:
+            if member.history.is_streaming():
+                if now > member.last_used + STREAM_SECONDS:
+                    member.history.stay(now)
+            elif self._finds_exits or not self._offers:
+                self._start_offer(member, ready, wants_other=member in done)
+        staying = [it for it in movable if not it.history.is_leaving]
+        room = (min(MAX_OFFERS * waiting, MAX_OFFERS_IN_BATCH) if self._finds_exits else 1) - self._offers
+        if may_exchange and waits_for and self._policy.skips_waits and room > 0:
+            resting = [it for it in staying if not it.requests and it.works and waits_for(it) > now + LONG_WAIT]
+            for member in sorted(resting, key=waits_for, reverse=True)[:room]:
+                if member.has_own_rate and not member.history.is_streaming():
+                    member.history.is_leaving = True
+                    self._start_offer(member, ready, wants_other=True)
+        # While rounds of exchanges follow each other, they show whether others wait.
+        expects_round = self._finds_exits and not all(it.history.is_leaving for it in done)
+        if staying and now >= self._ask_at and not self._offering and not expects_round:
+            first = min(staying, key=lambda it: it.history.offered_at)
+            if _is_due(first, now):
+                self._start_offer(first, ready, wants_other=first in done)
+
+    @property
+    def _offers(self) -> int:
+        """Without the dry runs."""
+        return sum(member.history.is_leaving for member in self._offering)
+
+    def _gathers(self, idle: list[Member], now: float) -> bool:
+        """Whether the idle leases wait for the others of their round. One that comes too late joins the next round."""
+        busy = [member for member in self._round if member.requests and member.history.is_leaving]
+        until = min((it.last_used for it in idle if it in self._round), default=math.inf) + GATHER_SECONDS
+        if busy and now < until:
+            if until < math.inf:
+                asyncio.get_running_loop().call_at(until, self._on_change)
+            return until < math.inf
+        for history in (member.history for member in busy):
+            history.is_leaving = history.times.is_slow or now >= history.began + 2 * SHORTEST_VISIT
+        self._round = []
+        return False
+
+    def _start_offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
+        async def offer() -> None:
+            can_retry = all(it.history.can_retry for it in ready)
+            request = {"onlyIfNeeded": not wants_other, "slow": history.times.is_slow, "canRetry": can_retry}
+            # While the crawl finds exits, a dry run waits for the batch of the next round.
+            routine = ASK_SECONDS + ROUTINE if self._finds_exits else ROUTINE
+            gap = routine if is_dry_run and not self._is_needed else SOON
+            answer = await member.holding.offer_exit(exit, request, dry_run=is_dry_run, gap=gap)
+            self._offering.discard(member)
+            if answer is not None:
+                wants_extras = self.takes_extras and any(it.has_own_rate for it in ready)
+                with_extras = len(ready) + answer.free_exits if wants_extras else 0
+                self.most_leases = max(self._max_leases, min(with_extras, MAX_WITH_EXTRAS))
+            self._follow(answer or Answer(retry_after=ASK_SECONDS), history, is_dry_run, wants_other)
+            for other in ready if wants_other and not self._finds_exits else ():
+                other.history.is_leaving &= other in self._offering
+            self._on_change()
+
+        exit, history, is_dry_run = member.exit, member.history, not member.history.is_leaving
+        self._offering.add(member)
+        _background.keep_running(offer())
+
+    def _follow(self, answer: Answer, history: ExitHistory, is_dry_run: bool, wants_other: bool) -> None:
+        now = history.offered_at = monotonic()
+        if is_dry_run:
+            self._is_needed = answer.outcome != "Kept"
+        if wants_other:
+            self._finds_exits, self._exchange_at = answer.retry_after < LONG_WAIT, now + answer.retry_after
+            asyncio.get_running_loop().call_later(answer.retry_after, self._on_change)
+        if answer.outcome == "Kept":
+            self._ask_at, history.is_leaving = now + ASK_SECONDS, False
+            if wants_other and not answer.retry_after:
+                # The exit is trying a higher rate.
+                history.stay(now)
+        elif is_dry_run:
+            self._ask_at, history.is_leaving = now + LONG_WAIT, True
+        elif answer.outcome == "GaveWay":
+            self.gave_way_at = now
+        if answer.outcome != "Kept" and not (is_dry_run or self._spreads or self._has_warned):
+            self._has_warned = True
+            log.warning(
+                "this crawl moves to another exit, because crawls share the pool or a proxy is being removed. No page "
+                "is lost. If the site ties a login to the address, give the crawl a session (in Scrapy, lease_account)"
+            )
+
+
+def _is_due(member: Member, now: float) -> bool:
+    """Under a ceiling, the next holder waits a whole interval. So a busy lease offers its exit just after a request."""
+    due = member.history.offered_at + SHORTEST_VISIT
+    if (pacer := member.pacer) and pacer.keeper.pace and pacer.keeper.pace.under_ceiling:
+        return pacer.keeper.last_start > due or now > due + SHORTEST_VISIT
+    return now > due
+
+
+def _is_done(member: Member, now: float) -> bool:
+    """Whether its exit has had its part of the requests. One that is refused stays, until the server has judged it."""
+    if member.history.times.is_slow and not (member.history.was_refused or member.has_paused):
+        return now >= member.history.began + SHORTEST_VISIT
+    least = SHORTEST_VISIT if member.history.requests >= VISIT_REQUESTS else LONGEST_VISIT
+    return now >= member.history.began + least and member.works

@@ -1,0 +1,283 @@
+"""What one response looks like, and what is known after an attempt to fetch a page. No I/O and no state."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from http import HTTPStatus
+
+from .._blocks.known import Helps, find_block, needs_body
+from .._blocks.unknown import Look, host_and_path, is_short, look_of
+from .._lease.exit import Exit
+from .._lease.pace import MAX_PAUSE
+from .._lease.retry_after import retry_after_seconds
+from ..errors import ConfigurationError
+from .proxy_errors import build_head
+from .tunnel import PROXY_FAULTS, NetworkError, names_proxy, quote_answer
+
+REDIRECTS = (301, 302, 303, 307, 308)
+#: The status codes of a ban and of a rate limit, unless the user sets others.
+BANNED_STATUS, RATE_LIMITED_STATUS = 403, 429
+
+
+class Result(StrEnum):
+    """What one response looks like. The values are those of a report."""
+
+    OK = "OK"
+    BANNED = "Banned"
+    RATE_LIMITED = "RateLimited"
+    ERROR = "Error"
+
+
+REFUSALS = (Result.BANNED, Result.RATE_LIMITED)
+
+
+class Verdict(StrEnum):
+    OK = "ok"
+    BAD_PAGE = "bad page"
+    BANNED_EXIT = "banned exit"
+    PAUSED_EXIT = "paused exit"
+    BROKEN_PROXY = "broken proxy"
+    FAILING_HOST = "failing host"
+    UNDECIDED = "undecided"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    result: Result
+    #: None if no response came.
+    status: int | None = None
+    retry_after: int | None = None
+    #: The host and path that a redirect leads to.
+    redirect: str | None = None
+    #: Whether only its `Retry-After` makes a 503 a refusal for rate. It may be an outage, too.
+    may_be_outage: bool = False
+    #: Whether an error page has come inside TLS, so that it cannot be one of the proxy.
+    is_from_site: bool = False
+    #: Whether the request has not passed the proxy. The result is then ERROR.
+    no_tunnel: bool = False
+    #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
+    is_proxy_at_fault: bool = False
+    #: Whether the proxy was unreachable, so that this is no answer of the vendor.
+    is_unreachable: bool = False
+    #: The name of the known block that the response shows. The result is then BANNED.
+    block: str | None = None
+    #: Whether only a browser can pass that block.
+    is_challenge: bool = False
+    #: Whether the request has followed the redirect of that block, so that no retry can get another response.
+    is_block_url: bool = False
+    #: What happened, for messages. It is short, escaped and without the password.
+    answer: str = field(default="", compare=False)
+    #: What a response whose result is OK looks like, in case it is an unknown block.
+    look: Look | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def is_rate_limit(self) -> bool:
+        return self.result == Result.RATE_LIMITED and not self.may_be_outage
+
+    @property
+    def is_refusing_challenge(self) -> bool:
+        """Whether it is a challenge whose status alone would make it a refusal."""
+        return self.is_challenge and (self.status in (BANNED_STATUS, RATE_LIMITED_STATUS) or (self.status or 0) >= 500)
+
+    @property
+    def was_turned_away(self) -> bool:
+        """Whether a POST may be sent again. A wrong match must not make the site carry one out twice."""
+        if self.block:
+            return self.status in (BANNED_STATUS, RATE_LIMITED_STATUS)
+        return self.result in REFUSALS and not self.may_be_outage
+
+    @property
+    def is_overload(self) -> bool:
+        """Whether the site itself has failed or asks for a pause, so that the same exit will probably work again."""
+        if self.result == Result.RATE_LIMITED:
+            return (self.retry_after or 0) <= MAX_PAUSE
+        # Without TLS, the author of an error page is unknown. Broken proxies mostly answer with other codes.
+        return self.is_from_site or (self.result == Result.ERROR and self.status in (500, 503))
+
+    @property
+    def is_proxy_failure(self) -> bool:
+        """Whether it is certain that nothing came from the site."""
+        return self.result == Result.ERROR and self.status in (None, 407)
+
+    @property
+    def was_not_sent(self) -> bool:
+        """Whether the site cannot have got the request. A proxy's 5xx may follow a cut, and a site may say 402 too."""
+        return self.status == 407 or (self.no_tunnel and self.status in (None, 401, 403, 429))
+
+    @property
+    def counted_as(self) -> str:
+        """The field of a lease's counts to which this request belongs."""
+        if self.result in REFUSALS or self.is_from_site:
+            return "refusals"
+        return "ok" if self.result == Result.OK else "errors"
+
+    @property
+    def is_served(self) -> bool:
+        """An error page of the site does not show that it serves this exit, even if it counts as OK."""
+        return self.result == Result.OK and (self.status or 0) < 500
+
+    @property
+    def looks_like_success(self) -> bool:
+        return self.status is not None and self.status < 400
+
+
+@dataclass(frozen=True)
+class StatusCodes:
+    banned: Collection[int]
+    rate_limited: Collection[int]
+    #: Whether a 5xx over HTTPS may be a refusal. Only pauses can show that.
+    paces: bool = False
+    #: Whether to recognise known blocks, and the status codes whose meaning the user has set, so that none is one.
+    known_blocks: bool = False
+    explicit: Collection[int] = ()
+
+    @classmethod
+    def of(
+        cls,
+        banned: Collection[int] | None,
+        rate_limited: Collection[int] | None,
+        *,
+        paces: bool,
+        known_blocks: bool | None,
+    ) -> "StatusCodes":
+        """None stands for a setting that the user has left out."""
+        if known_blocks and not paces:
+            raise ConfigurationError(
+                "known blocks are recognised only with pacing: leave out either known_blocks=True or pace=False (in "
+                "Scrapy, CRAWL_LEASES_KNOWN_BLOCKS or CRAWL_LEASES_PACE)"
+            )
+        lists = {BANNED_STATUS: banned, RATE_LIMITED_STATUS: rate_limited}
+        explicit = {code for usual, codes in lists.items() if codes is not None for code in (usual, *codes)}
+        banned, rate_limited = ({usual} if codes is None else codes for usual, codes in lists.items())
+        return cls(banned, rate_limited, paces, paces and known_blocks is not False, explicit)
+
+    def read(
+        self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
+    ) -> Outcome:
+        """`ruling` is what the user's rule has returned."""
+        if ruling and ruling not in list(Result):
+            raise ConfigurationError(
+                f'a rule must return "Banned", "RateLimited", "Error", "OK" or None, but it returned {ruling!r}'
+            )
+        seconds, may_be_outage = retry_after_seconds(retry_after), False
+        has_tls = not url.startswith("http:")
+        if status == 407:
+            result = Result.ERROR
+        elif ruling:
+            result = Result(str(ruling))
+        elif status in self.rate_limited:
+            result = Result.RATE_LIMITED
+        elif status in self.banned:
+            result = Result.BANNED
+        elif status == 503 and seconds is not None:
+            result, may_be_outage = Result.RATE_LIMITED, True
+        elif not has_tls and (status == 402 or 500 <= status < 600):
+            # Without TLS, a proxy can respond in place of the site.
+            result = Result.ERROR
+        elif self.paces and 500 <= status < 600:
+            result = Result.ERROR
+        else:
+            result = Result.OK
+        redirect = host_and_path(url, location) if location and status in REDIRECTS else None
+        is_from_site = result == Result.ERROR and has_tls and status != 407 and not ruling
+        return Outcome(result, status, seconds, redirect, may_be_outage, is_from_site, answer=f"status {status}")
+
+    def wants_body(self, status: int, headers: Mapping[str, str]) -> bool:
+        """Whether the body of this response could show a known or an unknown block."""
+        return self.known_blocks and (needs_body(status, headers) or is_short(status, headers))
+
+    def read_response(
+        self,
+        url: str,
+        status: int,
+        headers: Mapping[str, str],
+        ruling: object,
+        exit: Exit,
+        *,
+        body: bytes | None = None,
+        final_url: str | None = None,
+    ) -> Outcome:
+        """Also recognises known blocks and a proxy's own page. The names of `headers` are in lower case or ignore it.
+
+        `body` is whole and decompressed. `final_url` is set if the library has already followed a redirect.
+        """
+        outcome = self.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
+        if self._may_be_block(url, status, headers, ruling):
+            block, target = find_block(status, headers, body), final_url or (url if status >= 400 else None)
+            redirect = find_block(HTTPStatus.FOUND, {"location": target}) if target else None
+            if found := block or redirect:
+                return Outcome(
+                    Result.BANNED,
+                    status,
+                    redirect=outcome.redirect,
+                    block=found.name,
+                    is_challenge=found.helps is Helps.BROWSER,
+                    is_block_url=redirect is not None and final_url is None,
+                    answer=f"status {status}, {found.name}",
+                )
+        if not self._is_from_proxy(url, status, headers, ruling):
+            is_ok = outcome.result == Result.OK
+            return replace(outcome, look=look_of(url, status, headers, body)) if is_ok else outcome
+        answer = quote_answer(status, "", build_head(status, "", headers.items()), exit)
+        if not self.paces:
+            return replace(outcome, answer=answer)
+        return Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=status in PROXY_FAULTS, answer=answer)
+
+    def read_error(self, error: NetworkError, exit: Exit) -> Outcome:
+        """This also takes the password out of the exception."""
+        outcome = Outcome(Result.ERROR, answer=error.explain(exit))
+        if not self.paces or error.head is None:
+            return outcome
+        is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS
+        return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault, is_unreachable=error.is_unreachable)
+
+    def _may_be_block(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
+        if not self.known_blocks or ruling or status in self.explicit or status == 407:
+            return False
+        return not (status >= 400 and url.startswith("http:") and names_proxy(headers))
+
+    def _is_from_proxy(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
+        if status < 400 or not url.startswith("http:"):
+            return False
+        if status == 407:
+            return True
+        if ruling:
+            return False
+        if status in (401, 403, 429):
+            return names_proxy(headers)
+        if status in self.banned or status in self.rate_limited:
+            return False  # The user knows that the site refuses in this way.
+        return status == 402 or (status >= 500 and names_proxy(headers))
+
+
+@dataclass(frozen=True)
+class Evidence:
+    """What is known after an attempt to fetch a page."""
+
+    outcome: Outcome
+    #: 1 for the first one.
+    attempt: int = 1
+    is_last_attempt: bool = False
+    is_robots_txt: bool = False
+    #: Whether this page was refused before, and no ban explains it.
+    page_was_refused: bool = False
+    #: Whether that was through this exit.
+    is_same_exit: bool = False
+    #: Whether the page has now been refused so often that it is no accident.
+    page_is_refused_often: bool = False
+    #: Whether a control request has worked after an earlier refusal of this page.
+    control_has_worked: bool = False
+    #: Whether the site refuses every exit, and whether a control request has shown that for this one.
+    site_refuses_all: bool = False
+    exit_is_suspect: bool = False
+    #: Whether the site has refused the previous request of this exit, too.
+    exit_was_refused: bool = False
+    #: False if the next request may come from another address, as with a gateway.
+    has_fixed_address: bool = True
+    #: Whether the response looks OK, but redirects to a page that was refused before. That may be the ban page.
+    redirects_to_refusal: bool = False
+
+
+def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
+    """Whether a page that worked before leads to the same refused page."""
+    return evidence.redirects_to_refusal and control is not None and control.redirect == evidence.outcome.redirect

@@ -1,0 +1,124 @@
+"""Tells whether a request has passed its proxy, and quotes what the proxy has answered."""
+
+import asyncio
+import os
+import re
+import ssl
+import sys
+from base64 import b64encode
+from collections.abc import Mapping
+from contextlib import closing
+from functools import cache
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from .._lease.exit import Exit, hide_password
+from .proxy_errors import find_failure
+
+CONTROL_SECONDS = 10
+MAX_ANSWER = 200
+#: A vendor may limit our connections. When a proxy is at fault, those that were idle for so many seconds are closed.
+IDLE_SECONDS = 1.0
+#: A proxy that refuses a CONNECT with one of these would refuse it for any site.
+PROXY_FAULTS = (402, 407, 429)
+#: Over plain HTTP, a response with one of these headers and such a value names a proxy as its author.
+AUTHORS = {"proxy-status": "error=", "x-squid-error": "ERR_", "server": "tinyproxy"} | dict.fromkeys(
+    ["x-brd-err-code", "x-soax-error", "x-webshare-reason", "zyte-error-type"], ""
+)
+#: Besides the header of RFC 9209, each vendor has its own, such as X-Error-Description or X-Webshare-Reason.
+ERROR_HEADER = re.compile(r"(?im)^(?:proxy-status|[\w-]{0,40}\b(?:err|reason)[\w-]*):[^\r\n]*")
+
+#: To load the CAs takes long.
+_tls = cache(ssl.create_default_context)
+
+
+class NetworkError:
+    """What the exception of an HTTP library says about the proxy. Create it outside of the `except` block."""
+
+    def __init__(self, error: BaseException) -> None:
+        self._error, self._causes = error, [error]
+        # The caller may be handling an earlier error, which is then the context of this one.
+        unrelated = (None, sys.exception())
+        while (cause := self._causes[-1].__cause__ or self._causes[-1].__context__) not in (*unrelated, *self._causes):
+            self._causes.append(cause)  # type: ignore[arg-type]
+        failure = find_failure(self._causes)
+        self.is_unreachable = failure is not None and failure.head is None
+        #: The status line and the headers, as far as they have come. None if the request has passed the proxy.
+        self.head = (failure.head or b"").decode(errors="replace") if failure else None
+        line = re.match(r"HTTP/\S+ ([3-9]\d\d)([^\r\n]*)", self.head or "")
+        self.status: int | None = int(line[1]) if line else None
+        self._reason: str = line[2] if line else ""
+
+    def explain(self, exit: Exit) -> str:
+        """Returns what happened. The exception says the same afterwards, and no longer shows the password."""
+        error, kind = self._error, type(self._error).__name__
+        if code := re.match(r"Page\.goto: (?:net::)?([A-Z_]{5,60})\b", str(error)):
+            kind = code[1]  # A browser has one class for all errors.
+        if self.status is not None:
+            answer = quote_answer(self.status, self._reason, self.head or "", exit)
+        elif self.is_unreachable:
+            numbers = [it.errno for it in self._causes if isinstance(it, OSError) and (it.errno or 0) > 0]
+            answer = f"the proxy is unreachable ({os.strerror(numbers[-1] or 0) if numbers else kind})"
+        else:
+            answer = f"no response ({kind})" if self.head is None else f"the proxy opened no tunnel ({kind})"
+        hide_password(error, exit)
+        texts = [self.head or "", *(f"{cause} {cause!r}" for cause in self._causes)]
+        is_unfit = len(self._reason) > MAX_ANSWER or not self._reason.isprintable()
+        if is_unfit or any(_hide(text, exit) != unquote(text) for text in texts):
+            error.args, error.__cause__, error.__context__ = (answer,), None, None
+            if hasattr(error, "request_info"):
+                vars(error).update(message=answer, headers=None)  # aiohttp shows these instead of `args`.
+        elif self.status is not None and hasattr(error, "request_info"):
+            vars(error).update(message=answer)
+        elif self.status is not None:
+            *others, last = error.args or [""]
+            error.args = (*others, f"{last}: {answer}".lstrip(": ")) if isinstance(last, str) else (*error.args, answer)
+        return answer
+
+
+def names_proxy(headers: Mapping[str, str]) -> bool:
+    return any(name in headers and text in headers[name] for name, text in AUTHORS.items())
+
+
+def quote_answer(status: int, reason: str, head: str, exit: Exit) -> str:
+    """The text comes from a stranger, who may repeat our login."""
+    errors = ", ".join(ERROR_HEADER.findall(head))
+    text = _hide(f"{reason.strip()} ({errors})" if errors else reason, exit).strip()[:MAX_ANSWER]
+    escaped = "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+    answer = f"the proxy answered {status} {escaped}".rstrip()
+    return answer if len(answer) <= MAX_ANSWER else f"{answer[: MAX_ANSWER - 3]}..."
+
+
+def _hide(text: str, exit: Exit) -> str:
+    """Encoders disagree about which characters need a percent sign, so the text is decoded and searched again."""
+    login = exit.playwright
+    if not (password := login.get("password")):
+        return unquote(text)
+    forms = {password, password.replace(" ", "+"), password.replace("\\", "\\\\").replace('"', '\\"')}
+    for encoding in ("utf-8", "latin-1"):
+        for secret in (password, f"{login['username']}:{password}"):
+            encoded = secret.encode(encoding, "replace")
+            forms |= {b64encode(encoded).decode().rstrip("="), encoded.decode(errors="replace")}
+    pattern = re.compile("|".join(map(re.escape, sorted(forms, key=len, reverse=True))))
+    return pattern.sub("***", unquote(pattern.sub("***", text)))
+
+
+async def connect_to_proxy(exit: Exit, **options: Any) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    proxy = urlsplit(exit.url)
+    tls, port = (_tls(), 443) if proxy.scheme == "https" else (None, 80)
+    return await asyncio.open_connection(proxy.hostname, proxy.port or port, ssl=tls, **options)
+
+
+async def control_connect(exit: Exit, target: str) -> bool:
+    """Whether the proxy opens a tunnel to `target`, which is "host:port". It runs in the background loop."""
+    login = f"Proxy-Authorization: {exit.authorization}\r\n" if exit.authorization else ""
+    try:
+        async with asyncio.timeout(CONTROL_SECONDS):
+            reader, writer = await connect_to_proxy(exit)
+            with closing(writer):
+                writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())
+                status = (await reader.readline()).partition(b" ")[2]
+                # Many proxies allow tunnels only to port 443. Such a refusal shows that they work, too.
+                return status.startswith(b"2") or (status.startswith((b"403", b"405")) and not target.endswith(":443"))
+    except (OSError, ValueError):
+        return False

@@ -1,0 +1,99 @@
+"""What the rule for failures gets to know about one request."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from .._lease.pace import MAX_PAUSE
+
+#: The retries of a page unless the user sets a number, and the seconds for which it gets retries that do not count.
+DEFAULT_RETRIES, RETRY_DEADLINE = 5, 300.0
+#: A longer gap between two attempts is a wait for a lease or a budget, so the rest of it does not count as time.
+LONGEST_GAP = 20.0
+
+
+class Kind(StrEnum):
+    """How an attempt has ended."""
+
+    OK = "Ok"
+    #: The proxy is unreachable, has said 402, 407 or 429, or has failed the control CONNECT too.
+    PROXY_ERROR = "ProxyError"
+    #: Any other failed CONNECT.
+    NO_TUNNEL = "NoTunnel"
+    #: A cut connection or a timeout.
+    NO_RESPONSE = "NoResponse"
+    SERVER_ERROR = "ServerError"
+    FORBIDDEN = "Forbidden"
+    RATE_LIMITED = "RateLimited"
+    #: A 503 with Retry-After, which may be a rate limit or an outage.
+    BUSY = "Busy"
+
+
+@dataclass(frozen=True, eq=False)
+class Attempt:
+    """One request, and what the client knows when it has ended."""
+
+    exit: str
+    kind: Kind
+    started: float
+    ended: float
+    status: int | None = None
+    retry_after: float = 0.0
+    #: Whether the response is a known block page, and whether only a browser can pass that. Its kind is FORBIDDEN.
+    is_block: bool = False
+    is_challenge: bool = False
+    #: For a response to the hop of a redirect, this is the exit that got the redirect.
+    redirected_exit: str | None = None
+    #: Whether this is a control request that was redirected like the page.
+    is_redirected_too: bool = False
+    #: Whether each request may come from another address, so that the exit cannot pause.
+    is_gateway: bool = False
+    #: Whether the lease has a session, or belongs to a crawl that may have logged in.
+    has_session: bool = False
+    has_login: bool = False
+    #: Whether the exit is pausing by now, and whether the server has learned a rate for the host.
+    is_pausing: bool = False
+    has_rate: bool = False
+    has_control_page: bool = False
+    has_fallback: bool = False
+    #: Whether the request is safe to send again, and the user allows retries.
+    may_repeat: bool = True
+    #: How many hosts the crawler has given up in the last five minutes without a page.
+    dead_hosts: int = 0
+    #: A random number from 0 to 1.
+    jitter: float = 0.0
+
+    @property
+    def is_refusal(self) -> bool:
+        return self.kind is Kind.FORBIDDEN or self.asks_to_wait
+
+    @property
+    def asks_to_wait(self) -> bool:
+        return self.kind in (Kind.RATE_LIMITED, Kind.BUSY)
+
+    @property
+    def keeps_exit(self) -> bool:
+        return self.has_session or self.has_login
+
+    @property
+    def returns_challenge(self) -> bool:
+        """Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address."""
+        return self.is_challenge and self.keeps_exit
+
+    @property
+    def asked_pause(self) -> float:
+        return min(self.retry_after, MAX_PAUSE)
+
+
+@dataclass
+class Stopwatch:
+    """The time since the first of a row of failures, without waits for a lease or a budget."""
+
+    seconds: float = 0.0
+    last_failure: float | None = None
+    _asked_pause: float = 0.0
+
+    def add(self, attempt: Attempt) -> None:
+        last = attempt.started if self.last_failure is None else self.last_failure
+        longest = attempt.ended - attempt.started + LONGEST_GAP + self._asked_pause
+        self.seconds += min(max(0.0, attempt.ended - last), longest)
+        self.last_failure, self._asked_pause = max(last, attempt.ended), attempt.asked_pause
